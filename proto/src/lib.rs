@@ -15,6 +15,7 @@ pub mod convert;
 pub mod enrollment;
 pub mod etcd_release;
 pub mod hooks;
+pub mod image;
 pub mod join_token;
 pub mod kube_proxy;
 pub mod left_running;

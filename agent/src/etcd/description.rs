@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use liftlock_proto::argv;
 use liftlock_proto::etcd_release::EtcdRelease;
+use liftlock_proto::image::tag;
 use liftlock_proto::v1::{EtcdDescription, EtcdMemberEntry};
 use liftlock_proto::version::KubernetesVersion;
 
@@ -97,13 +98,12 @@ async fn configured(host: &Host, description: &mut EtcdDescription) -> HostResul
 /// The version of the API server's image, if its manifest names one.
 async fn control_plane_version(host: &Host) -> Option<KubernetesVersion> {
     let pod = required(host, "kube-apiserver").await.ok()?;
-    pod.image.rsplit_once(':')?.1.parse().ok()
+    tag(&pod.image)?.parse().ok()
 }
 
 /// The etcd version in an image: `3.5.15` for `registry.k8s.io/etcd:3.5.15-0`.
 fn version_of(image: &str) -> Option<String> {
-    let (_, tag) = image.rsplit('/').next()?.split_once(':')?;
-    tag.parse().ok().map(|release: EtcdRelease| release.to_string())
+    tag(image)?.parse().ok().map(|release: EtcdRelease| release.to_string())
 }
 
 async fn running(host: &Host) -> HostResult<(String, u64, Vec<EtcdMember>)> {

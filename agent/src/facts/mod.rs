@@ -3,6 +3,7 @@
 
 use std::fmt::Display;
 
+use liftlock_proto::image::tag;
 use liftlock_proto::machine::{MACHINE_ID, mark};
 use liftlock_proto::v1::{self, ClusterFacts, ClusterNode, NodeFacts};
 use liftlock_proto::version::KubernetesVersion;
@@ -237,8 +238,8 @@ fn api_server_version(running: &[RunningContainer]) -> String {
     let api_server =
         running.iter().filter(|one| one.name == "kube-apiserver" && one.namespace == "kube-system");
     let newest = api_server.max_by_key(|one| one.created_at_ns);
-    let mut tags = newest.into_iter().flat_map(|one| &one.images).filter_map(|image| image.rsplit_once(':'));
-    tags.find_map(|(_, tag)| tag.parse::<KubernetesVersion>().ok())
+    let mut tags = newest.into_iter().flat_map(|one| &one.images).filter_map(|image| tag(image));
+    tags.find_map(|tag| tag.parse::<KubernetesVersion>().ok())
         .map(|version| version.to_string())
         .unwrap_or_default()
 }

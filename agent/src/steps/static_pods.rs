@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use camino::Utf8Path;
 use liftlock_proto::etcd_release::EtcdRelease;
+use liftlock_proto::image::tag;
 use liftlock_proto::version::KubernetesVersion;
 use serde::Deserialize;
 use serde_json::Value;
@@ -122,13 +123,6 @@ impl Manifest {
 /// The path of a manifest, such as `/etc/kubernetes/manifests/etcd.yaml`.
 pub(super) fn path_of(component: &str) -> String {
     format!("/etc/kubernetes/manifests/{component}.yaml")
-}
-
-/// The tag in an image's name: `v1.20.2` for `registry:5000/kube-apiserver:v1.20.2@sha256:…`.
-fn tag(image: &str) -> Option<&str> {
-    let name = image.split('@').next()?;
-    let (_, tag) = name.rsplit('/').next()?.split_once(':')?;
-    Some(tag)
 }
 
 /// Whether this node is a control plane.
@@ -411,10 +405,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn image_tag_is_not_confused_with_the_registry_port() {
-        assert_eq!(tag("registry:5000/kube-apiserver:v1.20.2"), Some("v1.20.2"));
-        assert_eq!(tag("registry:5000/kube-apiserver"), None);
-        assert_eq!(tag("k8s.gcr.io/etcd:3.4.13-0@sha256:abc"), Some("3.4.13-0"));
+    fn minor_version_is_read_from_the_tag_of_an_image() {
         assert_eq!(minor("k8s.gcr.io/etcd:3.4.13-0"), Some(("3", "4")));
     }
 

@@ -3,6 +3,7 @@
 
 use liftlock_proto::argv::{self, Argv};
 use liftlock_proto::etcd_release::EtcdRelease;
+use liftlock_proto::image::{repository, tag};
 
 use super::{Instruction, run};
 
@@ -39,7 +40,7 @@ impl Tools {
     fn release(&self) -> Option<EtcdRelease> {
         let text = match self {
             Self::Installed(program) => program.split(' ').nth(1)?,
-            Self::Image(image) => image.rsplit_once(':')?.1,
+            Self::Image(image) => tag(image)?,
             Self::Missing(etcd) => etcd,
         };
         text.parse().ok()
@@ -62,7 +63,7 @@ impl Tools {
     fn newer_image(&self) -> Option<String> {
         match (self, self.release()) {
             (Self::Image(image), Some(release)) if !is_whole_image(release) => {
-                image.rsplit_once(':').map(|(name, _)| format!("{name}:{WITH_ETCDUTL}"))
+                Some(format!("{}:{WITH_ETCDUTL}", repository(image)))
             }
             _ => None,
         }
@@ -189,7 +190,7 @@ mod tests {
 
     #[test]
     fn newer_etcd_image_is_used_if_the_nodes_image_has_no_etcdutl() {
-        for tag in ["3.6.0-0", "3.6.4-0"] {
+        for tag in ["3.6.0-0", "3.6.4-0", "3.6.4-0@sha256:ab"] {
             let newer = "registry.k8s.io/etcd:3.6.6-0";
             assert!(restores(&image(tag)).ends_with(&format!("{newer} liftlock-etcd etcdutl")));
             let first = image(tag).first_to_restore();

@@ -1,0 +1,38 @@
+//! The parts of a container image's name, such as `registry:5000/etcd:3.6.8-0@sha256:…`.
+
+/// The name without its tag and digest: `registry:5000/etcd`.
+pub fn repository(image: &str) -> &str {
+    split(image).0
+}
+
+/// The tag: `3.6.8-0`. `None` if the name has no tag, or only a digest.
+pub fn tag(image: &str) -> Option<&str> {
+    split(image).1
+}
+
+fn split(image: &str) -> (&str, Option<&str>) {
+    let name = image.split_once('@').map_or(image, |(name, _digest)| name);
+    match name.rsplit_once(':') {
+        // A colon before a slash starts the port of the registry.
+        Some((repository, tag)) if !tag.contains('/') => (repository, Some(tag)),
+        _ => (name, None),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn neither_the_port_of_the_registry_nor_the_digest_is_read_as_the_tag() {
+        for (image, expected) in [
+            ("etcd", ("etcd", None)),
+            ("registry.k8s.io/etcd:3.6.8-0", ("registry.k8s.io/etcd", Some("3.6.8-0"))),
+            ("mirror:5000/etcd", ("mirror:5000/etcd", None)),
+            ("mirror:5000/etcd@sha256:ab", ("mirror:5000/etcd", None)),
+            ("mirror:5000/k8s/etcd:3.6.8-0@sha256:ab", ("mirror:5000/k8s/etcd", Some("3.6.8-0"))),
+        ] {
+            assert_eq!((repository(image), tag(image)), expected, "{image}");
+        }
+    }
+}
