@@ -216,11 +216,10 @@ fn purpose(state: &NodeState) -> v1::Purpose {
         NodeState::Pending | NodeState::Prepared | NodeState::Unprepared { .. } | NodeState::Gone => {
             v1::Purpose::Unspecified
         }
-        NodeState::Leased { purpose, .. } => (*purpose).into(),
-        NodeState::Raised { .. }
-        | NodeState::Failed { .. }
-        | NodeState::ToRetry { .. }
-        | NodeState::ToRollBack { .. } => v1::Purpose::Raise,
+        NodeState::Leased { purpose, .. } | NodeState::Failed { purpose, .. } => (*purpose).into(),
+        NodeState::Raised { .. } | NodeState::ToRetry { .. } | NodeState::ToRollBack { .. } => {
+            v1::Purpose::Raise
+        }
         NodeState::RolledBack { .. } => v1::Purpose::RollBack,
     }
 }
@@ -380,8 +379,24 @@ pub fn token_entry(id: String, token: TokenRecord) -> v1::TokenEntry {
 
 #[cfg(test)]
 mod tests {
+    use liftlock_proto::plan::Purpose;
+
     use super::*;
     use crate::core::plan::forecast::{Cause, Forbidden};
+
+    #[test]
+    fn failed_rollback_is_not_reported_as_a_failed_upgrade() {
+        let failed = NodeState::Failed {
+            lease: Lease { token: FencingToken(3), granted_at_ms: 1 },
+            ended_at_ms: 2,
+            timings: Timings::default(),
+            progress: Progress::default(),
+            earlier: Progress::default(),
+            failure: "no files".to_owned(),
+            purpose: Purpose::RollBack,
+        };
+        assert_eq!(purpose(&failed), v1::Purpose::RollBack);
+    }
 
     #[test]
     fn shortened_forecast_still_lists_every_drain_that_halts_the_rollout() {
