@@ -306,9 +306,9 @@ impl AgentReport {
         found.map(|one| one.message.as_str())
     }
 
-    /// The package repository that the node needs for a version that its repositories do not offer,
-    /// such as `the repository of v1.36`. If they offer other releases of this minor version, only
-    /// the release is missing.
+    /// Names the package repository that the node needs for `version`, which its repositories do
+    /// not offer. Returns `the repository of v1.36` if they offer no release of that minor, and
+    /// otherwise `a repository that offers v1.36.2`.
     pub fn missing_repository(&self, version: KubernetesVersion) -> String {
         if self.offered.iter().any(|offered| offered.minor == version.minor) {
             format!("a repository that offers {version}")
@@ -367,8 +367,8 @@ pub struct Kubelet {
     pub feature_gates: Vec<Setting>,
     /// Whether the kubelet refuses to start if swap is on. This is the default.
     pub fails_on_swap: bool,
-    /// Whether the configuration lets the kubelet start on cgroup v1 even if its release would
-    /// refuse.
+    /// Whether the kubelet's configuration allows cgroup v1. Without this setting, newer kubelets
+    /// refuse to start on cgroup v1.
     pub starts_on_cgroup_v1: bool,
 }
 
@@ -501,7 +501,7 @@ impl NodeObject {
         system.is_some_and(|system| system == "windows")
     }
 
-    /// Whether only the cordon keeps ordinary pods away.
+    /// Whether the node is cordoned, but is Ready and has no taint that keeps ordinary pods away.
     pub fn is_only_cordoned(&self) -> bool {
         self.ready && self.unschedulable && !self.tainted
     }

@@ -89,7 +89,7 @@ impl Known {
     }
 
     /// Returns the topics that need a notification now, and treats them as known from then on.
-    /// `patience_ms` is how long a rollout may be blocked before this needs a notification.
+    /// `patience_ms` is how long a rollout may be blocked before a notification is sent.
     pub fn news(&mut self, situation: &Situation, patience_ms: u64, now_ms: u64) -> Vec<Topic> {
         let Situation { started_at_ms, first_stop, state } = *situation;
         let is_new = started_at_ms > self.started_at_ms;
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn rollout_that_ended_long_ago_or_starts_a_later_stop_causes_no_notification() {
+    fn no_notification_is_sent_for_the_start_of_a_later_stop_or_for_an_end_long_ago() {
         let ended = rollout(5, State::Ended { at_ms: 6 });
         assert_eq!(Known::default().news(&ended, PATIENCE, 7 + OLD_MS), []);
         let second = Situation { first_stop: false, ..rollout(5, State::Runs) };

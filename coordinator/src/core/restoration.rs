@@ -19,8 +19,9 @@ use liftlock_proto::version::KubernetesVersion;
 pub use self::tools::Tools;
 
 const MANIFESTS: &str = "/etc/kubernetes/manifests";
-/// The title of the first stage when etcd or one of its members is restored. This stage stops
-/// nothing, because missing programs are harder to install without a control plane.
+/// The title of the first stage in a restore of etcd or of one member. This stage stops no pod. It
+/// provides missing programs, because they are harder to install after the control plane has
+/// stopped.
 const PREPARE: &str = "prepare etcd's tools";
 /// The manifests of the static pods that need etcd.
 const CLIENTS: [&str; 3] = ["kube-apiserver.yaml", "kube-controller-manager.yaml", "kube-scheduler.yaml"];
@@ -229,10 +230,10 @@ impl Situation {
         stages
     }
 
-    /// The command that updates kubeadm's objects to the version that the nodes run. The snapshot
-    /// may be older than the last upgrade. Then it has kubeadm-config, kube-proxy and the kubelets'
-    /// configuration for the earlier version, and kubeadm, Liftlock and operators would rely on
-    /// them.
+    /// The command that updates kubeadm's objects to the version that the nodes run. A snapshot
+    /// from before the last upgrade contains kubeadm-config, kube-proxy and the kubelets'
+    /// configuration of the earlier version. Without this command, kubeadm, Liftlock and operators
+    /// would rely on these outdated objects.
     ///
     /// The command does not touch the manifests. They belong to the present version and have the
     /// operators' settings.
@@ -448,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn restore_ignores_the_same_preflight_errors_as_the_plan_and_adds_no_kube_proxy() {
+    fn restore_ignores_the_same_preflight_errors_as_the_plan_and_adds_no_kube_proxy_if_there_was_none() {
         let mut situation = situation(1, &[]);
         situation.ignore_preflight_errors = owned(&["SystemVerification"]);
         let lines_at_1_30 = restored(&situation);
@@ -548,7 +549,7 @@ mod tests {
     }
 
     #[test]
-    fn joining_etcd_member_gets_a_list_that_includes_unhealthy_members() {
+    fn initial_cluster_flag_of_a_replaced_etcd_member_also_lists_the_unhealthy_members() {
         let lines = replaced(&situation(5, &[2, 3, 4]), "cp1");
         let start = line(&lines, "sed --in-place");
         assert!(start.contains(",cp5=https://10.0.0.5:2380,cp1=https://10.0.0.1:2380"), "{start}");

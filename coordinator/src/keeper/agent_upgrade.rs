@@ -87,8 +87,9 @@ impl Keeper {
 }
 
 impl State {
-    /// Refuses questions that belong to the upgrade of an agent, if the agent on this node must not
-    /// be upgraded now. The search for a newer version is the first of these questions.
+    /// Refuses to send the question `asked` to this node's agent if the question is part of an
+    /// agent upgrade and the agent must not be upgraded now. Two questions are part of an upgrade:
+    /// the search for a newer version, and the request to install it.
     pub(super) fn refuse_agent_upgrade(&self, node: &NodeName, asked: &v1::Asked) -> Result<()> {
         let belongs_to_an_upgrade = match &asked.kind {
             Some(Asked::UpgradeAgent(_)) => true,
@@ -138,8 +139,9 @@ impl State {
         waits
     }
 
-    /// Whether the agent on a node is being upgraded. If the upgrade fails, the agent says so. If
-    /// it succeeds, the agent restarts, and its session ends.
+    /// Whether the agent on this node is being upgraded, which means that it has not answered the
+    /// request to upgrade itself. If the upgrade fails, the agent answers with the error. If it
+    /// succeeds, the agent restarts, and the request ends with the agent's session.
     fn upgrades_agent(&self, node: &NodeName) -> bool {
         let unanswered = self.sessions.get(node).map(|session| &session.unanswered);
         unanswered.is_some_and(|all| all.values().any(|waiting| matches!(waiting, Waiting::Upgrade(_))))

@@ -1,5 +1,5 @@
-//! Warns operators early if the files on a node would prevent its upgrade. The node's turn may be
-//! hours later.
+//! Warns operators as soon as the files on a node would prevent its upgrade, although this upgrade
+//! may start only hours later.
 
 use liftlock_proto::name::NodeName;
 

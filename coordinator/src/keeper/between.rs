@@ -53,8 +53,8 @@ pub(super) enum Word {
 }
 
 impl State {
-    /// Checks whether the gates allow the upgrade of this node. They do if no gate is closed, and
-    /// if every connected control plane has sent new facts since a lease last started or ended. If
+    /// Checks whether the gates allow the upgrade of this node. No gate may be closed, and every
+    /// connected control plane must have sent new facts since the last start or end of a lease. If
     /// such facts are missing, this function requests them. It also requests new facts from a
     /// worker that is about to get its lease, because only the worker's agent can see that its
     /// files have changed.
@@ -114,8 +114,8 @@ impl State {
     }
 
     /// Whether the keeper waits for a worker's report about the files that kubeadm overwrites.
-    /// Requests a new report after each start or end of a lease. Requests none if the rollout has
-    /// no earlier report to compare it with.
+    /// Requests a new report after each start or end of a lease. Requests no report if the rollout
+    /// does not know the worker's earlier files, because then nothing could be compared.
     fn awaits_worker(&mut self, rollout: &Rollout, planned: &PlannedNode) -> bool {
         let node = &planned.name;
         if planned.role.is_control_plane() {
@@ -145,10 +145,11 @@ impl State {
         });
     }
 
-    /// The files that kubeadm overwrites, as they are on this node before its next lease. If the
-    /// agent has not reported them since a lease last started or ended, returns the files from the
-    /// start of the rollout. After the node's first lease these are outdated, so the result is then
-    /// empty.
+    /// The files that kubeadm overwrites, as they are on this node before its next lease. They come
+    /// from the agent's report, if the agent has reported since the last start or end of a lease.
+    ///
+    /// Without such a report, a node that has had no lease gets the files from the start of the
+    /// rollout. For any other node the result is empty, because a lease may have changed its files.
     pub(super) fn files_before_lease(&self, node: &NodeName) -> RewrittenFiles {
         let Some(between) = &self.between else { return RewrittenFiles::new() };
         let asked = between.workers.get(node).copied().unwrap_or(between.asked.number);
@@ -160,9 +161,9 @@ impl State {
         known.cloned().unwrap_or_default()
     }
 
-    /// Asks for new facts after the end of a lease. The agents of the `changed` nodes report about
-    /// these nodes. The control planes report about all Nodes, and their reports decide whether the
-    /// next node may get its lease.
+    /// Asks for new facts after the end of a lease. The agent of each node in `changed` reports
+    /// about its own node. The control planes report about all Nodes, and their reports decide
+    /// whether the next node may get its lease.
     pub(super) fn ask_after_lease(&mut self, changed: BTreeSet<NodeName>, clock: &dyn Clock) {
         let Some(rollout) = self.rollout().cloned() else { return };
         let mut asked = self.ask_about_leases(&rollout, clock);

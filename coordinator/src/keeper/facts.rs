@@ -83,7 +83,8 @@ impl Keeper {
         Refusal::joined(silent.iter().map(|node| (node, refusal(node))))
     }
 
-    /// Waits for the facts that were requested when the last leases ended, at most `limit`.
+    /// Waits until the agents have sent the facts that the keeper requested at the end of the last
+    /// leases. Stops waiting after `limit`.
     pub async fn facts_after_leases(&self, limit: Duration) {
         let asked = self.lock().after_leases.clone();
         self.wait_for_facts(&asked, limit).await;

@@ -14,8 +14,9 @@ use crate::core::rollout::{Event, NodeState};
 const ASK_AGAIN_MS: u64 = 30_000;
 
 impl Keeper {
-    /// Continues the rollout without workers that have left the cluster, and with workers that have
-    /// returned. Returns whether any worker has left or returned.
+    /// Marks workers that have left the cluster as gone, so that the rollout continues without
+    /// them. Includes workers again if they have returned. Returns whether any worker has left or
+    /// returned.
     pub(super) fn go_on_without_the_gone(&self, state: &mut State) -> bool {
         state.ask_for_the_absent(self.clock.steady_ms());
         let changes = state.departures(self.clock.unix_ms());

@@ -127,8 +127,8 @@ fn about(call: &Call, record: HistoryRecord) -> HistoryRecord {
 }
 
 impl State {
-    /// Makes `call` due, unless another hook is due already. Returns the hook for which the next
-    /// node must wait, if there is one.
+    /// Makes `call` the next hook to call, unless another hook is already due. If a hook is due
+    /// afterwards, returns it as the reason why the next node must wait.
     pub(super) fn held_by_hook(&mut self, call: Option<Call>) -> Option<Hold> {
         if self.hook.is_none() {
             self.hook = call;

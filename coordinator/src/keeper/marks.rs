@@ -29,7 +29,7 @@ const FIRST_PAUSE_MS: u32 = 5000;
 /// The longest pause before a repeated update, in milliseconds.
 const LONGEST_PAUSE_MS: u32 = 60_000;
 
-/// The state of the taint.
+/// The state of Liftlock's taint, which marks nodes that are not upgraded yet.
 #[derive(Debug, Default)]
 pub(super) struct Marks {
     /// Whether nodes that are not upgraded yet should have the taint during a rollout. If this is
@@ -83,8 +83,8 @@ impl Keeper {
         true
     }
 
-    /// Orders a control plane to update the taint. Does nothing if the last order was for the same
-    /// nodes, and was carried out or is still unanswered.
+    /// Orders a control plane to update Liftlock's taint on the nodes that are not upgraded yet.
+    /// Does nothing if an order for the same set of nodes has succeeded or is still unanswered.
     pub(super) fn tell_marks(&self, state: &mut State) {
         state.forget_lost_orders();
         let Some(marks) = &state.marks else { return };
@@ -130,8 +130,8 @@ impl State {
         }
     }
 
-    /// Forgets the order to update the taint if the session of its agent has ended, so that another
-    /// agent gets it.
+    /// Forgets the unanswered order to update the taint if the agent that got the order has
+    /// disconnected. Then the keeper can send the order to another agent.
     fn forget_lost_orders(&mut self) {
         let Self { marks, sessions, .. } = self;
         if let Some(marks) = marks {

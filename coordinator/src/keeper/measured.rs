@@ -63,8 +63,8 @@ impl Keeper {
         }
     }
 
-    /// Adds the duration of a node's last lease to the metrics. Leaves out a lease that could not
-    /// run.
+    /// Adds the duration of a node's last lease to the metrics. Ignores a lease without a measured
+    /// duration.
     pub(super) fn measure_lease(&self, state: &State, node: &NodeName, timings: Timings) {
         if let Some((planned, _)) = state.planned(node).filter(|_| timings.lease_ms > 0) {
             self.measured.leases.add(planned.role.name(), seconds(timings.lease_ms));
@@ -72,8 +72,8 @@ impl Keeper {
     }
 
     /// Adds the duration of a step to the metrics. `index` is the position of the step among the
-    /// steps of the node's lease. The step's name comes from the plan, because an agent could
-    /// report any number of names.
+    /// steps of the node's lease. The metric's label is the step's name in the plan. With names
+    /// from agents' reports, the number of label values would have no limit.
     pub(super) fn measure_step(&self, state: &State, node: &NodeName, index: u32, took_ms: u64) {
         let Some((planned, NodeState::Leased { purpose, .. })) = state.planned(node) else { return };
         let Some(rollout) = state.rollout() else { return };

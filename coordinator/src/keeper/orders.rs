@@ -60,9 +60,9 @@ impl Order {
 }
 
 impl Keeper {
-    /// Makes a path from the present facts, or returns all refusals. Changes nothing. Until the
-    /// present rollout has ended, the only refusal says that this rollout is active. Other refusals
-    /// could be about changes that the rollout has not completed yet.
+    /// Makes a path from the present facts, or returns all refusals. Changes nothing. While a
+    /// rollout is active, the only refusal is `rollout-active`. The other gates are not checked
+    /// then, because they could mistake the rollout's unfinished changes for problems.
     pub fn plan(&self, target: KubernetesVersion, policy: &Policy) -> Result<Path, Vec<Refusal>> {
         let under_way = self.lock().under_way();
         if let Some(message) = under_way {
@@ -254,9 +254,9 @@ impl State {
         order.event(at_ms)
     }
 
-    /// Whether the present rollout rolls back a node whose agent has been disconnected for longer
-    /// than a restart takes, or whose certificate was revoked. `now_ms` is in milliseconds since
-    /// the Unix epoch.
+    /// Whether the present rollback waits for a lost node. A node is lost if its agent is
+    /// disconnected and either its certificate was revoked or it has been away for more than
+    /// [`BACK_WITHIN_S`] seconds. `now_ms` is in milliseconds since the Unix epoch.
     pub(super) fn rolls_back_a_lost_node(&self, now_ms: u64) -> bool {
         let is_lost = |node: &NodeName| {
             let absent_ms = now_ms.saturating_sub(self.absent_since_ms(node));

@@ -71,7 +71,8 @@ impl Keeper {
         self.lock().acted_on(followed).map(str::to_owned)
     }
 
-    /// The plan of the newest rollout, if this rollout or one of its last hooks has not ended.
+    /// The plan of the newest rollout, if this rollout has not ended or a hook must still be called
+    /// after it.
     pub fn unfinished(&self) -> Option<PlanId> {
         let state = self.lock();
         let goes_on = |rollout: &Rollout| !rollout.is_final() || rollout.hook_after().is_some();

@@ -44,9 +44,9 @@ impl Keeper {
         Ok(state.told(number, rollout, now_ms))
     }
 
-    /// Every gate and its result, for a target version or for the newest version that every node
-    /// can be upgraded to. The closed gates are those in the refusals of [`Keeper::plan`], and
-    /// during a rollout also those that the rollout waits for.
+    /// Every gate and its result for an upgrade to `target`. The default target is the newest
+    /// version that every node can be upgraded to. A gate is closed if it makes [`Keeper::plan`]
+    /// refuse a plan. During a rollout, the gates that the rollout waits for are closed too.
     pub fn gates(&self, target: Option<KubernetesVersion>, policy: &Policy) -> Result<v1::ListGatesResponse> {
         if let Some(unknown) = unknown_consents(policy).next() {
             return Err(KeeperError::Invalid(unknown.message));
@@ -248,7 +248,8 @@ impl State {
     }
 
     /// When the rollout will probably end, in milliseconds since the Unix epoch; 0 if this is
-    /// unknown. `progressed_at_ms` is the time of its last progress or operator's command.
+    /// unknown. `progressed_at_ms` is the time when the rollout last made progress or got a command
+    /// from an operator.
     fn expected_end_ms(&self, rollout: &Rollout, progressed_at_ms: u64) -> u64 {
         let expected = Expected::of(&rollout.plan.policy, self.saved.rollouts.values());
         rollout.expected_end_ms(&expected, progressed_at_ms).unwrap_or(0)
@@ -277,9 +278,9 @@ impl State {
         }
     }
 
-    /// When the present rollout continues by itself, in milliseconds since the Unix epoch. 0 if it
-    /// does not wait, if the time is unknown, or if the caller describes an older rollout (`newest`
-    /// is false).
+    /// The time at which the present rollout stops waiting and continues by itself, in milliseconds
+    /// since the Unix epoch. Returns 0 if the rollout does not wait or the time is unknown. Also
+    /// returns 0 if the caller asks about an older rollout (`newest` is false).
     fn held_until_ms(&self, newest: bool, now_ms: u64) -> u64 {
         // Whether a node would get a lease now if nothing blocked it.
         let is_due = newest && self.rollout().is_some_and(|rollout| rollout.due(now_ms).is_ok());
@@ -289,7 +290,8 @@ impl State {
 
     /// Why the present rollout does not continue now: the cause in one word, and the reason as a
     /// text for operators. `None` if the rollout only waits for the end of a lease or for an
-    /// operator's command, or if the caller describes an older rollout (`newest` is false).
+    /// operator's command. Also `None` if the caller asks about an older rollout (`newest` is
+    /// false).
     fn obstacle(&self, newest: bool, now_ms: u64) -> Option<(Cause, String)> {
         if !newest {
             return None;

@@ -349,8 +349,8 @@ impl Keeper {
     }
 
     /// Makes a history record about an event that happened `age_ms` ago. Agents report events late
-    /// if the coordinator was unavailable. The time of the record is never before that of the
-    /// previous step.
+    /// if the coordinator was unavailable. The new record never gets an earlier time than the last
+    /// record about a step of this lease.
     fn record_of_lease(
         &self,
         state: &State,

@@ -298,8 +298,9 @@ impl Agent {
         self.received().into_iter().filter_map(grant).collect()
     }
 
-    /// Sends a message from the agent to the coordinator. Facts answer the coordinator's newest
-    /// request for facts, unless the test has set the number of another request in them.
+    /// Sends a message from the agent to the coordinator. If the message contains facts without the
+    /// number of a request, this function marks them as the answer to the coordinator's newest
+    /// request.
     fn says(&self, coordinator: &Coordinator, mut said: Said) -> Result<bool> {
         if let Said::Facts(facts) = &mut said
             && facts.answers == 0
@@ -488,7 +489,7 @@ fn steps_that_ended_while_the_coordinator_was_down_are_recorded_once_and_in_orde
 }
 
 #[test]
-fn already_complete_step_counts_as_progress_of_the_node() {
+fn step_that_the_agent_finds_already_complete_counts_as_progress_of_the_node() {
     let (coordinator, agents) = running();
     let Said::StepReport(report) = drain(1, 0, v1::StepState::Adopted) else { unreachable!() };
     for _ in 0..2 {
@@ -717,7 +718,7 @@ fn node_can_renew_only_the_lease_that_it_holds() {
 }
 
 #[test]
-fn reports_of_an_ended_lease_can_be_repeated_after_a_reconnect() {
+fn reconnected_agent_may_repeat_the_step_reports_of_a_lease_that_has_ended() {
     let (coordinator, agents) = running();
     agents[0].ends(&coordinator, 1, "");
     let mut cp1 = coordinator.open_session("cp1", 1, Some(done(1))).unwrap();
@@ -1542,7 +1543,7 @@ fn failed_node_can_be_retried_while_it_is_not_ready() {
 }
 
 #[test]
-fn option_accept_refuses_unknown_gates_and_gates_that_it_cannot_override() {
+fn accepting_a_gate_is_refused_if_its_name_is_unknown_or_the_gate_cannot_be_overridden() {
     let coordinator = Coordinator::new();
     for name in ["api-outtage", "quorum"] {
         let policy = Policy { accepted: vec![name.to_owned()], ..Policy::default() };

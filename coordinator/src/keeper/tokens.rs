@@ -110,10 +110,12 @@ impl Keeper {
     }
 
     /// Revokes a token. If the token was used, also revokes all present certificates of its
-    /// subject. If the subject is a node, this also ends the node's session and lease. If the node
-    /// may hold a lease, the function refuses, unless an operator confirms that the machine is
-    /// `fenced`: switched off, or isolated from the cluster. Returns what happened to the lease, if
-    /// there was one.
+    /// subject. If the subject is a node, this also ends the node's session and lease. Returns what
+    /// happened to the lease, if there was one.
+    ///
+    /// For a node that may hold a lease, `fenced` must be true, or the function refuses. With
+    /// `fenced`, the operator confirms that the machine is switched off or isolated from the
+    /// cluster.
     pub fn revoke_token(&self, id: &str, fenced: bool, operator: &str) -> Result<Option<String>> {
         let mut state = self.lock();
         let token = state.saved.tokens.get(id).cloned().ok_or_else(|| {
@@ -177,9 +179,9 @@ impl Keeper {
         Ok(Some(text))
     }
 
-    /// A revocation covers the certificates that this subject got up to this time, in seconds since
-    /// the Unix epoch. This is the present time, or the time of the subject's enrolment if the
-    /// system time was set back since then.
+    /// The time up to which a revocation applies, in seconds since the Unix epoch: it covers all
+    /// certificates that this subject got until then. Usually this is the present time. If the
+    /// system time was set back to before the subject's enrolment, it is the time of the enrolment.
     fn revoked_up_to_s(&self, state: &State, subject: &Subject) -> i64 {
         let enrolled = node_of(subject).and_then(|node| state.saved.enrolled.get(&node));
         let enrolled_s = enrolled.map_or(0, Enrolled::at_s);

@@ -102,8 +102,9 @@ pub struct RewrittenFile {
 
 impl RewrittenFile {
     /// The settings that an operator has changed since the report `earlier` and that the upgrade
-    /// does not keep. Empty if the file has not changed since then. The upgrade may still lose more
-    /// settings of this file than before, but only because the cluster's configuration has changed.
+    /// does not keep. The list is empty if the file itself has not changed. A change of the
+    /// cluster's configuration can make the upgrade lose more settings of an unchanged file, but
+    /// these settings do not count.
     pub fn lost_since(&self, earlier: Option<&Self>) -> Vec<&str> {
         let is_same = |earlier: &Self| !self.sha256.is_empty() && self.sha256 == earlier.sha256;
         if earlier.is_some_and(is_same) {

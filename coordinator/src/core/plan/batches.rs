@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn batch_of_drained_nodes_is_one_canary_or_workers_of_one_pool_and_zone() {
+    fn workers_of_one_pool_and_zone_are_drained_together_but_a_canary_is_drained_alone() {
         let nodes = ["cp1", "cp2", "w1@w/a", "w2@w/a", "w3@w/a", "w4@w/a", "w5@w/b", "v1@v", "v2@v"];
         let canary = Some(Canary { nodes: 1, soak_seconds: 60 });
         let pools = vec![PlannedPool { canary, ..pool("w", 2) }, pool("v", 3)];

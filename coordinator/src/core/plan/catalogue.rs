@@ -43,7 +43,8 @@ pub static OPEN: Catalogue = Catalogue { entries: None, etcd: Vec::new() };
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Catalogue {
     entries: Option<BTreeMap<KubernetesVersion, Entry>>,
-    /// The etcd releases that the operator chose instead of Liftlock's defaults.
+    /// The intermediate etcd releases that the operator chose instead of Liftlock's defaults.
+    /// Liftlock installs such a release if a member is too old for the next minor of etcd.
     etcd: Vec<EtcdRelease>,
 }
 
@@ -356,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_catalogue_allows_no_version_but_a_missing_one_allows_all() {
+    fn empty_catalogue_allows_no_version_but_without_a_catalogue_every_version_is_allowed() {
         let nothing = Catalogue::parse("").unwrap();
         assert!(!nothing.is_open() && !nothing.allows(version("v1.20.2")));
         assert!(OPEN.is_open() && OPEN.allows(version("v1.20.2")));

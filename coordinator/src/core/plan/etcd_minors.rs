@@ -28,8 +28,8 @@ pub struct EtcdMinor {
     /// The release that Liftlock installs first if a member is too old. Kubernetes' own registry
     /// has an image of this release.
     pub before: EtcdRelease,
-    /// The first Kubernetes minor whose kubeadm starts etcd with a flag that earlier minors of etcd
-    /// refuse.
+    /// The first Kubernetes minor whose kubeadm needs this minor of etcd. That kubeadm starts etcd
+    /// with a flag that earlier minors of etcd refuse.
     needed_from: Option<u16>,
 }
 
@@ -99,9 +99,9 @@ pub fn too_early(
     (!too_old.is_empty()).then_some((minor, too_old))
 }
 
-/// The release that every etcd member must run before the cluster is upgraded to this version. This
-/// is `Some` if the next minor of etcd needs a certain release, or if an upgrade of etcd was
-/// started and is not complete.
+/// The release to which etcd must be upgraded before the cluster is upgraded to `target`. Returns a
+/// release if some members are too old for the etcd of `target`, or if an earlier upgrade of etcd
+/// is incomplete.
 pub fn due(
     cluster: &ControlPlaneReport,
     target: KubernetesVersion,

@@ -172,8 +172,8 @@ pub enum What {
     Refused(Forbidden),
     /// The workload has no ready pod, for a while or permanently.
     Downtime(Cause),
-    /// No other node can take the evicted pods. They wait until the drained node is back, or
-    /// permanently.
+    /// No other node can take the evicted pods. They stay pending until the drained node is
+    /// uncordoned. If it is never uncordoned, they stay pending permanently.
     NoRoom {
         /// The CPU request of one pod, in thousandths of a CPU.
         cpu_m: u64,
@@ -235,7 +235,8 @@ impl What {
         matches!(self, Self::Blocked { on_blocked: OnBlocked::Pause, .. } | Self::Refused(_))
     }
 
-    /// Whether the finding is shown for every affected node, however many there are.
+    /// Whether the forecast shows this finding for every affected node, even if there are many such
+    /// nodes.
     pub fn is_always_told(&self) -> bool {
         matches!(self, Self::Blocked { .. } | Self::Refused(_))
     }

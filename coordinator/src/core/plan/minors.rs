@@ -194,7 +194,8 @@ impl Minors {
         self.rows.iter().find(|row| row.requires.iter().any(what)).map(|row| row.minor)
     }
 
-    /// The minors that an upgrade enters: all after `from`, up to and including `to`.
+    /// The minors that an upgrade from `from` to `to` enters. `from` is not included, and `to` is
+    /// included.
     pub fn entered(&self, from: u16, to: u16) -> impl Iterator<Item = &Minor> {
         self.rows.iter().filter(move |row| from < row.minor && row.minor <= to)
     }
@@ -244,10 +245,11 @@ mod tests {
         assert_eq!(minors, (19..=38).collect::<Vec<u16>>());
     }
 
-    /// If both neighbours of a minor remove features of some kind, such as kubelet flags, but the
-    /// minor itself has no entry for this kind, its changes were probably never checked.
+    /// Finds minors whose changes were probably never checked. For example, the previous and the
+    /// next minor both remove kubelet flags, but the table says nothing about the kubelet flags of
+    /// the minor in between.
     #[test]
-    fn list_of_removed_features_skips_no_minor_between_two_listed_ones() {
+    fn minor_has_an_entry_for_each_kind_of_feature_that_both_adjacent_minors_remove() {
         let table = read();
         let removes = |minor: &Minor, what| minor.removed.iter().any(|removal| removal.what == what);
         for row in table.rows.iter().filter(|row| row.minor >= FIRST_COMPARED) {

@@ -190,10 +190,12 @@ pub fn make_etcd_stop(
 
 /// Every gate with its worst verdict and its findings at all stops on the way to a target.
 ///
-/// If [`make_path`] refuses the path because of a gate, this gate is closed. At an impossible stop,
-/// `make_path` reports only why the stop is impossible. This function also checks the gates there,
-/// so it can find more closed gates. A gate can be unknown without findings if `make_path` refuses
-/// the path for another reason, for example because no control plane has reported.
+/// Every gate that makes [`make_path`] refuse the path is closed in the result. The result can have
+/// more closed gates if a stop is impossible, for example because its release is not available.
+/// `make_path` then reports only this reason, but this function also checks the gates at that stop.
+///
+/// If `make_path` refuses the path before it checks a gate, the gate can have the verdict `Unknown`
+/// and no findings. This happens, for example, if no control plane has reported.
 pub fn gates_on_the_way(
     report: &ClusterReport,
     target: KubernetesVersion,
@@ -235,8 +237,9 @@ pub fn gates_on_the_way(
     gates::all().map(on_the_way).collect()
 }
 
-/// The workers that keep their version at this stop, because the version is not too old for the
-/// next stop (`after`) or because other machines replace these workers later.
+/// The workers that keep their version at this stop. If other machines replace the workers later,
+/// these are all workers. Otherwise, if the policy lets workers skip stops, they are the workers
+/// whose kubelets are not too old for the next stop (`after`).
 fn spared(report: &ClusterReport, after: Option<KubernetesVersion>, policy: &Policy) -> BTreeSet<NodeName> {
     if strategy::replaces_workers(policy) {
         return surge::workers(report);
@@ -391,8 +394,8 @@ fn halts(
     halts
 }
 
-/// Whether the node would be too old for the next minor, so that the present upgrade must be
-/// completed first.
+/// Whether the node is too old for an upgrade of the cluster to the minor after `present`. Then the
+/// node must first be upgraded to `present`, the control plane's version.
 fn lags(node: &NodeReport, present: KubernetesVersion) -> bool {
     let next = KubernetesVersion { minor: present.minor.saturating_add(1), ..present };
     let control_plane = node.agent.as_ref().and_then(|agent| agent.control_plane_version);

@@ -95,7 +95,7 @@ pub fn plan_for(situation: &Situation<'_>, policy: &Policy) -> Result<Plan, Vec<
 }
 
 /// All nodes with their roles: control planes first, then workers, pool by pool. The first control
-/// plane keeps its role even if it is already upgraded.
+/// plane gets the role `FirstControlPlane` even if it is already upgraded.
 fn in_order<'s, 'a>(
     situation: &'s Situation<'a>,
     arrangement: &Arrangement<'_>,

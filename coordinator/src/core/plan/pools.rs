@@ -217,8 +217,9 @@ pub(super) fn cluster_rules(situation: &Situation<'_>, policy: &Policy) -> Vec<R
     refusals
 }
 
-/// Refuses a `maxUnavailable` with which all nodes that accept pods are drained at the same time:
-/// every drain except the first would refuse to start.
+/// Refuses a `maxUnavailable` that allows all nodes that accept pods to be drained at the same
+/// time. The evicted pods would find no other node, so every drain except the first would refuse to
+/// start.
 fn nowhere_to_go(situation: &Situation<'_>, workers: &Workers) -> Option<Refusal> {
     let takers = situation.nodes().filter(|node| node.object().is_some_and(NodeObject::takes_pods));
     let takers: Vec<&Candidate<'_>> = takers.collect();

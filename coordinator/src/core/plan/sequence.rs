@@ -43,8 +43,9 @@ pub fn without_etcd(mut steps: Vec<Step>) -> Vec<Step> {
     steps
 }
 
-/// Whether the plan is for a cluster with an external etcd: a control plane backs itself up, but
-/// takes no snapshot of etcd. If no control plane backs itself up, the answer is no.
+/// Whether the plan is for a cluster with an external etcd. This is the case if a control plane's
+/// steps include a backup of the node but no snapshot of etcd. Returns false if the plan backs up
+/// no control plane.
 pub fn is_for_external_etcd(plan: &Plan) -> bool {
     let backs_up_only_itself = |node: &PlannedNode| {
         let has = |wanted: fn(&Step) -> bool| node.steps.iter().any(wanted);
@@ -187,8 +188,8 @@ pub fn keep_a_snapshot() -> Vec<Step> {
 }
 
 /// The steps with which a control plane removes the Nodes of `leavers`, the machines that have left
-/// the cluster. If their role is control plane, there is only one of them, and the steps also
-/// remove its etcd member. If the machine could not back itself up before it left (`answered` is
+/// the cluster. Control planes leave one at a time, and for a control plane the steps also remove
+/// its etcd member. If that control plane could not back itself up before it left (`answered` is
 /// false), the steps take a snapshot of etcd first.
 pub fn end_memberships(leavers: &[NodeName], role: Role, answered: bool) -> Vec<Step> {
     let Some((node, also)) = leavers.split_first() else { return Vec::new() };

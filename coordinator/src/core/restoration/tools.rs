@@ -46,7 +46,8 @@ impl Tools {
         text.parse().ok()
     }
 
-    /// Whether the restored etcd can continue at a revision that no client has seen.
+    /// Whether these tools support `--bump-revision`. With this flag, the restored etcd continues
+    /// at a revision that no client has seen.
     pub(super) fn skip_revisions(&self) -> bool {
         self.release().is_some_and(skips_revisions)
     }

@@ -14,10 +14,11 @@ use crate::core::rollout::{NodeState, Phase, Rollout, TransitionError};
 const NAMED: usize = 3;
 
 impl Rollout {
-    /// Explains why the rollout waits for agents that are not connected: a node holds a lease, must
-    /// prepare, or is next and no other node can go first. `None` if the rollout waits for no such
-    /// agent. `is_revoked` says whether the certificate of a node's agent was revoked. `now_ms` is
-    /// in milliseconds since the Unix epoch.
+    /// Explains why the rollout waits for agents that are not connected; `None` if it waits for no
+    /// such agent. The rollout waits for an agent whose node holds a lease or must still prepare.
+    /// It also waits if none of the nodes that may get the next lease is connected. `is_revoked`
+    /// says whether the certificate of a node's agent was revoked. `now_ms` is in milliseconds
+    /// since the Unix epoch.
     pub fn waits_for_absent(
         &self,
         connected: &BTreeSet<NodeName>,
@@ -51,8 +52,8 @@ impl Rollout {
         said(due.into_iter().map(|(planned, _)| planned), ["is next", "are next"], &is_revoked)
     }
 
-    /// Whether a rollback cannot continue because it has reached a node that is lost. Then an
-    /// operator may abort the rollout although the rollback is incomplete.
+    /// Whether a rollback is stuck because `is_lost` returns true for the next node to roll back.
+    /// Then an operator may abort the rollout although the rollback is incomplete.
     pub fn rolls_back_a_lost_node(&self, is_lost: impl Fn(&NodeName) -> bool) -> bool {
         // During a rollback, the nodes that are due do not depend on the time.
         self.phase() == Phase::RollingBack
@@ -92,10 +93,10 @@ pub fn enrol_again(node: &str) -> String {
     format!("run the command on {node} that `liftlock token create --nodes {node}` prints")
 }
 
-/// Says that the agents of these nodes are not connected, and what to do; `None` if there are no
-/// nodes. `one` and `several` say why the rollout needs one node or several nodes, such as `is next`
-/// and `are next`. If the certificate of one of these nodes was revoked, the text is only about that
-/// node.
+/// A message that says that the agents of these nodes are not connected, and what to do; `None` if
+/// there are no nodes. `one` and `several` say why the rollout needs the nodes, in the singular and
+/// the plural: `is next`, `are next`. If the certificate of one of these nodes was revoked, the
+/// message is only about that node.
 fn said<'a>(
     nodes: impl Iterator<Item = &'a PlannedNode>,
     [one, several]: [&str; 2],

@@ -94,7 +94,8 @@ impl Rollout {
         self.intent == Intent::Pause && matches!(self.phase(), Phase::Halted { .. })
     }
 
-    /// Why a resume would change nothing, with the command that helps.
+    /// Why `liftlock resume` would change nothing, and which command the operator should run
+    /// instead.
     pub(super) fn why_not_to_resume(&self) -> String {
         match (self.phase(), self.to_retry()) {
             (Phase::Halted { .. }, Some((node, what))) => {
@@ -104,8 +105,8 @@ impl Rollout {
         }
     }
 
-    /// How to continue the upgrade, as the end of a sentence: "with" and the command. Empty if the
-    /// upgrade continues by itself.
+    /// The end of a sentence that names the command with which the upgrade continues, such as "with
+    /// `liftlock resume`". Empty if the upgrade continues by itself.
     pub(super) fn with_command(&self) -> String {
         match (self.phase(), self.to_retry()) {
             (_, Some((node, _))) => format!(" with `liftlock retry {node}`"),

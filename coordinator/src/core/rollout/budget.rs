@@ -193,10 +193,13 @@ impl Rollout {
         if due.is_empty() { Err(no_more(&self.away_of_the_pool(first), limit)) } else { Ok(due) }
     }
 
-    /// Returns a node that is already unavailable and waits for a retry, in the pool of `planned`
-    /// but in another zone. This node can get a lease before `planned`, because a retry makes no
-    /// further node unavailable. If it had to wait for `planned`, it could use up the budget and
-    /// block the rollout forever.
+    /// Returns a node of the same pool as `planned` that waits for a retry and may get its lease
+    /// before `planned`, even if it is in another zone. Nodes that hold a lease must be in the zone
+    /// of the returned node.
+    ///
+    /// The node is already unavailable, so its retry makes no further node unavailable. It also
+    /// counts against the budget. If it had to wait for `planned`, and `planned` had to wait for
+    /// the budget, the rollout would be blocked forever.
     fn away_elsewhere(&self, planned: &PlannedNode) -> Option<&PlannedNode> {
         let waits = |(other, state): &(&PlannedNode, &NodeState)| {
             matches!(state, NodeState::ToRetry { .. })
@@ -241,8 +244,8 @@ impl Rollout {
         Some(Wait::Soaking { pool: pool.name.clone(), left_ms })
     }
 
-    /// If this node comes after the canaries of its pool, returns the pool, its canary settings,
-    /// and the time at which the last canary finished.
+    /// If the node `first` comes after the canaries of its pool, returns the pool, the pool's
+    /// canary settings, and the time at which the last canary finished.
     fn looked_at(&self, first: &PlannedNode) -> Option<(&PlannedPool, Canary, u64)> {
         let pool = self.pool(first)?;
         let canary = pool.canary?;
@@ -308,8 +311,8 @@ impl Rollout {
             && !self.dismissed.contains(&planned.name)
     }
 
-    /// Why the rollout halts although the failure budget covers every failure: no other node can
-    /// get a lease.
+    /// The reason for a halt if nodes have failed within the failure budget and no other node can
+    /// get a lease. `None` if no node has failed or the rollout can continue.
     pub(super) fn at_the_end_of_the_failure_budget(&self) -> Option<String> {
         let mut failures: Vec<String> =
             self.bearable().map(|(planned, failure)| format!("{}: {failure}", planned.name)).collect();
@@ -332,8 +335,9 @@ impl Rollout {
         *state == NodeState::Gone || state.is_rolled_back() && self.quarantined.contains_key(&planned.name)
     }
 
-    /// Returns the pool of this node if the plan pauses the rollout after this pool, no node of the
-    /// pool is left to upgrade, and other nodes or stops follow.
+    /// Returns the name of this node's pool if the rollout must pause now. It must pause if the
+    /// plan asks for a pause after this pool and no node of the pool is left to upgrade. It does
+    /// not pause if no other node and no other stop follows.
     pub(super) fn to_pause_after(&self, node: &NodeName) -> Option<String> {
         let (planned, _) = self.node(node)?;
         let pool = self.pool(planned).filter(|pool| pool.pause_after)?;
@@ -355,9 +359,9 @@ impl Rollout {
         away.map(|(planned, _)| planned.name.clone()).collect()
     }
 
-    /// Explains why a worker is not upgraded although it is next: together with nodes of its pool
-    /// that are cordoned or not Ready for other reasons, more nodes would be unavailable than the
-    /// budget allows.
+    /// Explains why the next worker must wait: its upgrade would make more nodes of its pool
+    /// unavailable than `maxUnavailable` allows. Nodes that are cordoned or not Ready count as
+    /// unavailable, even if the rollout did not cause this. `None` if the worker need not wait.
     pub fn crowded(&self, planned: &PlannedNode, situation: &Situation<'_>) -> Option<String> {
         let pool = self.pool(planned)?;
         let limit = usize::try_from(pool.max_unavailable?).unwrap_or(usize::MAX);

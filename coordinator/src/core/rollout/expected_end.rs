@@ -7,9 +7,11 @@ use crate::core::rollout::{NodeState, Phase, Rollout};
 impl Rollout {
     /// The expected time at which the upgrade of the last node ends, in milliseconds since the Unix
     /// epoch. The estimate assumes that each lease takes as long as earlier leases of its kind.
-    /// `None` before the first lease, while no nodes are being upgraded, or if this cluster had no
-    /// earlier lease of some kind. `progressed_at_ms` is the time of the last progress or operator's
-    /// command.
+    /// `progressed_at_ms` is the time when the rollout last made progress or got a command from an
+    /// operator.
+    ///
+    /// Returns `None` before the first lease, and in every phase except `Running`. Also returns
+    /// `None` if this cluster had no earlier lease of a kind that the estimate needs.
     pub fn expected_end_ms(&self, expected: &Expected, progressed_at_ms: u64) -> Option<u64> {
         if self.phase() != Phase::Running || !self.nodes.iter().any(NodeState::is_begun) {
             return None;

@@ -19,8 +19,8 @@ use serde::{Deserialize, Serialize};
 use crate::core::plan::pools::pool_of;
 use crate::core::rollout::{NodeState, Phase, Rollout, TransitionError};
 
-/// How often a hook is called in total before the coordinator gives up. This limit applies only
-/// after the rollout has ended, when nothing waits for the hook.
+/// How many times a hook is called before the coordinator gives up. This limit applies only after
+/// the rollout has ended, when nothing waits for the hook.
 const CALLS_AFTER_THE_END: u32 = 60;
 
 /// The hooks for each moment of a rollout.
@@ -314,7 +314,8 @@ impl Rollout {
         }
     }
 
-    /// The result of the rollout, as it is passed to the hooks after a plan.
+    /// The result of the rollout, which the `after-plan` hooks get. `None` while there is no result
+    /// yet.
     pub fn outcome(&self) -> Option<&'static str> {
         match self.phase() {
             _ if self.is_raised() => Some("raised"),
@@ -334,8 +335,9 @@ impl Rollout {
         Some(Call { last: last.filter(|run| run.target == hook.target), moment, hook })
     }
 
-    /// The moments `after-node`, `after-pool` and `after-plan` that have come, in this order.
-    /// During and after a rollback, only `after-plan` can be among them.
+    /// The moments for hooks of the kinds `after-node`, `after-pool` and `after-plan` that the
+    /// rollout has reached, in this order. During and after a rollback, the list has no
+    /// `after-node` and no `after-pool`.
     fn ended_moments(&self) -> Vec<Moment> {
         let mut moments = Vec::new();
         if !matches!(self.phase(), Phase::RollingBack | Phase::RolledBack) {
@@ -398,9 +400,9 @@ impl Rollout {
         }
     }
 
-    /// Marks hooks that an operator has just added as done if their moment has already passed. So
-    /// new hooks are called only at later moments. `before` is the rollout before the operator's
-    /// change.
+    /// Marks each hook that an operator has just added as done, if the rollout has already passed
+    /// the moment for that hook. So new hooks are called only at later moments. `before` is the
+    /// rollout before the operator's change.
     pub(super) fn settle_what_was_passed(&mut self, before: &Self) {
         let begun = before.nodes().filter(|(_, state)| state.is_begun());
         let mut passed: Vec<Moment> = begun.flat_map(|(planned, _)| begun_moments(planned)).collect();

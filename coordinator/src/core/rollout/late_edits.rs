@@ -1,9 +1,9 @@
 //! Settings that an operator changes on a node after the rollout has started and before the node is
 //! upgraded.
 //!
-//! The plan lists the settings that an upgrade does not keep, and the gate `drift` refuses to lose
-//! them. Both miss changes that an operator makes later. So the rollout remembers the state of the
-//! files at its start.
+//! The plan lists the settings that an upgrade does not keep, and the gate `drift` refuses a plan
+//! that would lose them. Neither the plan nor the gate sees changes that an operator makes later.
+//! So the rollout remembers the state of the files at its start.
 
 use std::sync::Arc;
 
@@ -20,8 +20,9 @@ const ADDONS_LAST: u16 = 28;
 
 impl Rollout {
     /// Remembers the present state of the files that kubeadm overwrites. `earlier` is the rollout
-    /// to the previous stop of the path, if there is one. Changes that were made after the start of
-    /// `earlier` still count as new, because no operator has seen them.
+    /// to the previous stop of the path, if there is one. Settings that were changed after the
+    /// start of `earlier` also count as changed in this rollout, because no operator has seen them
+    /// in a plan.
     #[must_use]
     pub fn knowing_files(self, report: &ClusterReport, earlier: Option<&Self>) -> Self {
         let known = |planned: &PlannedNode| {

@@ -41,7 +41,8 @@ impl Rollout {
         left
     }
 
-    /// Describes the incomplete nodes, with one text for each [`Half`].
+    /// Describes the incomplete nodes, with one text for each way in which a node can be incomplete
+    /// ([`Half`]).
     fn half_done(&self) -> impl Iterator<Item = String> {
         let target = self.plan.to_version;
         [Half::Emptied, Half::NotDrained, Half::GoingBack, Half::Begun].into_iter().filter_map(move |half| {

@@ -55,8 +55,8 @@ impl Rollout {
         parts().any(|part| part == (Part::Join, true)) && parts().any(|part| part == (Part::End, false))
     }
 
-    /// Whether this node waits for a retry in which its pods move to machines that joined. False
-    /// after the node has started to leave the cluster.
+    /// Whether this node waits for a retry of its drain, which moves its pods to machines that
+    /// joined. False if the node has started a step that nothing can undo.
     pub fn goes_on_again(&self, node: &NodeName) -> bool {
         let Some((planned, state @ NodeState::ToRetry { .. })) = self.node(node) else { return false };
         matches!(planned.part(), Part::Empty | Part::Leave) && final_step(planned, state).is_none()

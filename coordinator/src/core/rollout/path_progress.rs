@@ -166,9 +166,9 @@ impl Stop {
         })
     }
 
-    /// Whether the new plan `now` differs from the plan that was made in advance for this stop only
-    /// because the nodes in `gone` are missing. A later plan uses the policy of the plan before it,
-    /// so only the parts about nodes can differ.
+    /// Compares the new plan `now` with the plan that was made in advance for this stop. Returns
+    /// true if the only difference is that `now` lacks the nodes in `gone`. The policies are not
+    /// compared, because each plan of a path uses the policy of the plan before it.
     fn is_but_for(&self, gone: &BTreeSet<NodeName>, now: &Plan) -> bool {
         let left = self.nodes.iter().filter(|node| !gone.contains(&node.name));
         self.from_version == now.from_version

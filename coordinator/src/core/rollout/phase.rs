@@ -103,8 +103,8 @@ impl Rollout {
         }
     }
 
-    /// The phase `Halted` if some nodes were rolled back and others are upgraded. Then an operator
-    /// must decide how to continue.
+    /// The phase `Halted` if some nodes were rolled back and others are upgraded, or if only nodes
+    /// that could not be drained are left. Then an operator must decide how to continue.
     fn stands_apart(&self) -> Option<Phase> {
         let by_a_word = |name: &NodeName| !self.quarantined.contains_key(name);
         let back = self.nodes().find(|(node, state)| state.is_rolled_back() && by_a_word(&node.name));

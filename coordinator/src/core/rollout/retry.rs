@@ -7,7 +7,8 @@ use super::reversal::is_replaced;
 use super::{NodeState, Rollout, TransitionError};
 
 impl Rollout {
-    /// Lets a node continue that failed, was rolled back, or has returned to the cluster.
+    /// Lets the rollout continue with a node that failed, was rolled back, or has returned to the
+    /// cluster.
     pub(super) fn retry(&mut self, node: &NodeName) -> Result<(), TransitionError> {
         self.refuse_final()?;
         let (planned, state) = self.node(node).ok_or_else(|| self.unknown(node))?;

@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn etcd_minor_upgrade_blocks_rollback_of_control_planes_only() {
+    fn upgrade_of_the_etcd_minor_prevents_the_rollback_of_control_planes_but_not_of_workers() {
         let moved_on = |from, to, node: usize, step| {
             let plan = plan(from, to, &WHOLE);
             let node = &plan.nodes[node];

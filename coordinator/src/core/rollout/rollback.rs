@@ -10,9 +10,9 @@ use crate::core::lists::counted;
 use crate::core::plan::membership::Membership;
 use crate::core::plan::sequence::is_for_external_etcd;
 
-/// The limits for the stored text about the failures that made the policy start a rollback: the
-/// total number of characters, and the number of nodes. There may be hundreds of failures, and the
-/// history has all of them in full.
+/// Limits the stored text about the failures that caused an automatic rollback. The first number is
+/// the total of characters, and the second is the number of nodes that the text names. There may be
+/// hundreds of failures, and the history has all of them in full.
 const ANSWERED: (usize, usize) = (2000, 3);
 
 /// Why a rollback cannot be ordered a second time.
@@ -195,7 +195,8 @@ pub(super) fn not_to_roll_back(node: Option<&NodeName>, why: String) -> Transiti
     TransitionError::NotToRollBack { what, why }
 }
 
-/// Joins the first failures, shortened to equal lengths, and adds the number of the others.
+/// Joins the messages of the first few failures into one text, and adds the number of the other
+/// failures. All messages are cut off at the same maximum length.
 pub(super) fn in_short(failures: &[String]) -> String {
     let (room, most) = ANSWERED;
     let share = room / failures.len().clamp(1, most);

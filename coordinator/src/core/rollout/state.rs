@@ -58,8 +58,8 @@ pub struct Rollout {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub document: Option<String>,
     /// The files that kubeadm overwrites on each node, as they were when the rollout started. A
-    /// node is missing if its agent did not report them, or if an operator has accepted that later
-    /// changes are lost.
+    /// node has no entry if its agent did not report the files. Its entry is removed when an
+    /// operator accepts that the node's upgrade loses later changes to these files.
     #[serde(default)]
     pub known_files: Arc<BTreeMap<NodeName, RewrittenFiles>>,
 }
@@ -102,8 +102,8 @@ pub enum NodeState {
         /// The purpose of the lease.
         purpose: Purpose,
         /// The files that kubeadm overwrites, as the coordinator knew them when it granted the
-        /// lease. The agent refuses to lose settings that were changed later. If no files are
-        /// given, the agent does not check this.
+        /// lease. The agent refuses the upgrade if it would lose settings that were changed after
+        /// that moment. If no files are given, the agent does not check this.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         files_before: RewrittenFiles,
     },

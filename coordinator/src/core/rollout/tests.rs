@@ -324,7 +324,7 @@ fn rollback_is_not_complete_while_a_node_waits_for_a_retry() {
 
 // Invariant: BACK-1
 #[test]
-fn retry_after_a_failed_rollback_rolls_the_node_back_before_the_remaining_ones() {
+fn retry_of_a_node_whose_rollback_failed_rolls_it_back_before_the_remaining_nodes() {
     let leased = after(&failed_in_the_middle(), &[ROLL_BACK_ALL, granted_back("n1", 3)]);
     let revoked = Event::HolderDismissed { node: name("n1"), token: FencingToken(3), at_ms: 9 };
     for failure in [ended("n1", 3, Some("no files")), revoked] {
@@ -402,7 +402,7 @@ fn refused_rollback_recommends_a_pause_only_if_the_rollout_can_be_paused() {
 }
 
 #[test]
-fn second_rollback_is_refused_while_the_first_one_waits_or_after_it_has_ended() {
+fn rollback_is_refused_if_it_was_already_ordered_or_the_node_is_already_rolled_back() {
     let ordered = after(&failed_in_the_middle(), &[ROLL_BACK_ALL]);
     let back = after(&ordered, &[granted_back("n1", 3), ended("n1", 3, None)]);
     for (rollout, event, words) in [
@@ -424,7 +424,7 @@ fn node_that_holds_a_lease_or_is_not_in_the_plan_cannot_be_retried() {
 
 // Invariant: BACK-1
 #[test]
-fn node_whose_lease_the_store_lacks_is_upgraded_again_or_rolled_back() {
+fn node_that_reports_a_lease_unknown_to_the_store_is_upgraded_again_or_rolled_back() {
     let lost = after(&ready(2), &[granted("n0", 1), found("n1", 3)]);
     let raised = after(&lost, &[ended("n0", 1, None)]);
     assert_eq!(orders(&raised), [grant("n1", Purpose::Raise)]);

@@ -195,8 +195,8 @@ impl fmt::Display for Window {
 }
 
 impl Window {
-    /// The period that the window opens on this day; `None` if the window does not open then, or if
-    /// a clock change removes the whole period.
+    /// The period that starts when the window opens on this day. `None` if the window does not open
+    /// on this day, or if a clock change removes the whole period.
     fn opening_on(&self, day: DateTime) -> Option<Opening> {
         if !self.days.iter().any(|open| open.is_of(day)) {
             return None;

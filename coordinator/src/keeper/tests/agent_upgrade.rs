@@ -1,5 +1,4 @@
-//! Tests what must wait until an upgraded agent has connected again: leases, and upgrades of other
-//! agents.
+//! Tests that leases and upgrades of other agents wait until an upgraded agent has connected again.
 
 use super::*;
 

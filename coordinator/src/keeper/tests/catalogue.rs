@@ -109,7 +109,7 @@ fn fetched_catalogue_is_used_only_if_its_checksum_matches() {
 }
 
 #[test]
-fn changed_catalogue_applies_to_new_and_earlier_plans() {
+fn change_of_the_catalogue_affects_new_plans_and_plans_that_are_not_applied_yet() {
     let coordinator = Coordinator::new().keeping_a_catalogue(BOTH);
     let _agents = coordinator.connect_all();
     let path = coordinator.plan();

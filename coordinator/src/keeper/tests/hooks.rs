@@ -103,7 +103,7 @@ fn start_of_a_hook_is_stored_before_the_call() {
 }
 
 #[test]
-fn paused_rollout_calls_hooks_after_a_node_upgrade_but_not_before_the_next_one() {
+fn paused_rollout_calls_the_after_node_hook_but_not_the_before_node_hook_of_the_next_node() {
     let (coordinator, agents) = ready(before_and_after());
     coordinator.calls("the hook before before cp1", None);
     coordinator.order(&Order::Pause);

@@ -81,7 +81,7 @@ fn lease_of_a_worker_waits_for_a_report_about_the_files_that_kubeadm_overwrites(
 
 // Invariant: HOLD-7
 #[test]
-fn silent_worker_gets_its_lease_after_a_minute_based_on_its_earlier_report() {
+fn worker_that_does_not_report_its_files_within_a_minute_gets_a_lease_with_its_earlier_files() {
     let (coordinator, mut agents) = reporting();
     for token in 1..=3 {
         report_file(&coordinator, &agents, &[]);

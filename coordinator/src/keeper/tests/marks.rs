@@ -3,7 +3,8 @@
 use super::*;
 
 impl Agent {
-    /// All orders to update the taint since the last call.
+    /// The orders to update the taint that the agent has received since the last call of this
+    /// function.
     fn marks(&mut self) -> Vec<v1::MarkNodes> {
         let mark = |told| if let Told::MarkNodes(mark) = told { Some(mark) } else { None };
         self.received().into_iter().filter_map(mark).collect()

@@ -171,8 +171,9 @@ impl Journey {
     }
 }
 
-/// A number of checks after which the keeper no longer waits for the next stop. The checks take
-/// long enough, because the clock advances by a second whenever it is read.
+/// After this many regular checks, the keeper stops waiting for the next stop and halts the path.
+/// Enough time passes during these checks, because the test's clock advances by a second whenever
+/// it is read.
 pub(super) const TOO_LONG: usize = 400;
 
 #[test]

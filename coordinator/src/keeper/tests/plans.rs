@@ -65,7 +65,7 @@ fn deleted_and_recreated_upgrade_plan_counts_as_a_new_one() {
 
 // Invariant: PLAN-2
 #[test]
-fn document_waits_for_the_active_rollout_and_does_not_count_as_started() {
+fn document_is_refused_during_an_active_rollout_and_is_not_recorded_as_started() {
     let coordinator = Coordinator::new();
     let _agents = coordinator.connect_all();
     let path = coordinator.plan();

@@ -36,7 +36,8 @@ pub struct Machine {
 impl Machine {
     /// The room for pods after the machine has joined in this role: the machine's resources minus
     /// what the kubelet reserves by default, and minus the requests of pods that no drain moves.
-    /// These requests are a guess: the largest ones on any node that leaves (`goers`).
+    /// The requests of these pods are not known yet, so the forecast takes the largest such
+    /// requests on any node that leaves (`goers`).
     ///
     /// A new control plane gets the taints of the control plane that it replaces. If the old one
     /// has no taint, the new one still gets an unknown taint, because kubeadm sets one.

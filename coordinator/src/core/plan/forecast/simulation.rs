@@ -155,9 +155,9 @@ impl<'a> Simulation<'a> {
         met
     }
 
-    /// Drains a node that stays cordoned, and returns what happens. If the drain waits or refuses
-    /// to start, an operator must remove the remaining pods. So these pods also need room
-    /// elsewhere.
+    /// Drains a node that stays cordoned afterwards, and returns what happens during the drain. If
+    /// the drain is blocked or refuses to start, an operator must remove the remaining pods. So the
+    /// simulation moves these pods to other nodes too.
     pub(super) fn empty_for_good(
         &mut self,
         node: &NodeName,
@@ -340,8 +340,8 @@ impl<'a> Simulation<'a> {
         self.count_ready(group, -1);
     }
 
-    /// Starts a pending pod on the most suitable node. If no node is suitable, returns what is
-    /// missing.
+    /// Starts a pending pod on the most suitable node. If no node is suitable, returns the pod's
+    /// group and the reason.
     fn start_again(&mut self, id: usize) -> Option<(&'a PodGroup, Lack)> {
         let pod = self.pods.get_mut(id)?;
         let group = pod.group;
@@ -435,7 +435,7 @@ fn forbidden(group: &PodGroup, policy: &Policy) -> Option<Forbidden> {
     }
 }
 
-/// Adds one pod to the record of what happens to its workload.
+/// Records in `met` that `what` happens to one more pod of this workload.
 fn tell(met: &mut Vec<Met>, group: &PodGroup, what: What) {
     let same = |(workload, _, known): &&mut Met| {
         *workload == group.workload && discriminant(known) == discriminant(&what)

@@ -144,7 +144,7 @@ fn forcibly_deleted_pod_also_needs_room_elsewhere() {
 }
 
 #[test]
-fn budget_for_one_eviction_lets_pods_move_one_by_one() {
+fn disruption_budget_that_allows_one_eviction_lets_pods_move_one_by_one() {
     let pods = PodGroup { budgets: vec![0], ..shop(&["w1", "w1", "w1"]) };
     assert_eq!(findings(&on_two_workers(vec![budget(3, 2)], vec![pods])), []);
 }
@@ -185,7 +185,7 @@ fn pods_cannot_move_to_a_node_that_is_drained_at_the_same_time() {
 }
 
 #[test]
-fn pod_with_two_budgets_always_blocks_the_drain() {
+fn pod_that_two_disruption_budgets_select_always_blocks_the_drain() {
     let pods = PodGroup { budgets: vec![0, 1], ..shop(&["w1", "w2"]) };
     let other = Budget { name: "default/all".to_owned(), ..budget(2, 0) };
     let workloads = on_two_workers(vec![budget(2, 0), other], vec![pods]);
@@ -276,7 +276,7 @@ fn unready_pod_with_two_budgets_also_blocks_the_drain() {
 }
 
 #[test]
-fn pods_that_must_not_share_a_node_find_no_room_if_every_node_has_one() {
+fn pod_with_anti_affinity_finds_no_room_if_every_other_node_runs_a_pod_of_its_workload() {
     let apart = PodGroup { apart: true, ..shop(&["w1", "w2", "w3"]) };
     let workloads = Workloads { nodes: workers(3), pods: vec![apart], ..Workloads::default() };
     let found = forecast(&path(&["w1", "w2", "w3"]), &workloads).findings;

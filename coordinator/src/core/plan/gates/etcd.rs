@@ -198,9 +198,9 @@ pub(in crate::core::plan) fn has_external_etcd(cluster: &ControlPlaneReport) -> 
     cluster.etcd_members == 0 && unasked(cluster).is_none()
 }
 
-/// Checks what a control plane reports about the etcd members. `what` and `problem` are the same
-/// as for [`Finding::of`]. Returns `None` for an external etcd, because the gate `external-etcd`
-/// refuses it.
+/// Checks what a control plane reports about the etcd members. `problem` returns what is wrong with
+/// them. If their state is unknown, the finding says "it is unknown …", followed by `what`. Returns
+/// `None` for an external etcd, because the gate `external-etcd` refuses it.
 fn check(
     cluster: &ControlPlaneReport,
     what: &str,

@@ -1,10 +1,12 @@
 //! Gates for the version skew between kubelets and API servers.
 //!
 //! kubeadm is stricter than Kubernetes: before 1.29 it upgrades no control plane while a kubelet is
-//! more than one minor behind. Kubelets that connect to the API servers through a load balancer are
-//! checked only before an upgrade to 1.31, which is known to break them. Before 1.33, kubeadm makes
-//! every kubelet use the load balancer. If every upgrade were checked, the gate would always be
-//! closed, and operators would ignore it.
+//! more than one minor behind.
+//!
+//! A kubelet that connects through a load balancer can reach an API server that is older than the
+//! kubelet. A gate checks for this only before an upgrade to 1.31, which is known to break such
+//! kubelets. Before 1.33, kubeadm makes every kubelet use the load balancer. So if the gate checked
+//! every upgrade, it would always be closed, and operators would ignore it.
 
 use liftlock_proto::version::KubernetesVersion;
 
@@ -95,8 +97,8 @@ fn kubernetes_allows(kubelet: KubernetesVersion) -> u16 {
 }
 
 /// How many minors a kubelet can be behind when kubeadm upgrades the control plane to this version:
-/// three from 1.29 on, one before (`detectTooOldKubelets` in kubeadm's `phases/upgrade/policy.go`;
-/// <https://github.com/kubernetes/kubernetes/pull/120825>).
+/// three minors from 1.29 on, and one minor in earlier versions (`detectTooOldKubelets` in
+/// kubeadm's `phases/upgrade/policy.go`; <https://github.com/kubernetes/kubernetes/pull/120825>).
 fn kubeadm_allows(target: KubernetesVersion) -> u16 {
     if target.minor >= 29 { 3 } else { 1 }
 }

@@ -78,8 +78,8 @@ pub enum When {
     /// Before the rollout starts and before each lease that upgrades a node, because the condition
     /// can change and recover during the rollout.
     Between,
-    /// Like `Between`, but only before workers. The condition does not matter while control planes
-    /// are upgraded.
+    /// Before the rollout starts and before each lease that upgrades a worker. The condition does
+    /// not matter while control planes are upgraded.
     BeforeWorkers,
 }
 
@@ -101,13 +101,13 @@ enum Look {
     /// What agents report about their machines and about the cluster. The result is unknown until a
     /// control plane has reported.
     Cluster(fn(&Situation<'_>, &ControlPlaneReport) -> Vec<Finding>),
-    /// Like `Cluster`, for a gate that has at most one finding.
+    /// The gate checks the reports about the machines and the cluster, and has at most one finding.
     Once(fn(&Situation<'_>, &ControlPlaneReport) -> Option<Finding>),
-    /// Like `Cluster`, for a gate that checks each node.
+    /// The gate checks each node separately. Like `Cluster`, it needs a control plane's report.
     Nodes(fn(&Situation<'_>, &Candidate<'_>) -> Option<Finding>),
-    /// Like `Cluster`, for a gate that also depends on the plan's policy.
+    /// The gate also checks the plan's policy. Like `Cluster`, it needs a control plane's report.
     Plan(fn(&Situation<'_>, &Policy) -> Vec<Finding>),
-    /// Nothing. Other code checks the condition.
+    /// The gate checks nothing itself. Other code checks its condition.
     Elsewhere,
 }
 
@@ -122,8 +122,8 @@ pub struct Finding {
     /// Why the gate could not find out whether there is a problem; `None` if the gate found a
     /// problem.
     pub unread: Option<String>,
-    /// Whether the upgrade certainly fails because of this problem. Then no operator can accept it,
-    /// even if the gate allows this.
+    /// Whether the upgrade certainly fails because of this problem. Then no operator can accept the
+    /// finding, even if the gate's other findings can be accepted.
     pub fatal: bool,
 }
 
@@ -139,7 +139,8 @@ impl Finding {
         Self::because(format!("it is unknown {what}"), why)
     }
 
-    /// Makes a finding whose cause may also prevent the checks of other gates.
+    /// Makes a finding with this message, and records its `cause`. If the same cause prevents the
+    /// checks of other gates, these gates do not explain it again.
     fn because(message: String, cause: &str) -> Self {
         Self { node: None, message, unread: Some(cause.to_owned()), fatal: false }
     }
@@ -171,8 +172,8 @@ impl Candidate<'_> {
     }
 }
 
-/// The reasons why gates could not be checked, each with the gate whose refusal contains the
-/// reason.
+/// The reasons why gates could not be checked. Each reason is stored with the gate whose refusal
+/// explains it, so that later refusals can refer to that gate.
 pub type Causes = BTreeMap<String, &'static str>;
 
 /// The possible results of a gate, the best first.
@@ -293,11 +294,13 @@ impl Gate {
         }
     }
 
-    /// Makes refusals of a plan from the findings of this gate, including those that the operator
-    /// accepted. If several nodes have the same problem, they share one refusal. If another gate
-    /// has already reported why this gate cannot be checked, the refusal only refers to the other
-    /// gate. There is no refusal if an unreadable file prevents the check, because another gate
-    /// already tells the operator to repair the file.
+    /// Turns the findings of this gate into refusals of a plan, including the findings that the
+    /// operator accepted. Nodes with the same problem share one refusal.
+    ///
+    /// A problem can prevent the checks of several gates. If another gate has already reported that
+    /// problem, the refusal only refers to the other gate. If that problem is an unreadable file,
+    /// there is no refusal, because the gate `unreadable-file` tells the operator to repair the
+    /// file.
     pub fn refusals(&self, situation: &Situation<'_>, policy: &Policy, causes: &mut Causes) -> Vec<Refusal> {
         let findings = self.findings(situation, policy).into_iter();
         let findings = findings.filter(|finding| !self.awaits_repair(finding, causes));
@@ -342,8 +345,8 @@ impl Gate {
         }
     }
 
-    /// Returns the same as [`Self::refusals`] if the gate needs no report about the cluster, and
-    /// nothing otherwise.
+    /// The gate's refusals (see [`Self::refusals`]), if the gate can be checked without a control
+    /// plane's report about the cluster. For every other gate the list is empty.
     pub fn on_machines(
         &self,
         situation: &Situation<'_>,

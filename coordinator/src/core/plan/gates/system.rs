@@ -6,9 +6,10 @@ use super::{Consent, Finding, Gate, Look, When};
 use crate::core::cluster::{Replicas, Workload};
 use crate::core::lists::listed_if_any;
 
-/// The last minor whose kubeadm waits for a `CoreDNS` pod, without a message, until its time limit
-/// (seen on a real cluster). After the wait it removes kube-dns, which later versions no longer
-/// know (<https://github.com/kubernetes/kubernetes/pull/99646>).
+/// The last minor whose kubeadm waits for a ready `CoreDNS` pod. If no pod is ready, kubeadm prints
+/// nothing and waits until its time limit (seen on a real cluster). kubeadm waits so that it can
+/// then remove kube-dns. Later versions no longer support kube-dns
+/// (<https://github.com/kubernetes/kubernetes/pull/99646>).
 const LAST_TO_WAIT_FOR_COREDNS: u16 = 20;
 
 /// Refuses an upgrade while no `CoreDNS` pod is ready. Without `CoreDNS`, pods cannot find Services

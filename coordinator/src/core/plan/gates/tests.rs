@@ -252,7 +252,7 @@ fn release_that_no_repository_offers_causes_one_refusal_for_all_nodes() {
 }
 
 #[test]
-fn advice_names_the_repository_of_a_minor_only_if_the_node_lacks_it() {
+fn refusal_advises_adding_the_repository_of_a_minor_only_if_the_node_lacks_that_repository() {
     let (mut report, mut target) = (cluster_at(30), version(31));
     target.patch = 9;
     let refusals = make_plan(&report, target, &Policy::default()).unwrap_err();
@@ -371,7 +371,7 @@ fn outage_of_the_only_api_server_must_be_accepted_even_if_etcd_is_external() {
 }
 
 #[test]
-fn unready_coredns_can_be_accepted_except_with_an_old_kubeadm() {
+fn operator_can_accept_that_coredns_is_not_ready_unless_an_old_kubeadm_would_wait_for_it() {
     let down = |minor| {
         let mut report = cluster_at(minor);
         report.report_mut().dns = Ok(Some(Replicas { wanted: 2, ready: 0 }));

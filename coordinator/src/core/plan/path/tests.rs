@@ -200,7 +200,7 @@ fn difference_between_a_new_plan_and_the_planned_stop_is_described() {
 }
 
 #[test]
-fn deleted_node_does_not_change_the_next_stop() {
+fn plan_of_the_next_stop_counts_as_unchanged_if_it_only_lacks_a_deleted_node() {
     let ahead = Stop::of(&path(&report(3, 3, minor(19, 7)), minor(20, 7)).first);
     let without_w3 = path(&report(3, 2, minor(19, 7)), minor(20, 7)).first;
     let gone = |node: &str| BTreeSet::from([name(node)]);
@@ -362,7 +362,7 @@ fn on_the_way(report: &ClusterReport, target: KubernetesVersion, gate: &str) -> 
 }
 
 #[test]
-fn closed_gates_are_those_that_refuse_the_plan() {
+fn gates_that_are_listed_as_closed_are_exactly_the_gates_that_refuse_the_plan() {
     let sound = report(3, 2, minor(30, 7));
     let (mut unreported, mut annotated) = (sound.clone(), sound.clone());
     unreported.cluster = None;
@@ -419,7 +419,7 @@ fn worker_that_skips_stops_is_checked_for_the_removals_of_every_minor() {
 }
 
 #[test]
-fn old_etcd_blocks_a_single_plan_but_a_path_upgrades_it_first() {
+fn too_old_etcd_is_refused_in_a_single_plan_but_not_in_a_path_that_upgrades_etcd_first() {
     let mut report = report(3, 2, minor(33, 7));
     report.run_etcd("3.5.12");
     assert!(make_path(&report, minor(34, 2), &Policy::default(), &OPEN).is_ok());

@@ -154,7 +154,7 @@ fn nodes_that_run_the_target_version_are_left_out_of_the_plan() {
 }
 
 #[test]
-fn some_unready_coredns_pods_can_be_accepted_but_old_kubeadm_needs_a_ready_one() {
+fn operator_can_accept_unready_coredns_pods_but_an_old_kubeadm_needs_at_least_one_ready_pod() {
     let with = |dns| {
         let mut report = report(3, 2);
         report.report_mut().dns = Ok(dns);

@@ -88,7 +88,7 @@ fn worker_that_two_pools_select_belongs_to_the_first() {
 }
 
 #[test]
-fn pool_uses_the_general_settings_as_defaults() {
+fn pool_uses_the_settings_for_all_workers_unless_it_has_its_own() {
     let canary = Some(Canary { nodes: 1, soak_seconds: 60 });
     let none = Some(Canary { nodes: 0, soak_seconds: 0 });
     let gpu = Pool { max_unavailable: Some(Share::Percent(50)), canary: none, ..pool("gpu", "kind=gpu") };

@@ -322,9 +322,9 @@ pub fn closed_before(
     })
 }
 
-/// Why etcd does not allow a member to be added or removed now. A dead member that this plan
-/// removes blocks only machines that join. If a machine joined first, the dead member and the new
-/// member would both count for the quorum.
+/// Why etcd does not allow a member to be added or removed now. If this plan removes a dead member,
+/// only the machines that join must wait because of that member. They wait because etcd would
+/// otherwise count both the dead member and the new member for its quorum.
 fn etcd_closed(
     cluster: &ControlPlaneReport,
     plan: &Plan,
@@ -365,9 +365,9 @@ fn servers_closed(report: &ClusterReport, planned: &PlannedNode, membership: &Me
     })
 }
 
-/// Why a node cannot be drained now: a machine that joined does not take its pods. This check also
-/// applies to a node that is retried. The other checks of [`closed_before`] do not, because the
-/// node itself may cause the problems that they find.
+/// Why a node cannot be drained now: a machine that joined cannot take the node's pods. This is the
+/// only check for a node that is retried. The other checks of [`closed_before`] are skipped then,
+/// because the failed node itself may cause the problems that they find.
 pub fn closed_again(
     report: &ClusterReport,
     planned: &PlannedNode,

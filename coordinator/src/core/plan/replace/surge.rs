@@ -102,9 +102,9 @@ fn to_replace(report: &ClusterReport, version: KubernetesVersion, workers: &Work
     old.into_iter().map(|node| node.name.clone()).collect()
 }
 
-/// The machines that replace the workers in `old`, in order: those that the policy names. If it
-/// names none, these are the available machines in the order of their names, at most one for each
-/// worker.
+/// The machines that replace the workers in `old`, in order. These are the machines that the policy
+/// names. If the policy names none, the available machines are used in the order of their names, at
+/// most one for each worker.
 fn machines(
     report: &ClusterReport,
     old: &[NodeName],
@@ -216,7 +216,8 @@ pub fn plan(
     seal(version, version, nodes(report, version, turn, role, actor, policy), policy, Vec::new())
 }
 
-/// The role of the nodes that leave, which is also the role of the machines that join.
+/// The role of the nodes that leave the cluster (`going`). The machines that replace them get the
+/// same role.
 fn role(report: &ClusterReport, going: &[NodeName]) -> Role {
     let any = going.iter().any(|name| report.nodes.get(name).is_some_and(NodeReport::is_control_plane));
     if any { Role::ControlPlane } else { Role::Worker }
@@ -261,7 +262,8 @@ fn nodes(
     nodes
 }
 
-/// Why this node cannot leave, if there is a reason. A node must drain and reset itself.
+/// Why this node cannot leave the cluster; `None` if it can. Its Node must exist, and its agent
+/// must be connected, because the agent drains and resets the node.
 fn cannot_leave(report: &ClusterReport, name: &NodeName) -> Option<Refusal> {
     if report.object(name).is_none() {
         return Some(refusal!("no-such-node", "the cluster has no Node {name}: see `liftlock nodes`"));

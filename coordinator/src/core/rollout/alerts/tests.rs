@@ -47,7 +47,7 @@ fn alert_about_liftlock_itself_never_delays_the_rollout() {
 }
 
 #[test]
-fn alert_delays_the_rollout_unless_filtered_or_of_severity_none() {
+fn alert_delays_the_rollout_unless_a_filter_excludes_it_or_its_severity_is_none() {
     let watchdog = alert(&[("alertname", "Watchdog"), ("severity", "none")]);
     let warning = alert(&[("alertname", "NodeNotReady"), ("severity", "warning"), ("team", "infra")]);
     let all = Ok(vec![watchdog, warning.clone()]);

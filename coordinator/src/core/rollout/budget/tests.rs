@@ -88,7 +88,7 @@ fn workers_get_leases_one_at_a_time_by_default() {
 }
 
 #[test]
-fn disconnected_worker_blocks_no_other_while_max_unavailable_is_not_reached() {
+fn disconnected_worker_does_not_delay_the_next_worker_if_max_unavailable_allows_both() {
     let start = pooled(&["w1@w", "w2@w", "w3@w"], vec![pool("w", 2)], 0);
     let others = [name("w2"), name("w3")].into();
     let grant = |node| Decision::Grant { node: name(node), purpose: Purpose::Raise };

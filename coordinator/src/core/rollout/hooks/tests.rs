@@ -42,7 +42,7 @@ fn calls_well(rollout: &Rollout, call: &Call) -> Rollout {
     after(rollout, &[began(call), called(call, None)])
 }
 
-/// Calls every hook that this node waits for, and returns the calls.
+/// Calls every hook that must succeed before this node gets its lease, and returns the calls.
 fn clear_the_way(mut rollout: Rollout, node: &str) -> (Rollout, Vec<String>) {
     let mut said = Vec::new();
     while let Some(call) = rollout.hook_in_the_way(&name(node)) {
@@ -141,7 +141,7 @@ fn retries_and_rollbacks_do_not_wait_for_hooks() {
 }
 
 #[test]
-fn hook_after_the_upgrade_of_the_cluster_is_called_only_if_a_node_had_a_lease() {
+fn after_plan_hook_is_called_after_an_abort_unless_the_rollout_had_done_nothing() {
     let hooks = Hooks { after_plan: vec![named("ap")], ..Hooks::default() };
     let untouched = ready(hooks.clone()).after(&Event::Aborted { at_ms: 9 }).unwrap();
     assert_eq!((untouched.phase(), untouched.hook_after()), (Phase::Aborted, None));
@@ -227,8 +227,9 @@ fn moment_of_a_hook_can_be_parsed_from_its_store_key() {
 
 proptest! {
     // Invariant: HOOK-1
-    /// Whatever hooks answer, and however often the coordinator is interrupted, a node gets its
-    /// lease only after every hook before it has succeeded. No successful hook is called again.
+    /// A node gets its lease only after all hooks before its upgrade have succeeded, and no
+    /// successful hook is called again. This holds for any results of the hooks and any number of
+    /// interruptions of the coordinator.
     #[test]
     fn no_hook_is_skipped_and_none_is_called_again_after_a_success(
         answers in proptest::collection::vec(0..3u8, 0..60)

@@ -40,7 +40,7 @@ fn skipped_worker_can_be_retried_and_its_rollout_can_be_aborted() {
 
 // Invariant: DRAIN-2
 #[test]
-fn blocked_drain_skips_no_control_plane_and_no_node_after_an_abort() {
+fn node_with_a_blocked_drain_is_not_skipped_if_it_is_a_control_plane_or_the_rollout_was_aborted() {
     let held = after(&ready(2), &[granted("n0", 1)]);
     let first = after(&held, &[blocked("n0", 1)]);
     assert!(matches!(first.phase(), Phase::Halted { .. }) && first.quarantined.is_empty());

@@ -95,7 +95,7 @@ fn pods_move_only_once_and_only_to_machines_that_joined() {
 }
 
 #[test]
-fn room_of_a_machine_excludes_daemon_sets_and_the_kubelets_reserve() {
+fn room_for_pods_on_a_new_machine_excludes_daemon_set_pods_and_reserved_memory() {
     let agents = Requests { cpu_m: 250, memory_bytes: GIB, pods: 3 };
     let more = Requests { cpu_m: 100, memory_bytes: 2 * GIB, pods: 2 };
     let goers = [Room { unmoved: agents, ..ENDLESS }, Room { unmoved: more, ..ENDLESS }];
@@ -145,7 +145,7 @@ fn forecast_assumes_that_a_new_node_lacks_labels_set_by_operators() {
 
 // Invariant: FORECAST-2
 #[test]
-fn pods_bound_to_a_removed_node_wait_for_a_node_of_that_name() {
+fn pods_that_are_bound_to_a_removed_node_stay_pending_until_a_node_of_that_name_joins() {
     let bound = PodGroup { only_on: Some([node("w1")].into()), ..shop(&["w1"]) };
     let other = PodGroup { workload: "Deployment default/cart".to_owned(), ..shop(&["w2", "w2"]) };
     let workloads = cluster(2, &[("n1", 4), ("w1", 4)], vec![bound, other]);

@@ -60,7 +60,7 @@ fn path_includes_an_etcd_upgrade_that_only_a_later_stop_needs() {
 }
 
 #[test]
-fn etcd_before_3_6_11_is_upgraded_before_kubernetes_1_37() {
+fn etcd_older_than_3_6_11_is_upgraded_before_the_upgrade_to_kubernetes_1_37() {
     let policy = accepting(&["unknown-minor"]);
     let to_1_37 = |etcd| {
         let mut report = with_etcd(minor(36, 7), etcd);
@@ -81,7 +81,7 @@ fn external_etcd_is_refused_unless_accepted() {
 }
 
 #[test]
-fn old_agent_cannot_upgrade_etcd() {
+fn etcd_upgrade_is_refused_if_an_agent_is_too_old_to_report_the_pinned_etcd_release() {
     let mut report = with_etcd(minor(33, 7), "3.5.24");
     report.report_mut().findings.etcd_pin = Err(crate::core::cluster::UNSAID.to_owned());
     let against = refusals(&report, minor(34, 2));

@@ -100,7 +100,7 @@ fn dead_worker_is_deleted_after_the_new_one_has_joined() {
 }
 
 #[test]
-fn node_can_be_replaced_with_its_reinstalled_machine_without_accepting_a_gate() {
+fn dead_node_can_be_replaced_by_its_own_reinstalled_machine_without_the_option_accept() {
     let mut report = report();
     dead(&mut report, "cp3");
     let agent = report.agent_mut("cp3");

@@ -57,7 +57,7 @@ fn workers_are_replaced_after_the_control_planes_are_upgraded() {
 }
 
 #[test]
-fn machine_that_left_replaces_the_next_worker() {
+fn machine_that_has_left_the_cluster_joins_again_to_replace_the_next_worker() {
     let path = path(&report(&["n1"]), 31, surge()).unwrap();
     assert_eq!(way(&path)[1..], ["n1 takes the place of w1", "w1 takes the place of w2"]);
 }
@@ -80,7 +80,7 @@ fn named_machines_join_in_the_given_order() {
 }
 
 #[test]
-fn new_path_after_the_control_plane_upgrade_only_replaces_workers() {
+fn path_that_is_planned_after_the_control_planes_are_upgraded_only_replaces_workers() {
     let mut half = report(&["n1"]);
     let whole = path(&half, 31, surge()).unwrap();
     half.run(&["cp1", "cp2", "cp3"], version(31));
