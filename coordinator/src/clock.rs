@@ -5,7 +5,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use jiff::Timestamp;
 
-/// [`SystemClock`] counts the milliseconds of [`Clock::steady_ms`] from this moment.
+/// The moment from which [`SystemClock`] counts the milliseconds that [`Clock::steady_ms`] returns.
 #[expect(clippy::disallowed_methods, reason = "this is the clock that all other code uses")]
 static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
 

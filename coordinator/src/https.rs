@@ -157,8 +157,9 @@ pub(crate) async fn refusal(
     Ok(Some((status, text.lines().next().unwrap_or_default().chars().take(SHOWN).collect())))
 }
 
-/// Parts of the request that must not be shown if the answer repeats them: the path, its longer
-/// parts, and the token.
+/// Lists the parts of a request that may be secrets: the URL's path with its query, each long
+/// segment of these, and the bearer token. They must not be shown if the server repeats them in its
+/// answer.
 fn secrets(request: &Request<String>) -> Vec<String> {
     let path = request.uri().path_and_query().map(PathAndQuery::as_str).unwrap_or_default();
     let parts = path.split(['/', '?', '&', '=']).filter(|part| part.len() >= SECRET);

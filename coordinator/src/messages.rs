@@ -1,4 +1,4 @@
-//! Conversion of the core's types to messages.
+//! Converts the types of `core` to gRPC messages.
 
 use liftlock_proto::blocked::OnBlocked;
 use liftlock_proto::name::{FencingToken, NodeName};
@@ -37,9 +37,9 @@ pub struct Live {
     pub progressed_at_ms: u64,
 }
 
-/// The maximum number of findings in the message for a forecast. Blocked and refused drains do not
-/// count, because the message always contains them. Most gRPC clients accept messages of up to
-/// 4 MiB, and the message also contains the plans.
+/// The maximum number of findings in the gRPC message for a forecast. Findings about blocked and
+/// refused drains are always sent, and do not count towards this limit. The limit exists because
+/// most gRPC clients accept only 4 MiB, and the same message also contains the plans.
 const FINDINGS: usize = 1000;
 
 /// Converts a gate and its result to a message.
@@ -131,8 +131,8 @@ pub fn accepted_orders(orders: AcceptedOrders) -> v1::AcceptedOrders {
     v1::AcceptedOrders { pause, resume, abort, rollback, rollback_of_all }
 }
 
-/// Names the nodes that hold a lease and finish it although the rollout is paused. `None` if no
-/// node holds a lease.
+/// Makes the note for a paused rollout that names the nodes that Liftlock still finishes, because
+/// they hold a lease. `None` if no node holds a lease.
 fn finishes_first(rollout: &Rollout) -> Option<String> {
     let names: Vec<&str> = rollout.leased().map(|(planned, _)| planned.name.as_str()).collect();
     match names.as_slice() {
@@ -229,7 +229,7 @@ fn purpose(state: &NodeState) -> v1::Purpose {
 struct Last {
     lease: Option<Lease>,
     /// The number of the newest step that has started, counted from 0. `None` before the first
-    /// step, and once the node is to be rolled back.
+    /// step, and while the node waits for its rollback or has been rolled back.
     step: Option<u32>,
     ended_at_ms: u64,
     timings: Option<Timings>,
@@ -274,8 +274,8 @@ pub fn refusal(refusal: Refusal) -> v1::Refusal {
     v1::Refusal { rule: rule.to_owned(), message, acceptable }
 }
 
-/// Makes the message with the forecast and the expected duration of a path. If there is no
-/// forecast, `met` is the reason.
+/// Makes the message with the forecast and the expected duration of a path. `met` is the forecast,
+/// or the reason why there is none.
 pub fn forecast(met: Result<Forecast, String>, durations: Durations) -> v1::Forecast {
     let (unknown, Forecast { mut findings, bound_otherwise, .. }) = match met {
         Ok(forecast) if !forecast.unmeasured.is_empty() => (unmeasured(&forecast.unmeasured), forecast),

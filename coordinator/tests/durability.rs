@@ -40,8 +40,9 @@ fn batch(number: u32) -> Batch {
     batch
 }
 
-/// Opens a store and returns a function that commits numbers, so that the child can acknowledge
-/// each one. With the kind `flush-only`, the store relies only on sled's `flush`.
+/// Opens a store and returns a function that commits one number to it. The child process
+/// acknowledges each number after its commit. If `kind` is `flush-only`, the store relies only on
+/// sled's `flush`.
 fn open(kind: &str, folder: &Path) -> Box<dyn Fn(u32)> {
     if kind == "flush-only" {
         let db = sled::Config::new().path(folder).flush_every_ms(None).open().unwrap();
@@ -180,7 +181,8 @@ struct Trace {
     acknowledgements: u32,
     /// All files of the store that were written.
     written: BTreeSet<String>,
-    /// Files of the store that were not synced at an acknowledgement, and how often.
+    /// The files of the store that had unsynced writes when a commit was acknowledged. For each
+    /// file, how often this happened.
     unsynced: BTreeMap<String, u32>,
     dirty: BTreeSet<String>,
 }
@@ -263,7 +265,8 @@ fn note(trace: &mut Trace, store: &Path, number: u64, path: &Path) {
     }
 }
 
-/// The number and the first argument of a system call that starts.
+/// Returns the number and the first argument of the system call that the traced process is
+/// entering.
 #[expect(unsafe_code, reason = "the kernel returns a union")]
 fn entry(call: &libc::ptrace_syscall_info) -> (u64, u64) {
     assert_eq!(call.op, libc::PTRACE_SYSCALL_INFO_ENTRY);
@@ -272,7 +275,7 @@ fn entry(call: &libc::ptrace_syscall_info) -> (u64, u64) {
     (entry.nr, entry.args[0])
 }
 
-/// Whether a system call that ends has succeeded.
+/// Whether the system call from which the traced process is returning has succeeded.
 #[expect(unsafe_code, reason = "the kernel returns a union")]
 fn succeeded(call: &libc::ptrace_syscall_info) -> bool {
     // SAFETY: the kernel fills this arm of the union when `op` says exit.

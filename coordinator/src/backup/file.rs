@@ -1,4 +1,4 @@
-//! The file with a backup: a JSON object, and its SHA-256 on a line of its own.
+//! The format of a backup file: a JSON object, followed by its SHA-256 on a line of its own.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -26,8 +26,8 @@ const FIRST: u64 = 64;
 /// and after them.
 const CHECKSUM: usize = 1 + 64 + 1;
 
-/// Everything that a coordinator needs to continue on another machine. It has no `Debug` form,
-/// because it contains the key of the CA.
+/// Everything that a coordinator needs to continue on another machine. This type does not implement
+/// `Debug`, because it contains the key of the CA.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Backup {
@@ -45,7 +45,7 @@ pub struct Backup {
     records: BTreeMap<String, Box<RawValue>>,
 }
 
-/// The fields that the backups of all versions have.
+/// The fields that every backup has, whichever version of Liftlock has made it.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Head {
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn refusal_of_a_backup_from_a_newer_liftlock_names_its_version() {
+    fn backup_from_a_newer_liftlock_is_refused_with_an_error_that_names_this_version() {
         let newer = "{\"liftlockBackup\":2,\"version\":\"9.1.0\",\"parts\":[]}";
         let text = format!("{newer}{}", checksum(newer.as_bytes()));
         assert_fails(parse(text.as_bytes()), &["Liftlock 9.1.0 has made the backup /backup"]);

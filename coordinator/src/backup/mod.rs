@@ -72,10 +72,10 @@ pub enum BackupError {
         .0.display()
     )]
     Occupied(PathBuf),
-    /// The new store could not be created. The present store is unchanged.
+    /// The restore could not create the new store. The existing store is unchanged.
     #[error("the backup cannot be restored, and nothing was changed: {0}")]
     NotRestored(StoreError),
-    /// The new store could not replace the present one.
+    /// The restore could not replace the existing store with the new one.
     #[error(transparent)]
     Store(#[from] StoreError),
     /// A file cannot be read or written.

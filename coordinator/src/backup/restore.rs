@@ -30,8 +30,8 @@ pub struct Restored {
     pub stopped: Option<Stopped>,
 }
 
-/// Restores the state of a coordinator that does not run. An existing state is replaced only if
-/// `replace` is true, and is then kept in another folder. After an error, the state is unchanged.
+/// Restores the state of a stopped coordinator. An existing state is replaced only if `replace` is
+/// true; the old state is then kept in another folder. After an error, the state is unchanged.
 pub fn restore(
     backup: &Backup,
     state_dir: &Path,
@@ -123,7 +123,8 @@ mod tests {
         Backup::new(5, read_ca(&state_dir.join(CA)).unwrap().unwrap(), None, records).unwrap()
     }
 
-    /// The CA and the highest fencing token, as the next start of the coordinator finds them.
+    /// Returns the CA and the highest fencing token that the coordinator would find in this state
+    /// folder at its next start.
     fn started(state_dir: &Path) -> (String, u64) {
         let store = SledStore::open(&state_dir.join(STORE)).unwrap();
         install_ca(state_dir).unwrap();
@@ -144,7 +145,7 @@ mod tests {
 
     // Invariant: BACKUP-6
     #[test]
-    fn restore_moves_existing_state_away_only_on_request() {
+    fn restore_replaces_an_existing_state_only_on_request_and_keeps_the_old_state() {
         let (old, new) = (coordinator(7), coordinator(3));
         let before = started(new.path());
         let backup = backup_of(old.path());

@@ -1,8 +1,8 @@
 //! Makes the records of an old backup safe to use.
 //!
 //! The cluster may have changed since the backup, and the records do not say how. So a restored
-//! coordinator upgrades no node by itself, and uses no fencing token and no join token that may
-//! have been used since the backup.
+//! coordinator upgrades no node by itself. It also avoids all fencing tokens and join tokens that
+//! may have been used since the backup.
 
 use liftlock_proto::name::FencingToken;
 use liftlock_proto::version::KubernetesVersion;
@@ -13,8 +13,8 @@ use crate::identity::token::TokenRecord;
 use crate::store::records::{Change, Saved};
 use crate::store::{Store, StoreError};
 
-/// How many fencing tokens a restored coordinator skips. No coordinator grants that many leases
-/// between a backup and its restore.
+/// How many fencing tokens a restored coordinator skips, so that it uses no token twice. No
+/// coordinator grants that many leases between a backup and its restore.
 const SKIPPED_TOKENS: u64 = 1_000_000;
 
 /// What happened to a rollout that had not ended when the backup was made. Each variant contains
@@ -23,7 +23,8 @@ const SKIPPED_TOKENS: u64 = 1_000_000;
 pub enum Stopped {
     /// The rollout is paused.
     Paused(KubernetesVersion),
-    /// The rollout was halted already, for example because a node had failed. It is paused, too.
+    /// The rollout was already halted, for example because a node had failed. The restore has also
+    /// paused it.
     Halted(KubernetesVersion),
     /// The restore has ended the rollout, because the rollout was rolling back nodes. If these
     /// nodes have been upgraded since the backup, the rollback would damage them.
@@ -70,8 +71,8 @@ pub(super) fn settle(store: &dyn Store, now_ms: u64) -> Result<Option<Stopped>, 
     Ok(stopped)
 }
 
-/// Pauses a rollout, or ends it if it rolls back nodes, because a rollback cannot be paused. `None`
-/// if the rollout has ended or is ending.
+/// Pauses a rollout that was restored from a backup. A rollback cannot be paused, so a rollout that
+/// rolls back nodes is ended instead. Returns `None` if the rollout has ended or is ending.
 fn stop(rollout: &Rollout, now_ms: u64) -> Option<(Stopped, Rollout)> {
     let version = rollout.plan.to_version;
     if rollout.intent == Intent::Abort {

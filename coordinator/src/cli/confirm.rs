@@ -20,7 +20,7 @@ pub struct ConfirmArgs {
 }
 
 impl ConfirmArgs {
-    /// Fails if the verb has to ask for confirmation, but standard input is not a terminal.
+    /// Fails if the subcommand has to ask for confirmation, but standard input is not a terminal.
     pub fn check(self) -> Result<(), CliError> {
         if self.dry_run || self.yes {
             return Ok(());
@@ -29,18 +29,19 @@ impl ConfirmArgs {
     }
 }
 
-/// Replaces the help of `--dry-run`, so that it says what this verb would change. Returns every
-/// other option as it is.
+/// Replaces the help of `--dry-run`, so that it says what this subcommand would change. Returns
+/// every other option as it is.
 pub fn dry_run_help(option: Arg, help: &'static str) -> Arg {
     if option.get_id() == "dry_run" { option.help(help) } else { option }
 }
 
-/// Whether somebody can answer a question: standard input is a terminal.
+/// Whether standard input is a terminal, so that the user can answer a prompt.
 pub fn can_ask() -> bool {
     io::stdin().is_terminal()
 }
 
-/// Fails if standard input is not a terminal. In the error, `instead` says what to do.
+/// Fails if standard input is not a terminal. The error includes the text `instead`, which tells
+/// the user what to do.
 pub fn can_confirm(instead: &str) -> Result<(), CliError> {
     if can_ask() {
         return Ok(());
@@ -48,7 +49,7 @@ pub fn can_confirm(instead: &str) -> Result<(), CliError> {
     Err(CliError::Usage(format!("cannot ask for confirmation without a terminal: {instead}")))
 }
 
-/// Asks on the terminal. Every answer except `y` and `yes` is a refusal.
+/// Asks for confirmation on the terminal. Fails unless the answer is `y` or `yes`.
 pub async fn confirm(question: String) -> Result<(), CliError> {
     match ask(question).await?.to_ascii_lowercase().as_str() {
         "y" | "yes" => Ok(()),

@@ -113,7 +113,7 @@ impl Found {
     }
 
     /// Fails if the identity's certificate has expired. Call this before you connect, because the
-    /// coordinator would only close the connection, without a reason.
+    /// coordinator would close the connection without giving a reason.
     pub(crate) fn refuse_ended(&self, now_ms: u64) -> Result<(), CliError> {
         let end_ms = self.ends_at_ms()?;
         if now_ms <= end_ms {
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn incomplete_identity_is_refused() {
+    fn identity_folder_with_a_missing_file_is_refused() {
         for missing in [KEY, CA, COORDINATOR] {
             let folder = tempfile::tempdir().unwrap();
             for part in [KEY, CERTIFICATE, CA, COORDINATOR].into_iter().filter(|part| *part != missing) {

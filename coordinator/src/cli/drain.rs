@@ -1,4 +1,4 @@
-//! Options for draining nodes, shared by several verbs.
+//! Options for draining nodes, shared by several subcommands.
 
 use clap::Args;
 use liftlock_proto::plan::Policy;

@@ -17,13 +17,14 @@ use crate::document::DocumentError;
 use crate::identity::files::FileError;
 use crate::serve::ServeError;
 
-/// Why a verb failed.
+/// Why a subcommand failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CliError {
     /// The command line or the request is invalid.
     #[error("{0}")]
     Usage(String),
-    /// There is no identity in these folders. Each folder has the reason why it was skipped.
+    /// None of the searched folders contains an identity (key and certificate). Each text names a
+    /// folder and says why it was skipped.
     #[error(
         "found no identity (key and certificate) in {}. On the coordinator's machine, run this command as \
          root. On other machines, get a token from an operator (`liftlock token create --operator NAME`) and \
@@ -76,7 +77,8 @@ pub enum CliError {
     /// A document or a token could not be read from standard input.
     #[error("cannot read standard input: {0}")]
     Stdin(std::io::Error),
-    /// `diff` failed. Its exit code differs from that of the inner error.
+    /// `liftlock diff` failed with the inner error. The exit code is [`Exit::NotCompared`], because
+    /// the usual code for errors means that `diff` found differences.
     #[error(transparent)]
     NotCompared(Box<CliError>),
     /// The coordinator does not answer.
@@ -97,8 +99,8 @@ pub enum CliError {
          token"
     )]
     Lost(String),
-    /// This identity's CA did not issue the coordinator's certificate, or the certificate is not
-    /// for this address.
+    /// The coordinator's certificate is not trusted. Either the CA in the user's identity did not
+    /// issue it, or it is not valid for the coordinator's address.
     #[error(
         "cannot trust the certificate of the coordinator at {coordinator} ({why}): give --coordinator URL \
          with one of the `names` in the coordinator's /etc/liftlock/coordinator.toml. If the coordinator has a \
@@ -230,8 +232,8 @@ impl From<Status> for CliError {
     }
 }
 
-/// Whether a request failed because the connection to the coordinator broke. `status` has a source
-/// error only if this program made the status, not the coordinator.
+/// Whether a request failed because the connection to the coordinator broke. A `Status` that the
+/// coordinator has sent has no source error, so a source error shows that the failure is local.
 ///
 /// The connection can also break because of the client's certificate: in TLS 1.3, a server can
 /// reject it after the client has established the connection.

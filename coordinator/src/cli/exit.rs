@@ -1,8 +1,8 @@
-//! The exit codes of verbs.
+//! The exit codes of subcommands.
 
 use std::process::ExitCode;
 
-/// How a verb ended. The numbers are stable. [`Exit::ALL`] documents them in `--help` and the
+/// How a subcommand ended. The numbers are stable. [`Exit::ALL`] documents them in `--help` and the
 /// manual pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
@@ -24,9 +24,10 @@ pub enum Exit {
     Unreachable,
     /// The user's certificate has expired or does not permit this command.
     NotPermitted,
-    /// `diff` failed with an error for which other verbs return [`Exit::Error`].
+    /// `diff` failed with an error for which other subcommands return [`Exit::Error`].
     NotCompared,
-    /// The user pressed Ctrl-C while a verb followed a rollout or a log. The rollout continues.
+    /// The user pressed Ctrl-C while a subcommand followed a rollout or a log. The rollout
+    /// continues.
     StoppedFollowing,
 }
 

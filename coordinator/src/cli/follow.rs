@@ -20,7 +20,7 @@ use crate::view::rollout::RolloutView;
 const PATIENCE: Duration = Duration::from_mins(2);
 /// The time between two attempts to connect.
 const PAUSE: Duration = Duration::from_secs(1);
-/// After this time without a change, the display checks whether the rollout is stuck.
+/// If the rollout has not changed for this long, the display checks whether the rollout is stuck.
 const LOOK_AGAIN: Duration = Duration::from_secs(30);
 
 /// The message after Ctrl-C. Ctrl-C stops only this command, not the rollout.
@@ -108,7 +108,7 @@ impl<'a> Following<'a> {
     }
 
     /// Shows each state of the rollout until [`Display::ends_with`] is true, and returns the last
-    /// one. If the connection breaks, connects again, because the rollout continues.
+    /// state. Reconnects if the connection breaks, because the rollout continues in the meantime.
     pub(super) async fn watch(&mut self, mut client: Client) -> Result<RolloutView, CliError> {
         loop {
             match self.stream(&mut client).await? {
@@ -156,7 +156,8 @@ impl<'a> Following<'a> {
         }
     }
 
-    /// Waits before the next attempt to connect. After [`PATIENCE`], returns the error instead.
+    /// Waits before the next attempt to connect. Fails with `status` instead if the coordinator has
+    /// not answered for [`PATIENCE`].
     async fn wait_or(&mut self, status: Status) -> Result<(), CliError> {
         match self.away_since {
             Some(since) if since.elapsed() >= PATIENCE => return Err(status.into()),

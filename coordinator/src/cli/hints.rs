@@ -1,4 +1,4 @@
-//! Parses the command line, with hints for verbs that other tools have.
+//! Parses the command line. A user who types a subcommand of another tool gets a hint.
 
 use std::env;
 use std::ffi::OsString;
@@ -14,8 +14,9 @@ use clap::{Command, CommandFactory as _, FromArgMatches as _};
 use crate::cli::{Cli, output, wanted};
 use crate::view::wrap::wrapped;
 
-/// Verbs of other tools that could mean several verbs of `liftlock`, each with a hint. If a verb of
-/// another tool means exactly one verb of `liftlock`, it is an alias instead.
+/// Subcommands of other tools that could mean several subcommands of `liftlock`, each with a hint.
+/// If a subcommand of another tool means exactly one subcommand of `liftlock`, it is an alias
+/// instead.
 const VAGUE: [(&str, &str); 5] = [
     ("stop", "`liftlock pause` stops the rollout until `liftlock resume`, and `liftlock abort` ends it"),
     (
@@ -33,10 +34,10 @@ const OPTIONS: [(&str, &str); 2] = [("--wait", FOLLOWS), ("--watch", FOLLOWS)];
 const FOLLOWS: &str =
     "`liftlock apply` follows the upgrade to its end, and `liftlock status --watch` follows every rollout";
 
-/// The hint if the output format comes before the verb.
+/// The hint for a user who has put the option for the output format before the subcommand.
 const FORMAT_FIRST: &str = "give the output format after the command, such as `liftlock nodes -o json`";
 
-/// The beginning of the names of kubectl's plug-ins.
+/// The prefix with which the name of every kubectl plug-in starts.
 const PLUGIN: &str = "kubectl-";
 
 /// Reads the program's arguments. If they are invalid, this prints the error and ends the program.
@@ -78,8 +79,9 @@ fn end(error: &Error) -> ! {
     process::exit(error.exit_code())
 }
 
-/// Replaces clap's suggestion, which is only a similar word, with a better hint. There are hints
-/// for common mistakes, such as a verb of another tool or an option together with a document.
+/// Adds a hint to a usage error. The hint replaces clap's suggestion, which is only a similar word.
+/// There are hints for common mistakes, such as a subcommand of another tool, or an option that
+/// cannot be combined with `--file`.
 fn with_hint(mut error: Error, arguments: &[OsString]) -> Error {
     let hint = match (error.get(ContextKind::InvalidSubcommand), error.get(ContextKind::InvalidArg)) {
         (Some(ContextValue::String(verb)), _) => hint_for(&VAGUE, verb),
@@ -102,7 +104,8 @@ fn with_hint(mut error: Error, arguments: &[OsString]) -> Error {
     error
 }
 
-/// Says which fields to set in the document instead of the options that were given with `--file`.
+/// Makes the hint for options that cannot be combined with `--file`. The hint names the fields to
+/// set in the document instead.
 fn hint_beside_a_document(error: &Error) -> Option<String> {
     if error.kind() != ErrorKind::ArgumentConflict {
         return None;
@@ -140,14 +143,14 @@ mod tests {
     }
 
     #[test]
-    fn usage_of_the_plug_in_says_kubectl_liftlock() {
+    fn usage_text_says_kubectl_liftlock_if_the_program_runs_as_a_kubectl_plug_in() {
         let usage = |program| called(program, &["retry"]).unwrap_err();
         assert!(usage("/usr/bin/kubectl-liftlock").contains("Usage: kubectl liftlock retry"));
         assert!(usage("/usr/bin/liftlock").contains("Usage: liftlock retry"));
     }
 
     #[test]
-    fn usage_offers_either_a_version_or_a_document() {
+    fn usage_text_of_plan_and_apply_asks_for_either_a_version_or_a_file() {
         for verb in ["plan", "apply"] {
             for arguments in [&[verb][..], &[verb, "--help"], &[verb, "v1.31.2", "-f", "upgrade.yaml"]] {
                 let shown = parsed(arguments).unwrap_err();
@@ -158,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn verbs_of_other_tools_are_aliases_or_get_a_hint() {
+    fn subcommands_of_other_tools_work_as_aliases_or_get_a_hint() {
         assert!(matches!(parsed(&["upgrade", "v1.31.2"]), Ok(Some(Verb::Operator(OperatorVerb::Apply(_))))));
         assert!(matches!(parsed(&["cancel"]), Ok(Some(Verb::Operator(OperatorVerb::Abort(_))))));
         assert!(matches!(parsed(&["undo", "w1"]), Ok(Some(Verb::Operator(OperatorVerb::Rollback(_))))));
@@ -207,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn help_hides_connection_options_that_the_verb_ignores() {
+    fn help_hides_the_connection_options_if_the_subcommand_ignores_them() {
         let help = |verb| parsed(&[verb, "--help"]).unwrap_err();
         assert!(help("status").contains("--coordinator") && help("status").contains("--identity"));
         for verb in ["serve", "playground", "schema"] {
@@ -219,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn every_verb_that_asks_for_confirmation_accepts_the_option_yes() {
+    fn every_subcommand_that_asks_for_confirmation_accepts_the_option_yes() {
         for verb in [
             &["apply", "v1.31.2"][..],
             &["replace", "w1", "--with", "n1"],

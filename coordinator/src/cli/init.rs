@@ -129,7 +129,8 @@ fn is_edited(text: &str) -> bool {
     text.lines().map(str::trim).any(|line| !line.is_empty() && !line.starts_with('#'))
 }
 
-/// The lines from the first to the last difference, marked with `-` and `+`.
+/// Compares two texts. Returns their lines from the first to the last difference: old lines are
+/// marked with `-`, and new lines with `+`.
 fn difference(before: &str, after: &str) -> String {
     let (before, after): (Vec<&str>, Vec<&str>) = (before.lines().collect(), after.lines().collect());
     let same = before.iter().zip(&after).take_while(|(old, new)| old == new).count();
@@ -170,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn packaged_configuration_counts_as_unedited() {
+    fn configuration_file_from_the_package_counts_as_not_edited() {
         assert!(!is_edited(include_str!("../../../deploy/config/coordinator.toml")));
         assert!(is_edited("# ours\n  listen = '0.0.0.0:1'\n"));
     }

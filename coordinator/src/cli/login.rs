@@ -13,7 +13,8 @@ use crate::cli::exit::Exit;
 use crate::cli::{Desk, connect, output};
 use crate::identity::files;
 
-/// The file name of the key until the coordinator has issued a certificate for it.
+/// The name of the file that holds a new private key until the coordinator has issued a certificate
+/// for this key.
 const NEXT_KEY: &str = "next-key.pem";
 
 /// Options of `login`.
@@ -50,8 +51,9 @@ pub(crate) async fn run(desk: &Desk, args: LoginArgs) -> Result<Exit, CliError> 
     Ok(Exit::Done)
 }
 
-/// Returns the key from an earlier login that got no answer, or stores a new key. The key is stored
-/// before the token is used: if the disk is full, the token can still be used later.
+/// Returns the private key for this login. If an earlier login got no answer, its key is used
+/// again. Otherwise a new key is created and stored. The key is stored before the join token is
+/// used, so that a full disk does not waste the token.
 fn next_key(path: &Path) -> Result<String, CliError> {
     if let Some(key_pem) = files::read(path)? {
         return Ok(key_pem);

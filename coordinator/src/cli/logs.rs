@@ -22,8 +22,8 @@ use crate::view::rollout::RolloutView;
 /// The time between two requests for new output.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// How long to wait for an agent or a coordinator that does not answer: a machine may reboot during
-/// a lease.
+/// How long to wait for an agent or a coordinator that does not answer. The time is long because a
+/// machine may reboot during a lease.
 const PATIENCE: Duration = Duration::from_mins(10);
 
 /// Options of `logs`.
@@ -70,21 +70,22 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    /// Prepares to read the output of the newest command on this node or, if `step` is not empty,
-    /// of all commands of this step.
+    /// Prepares to read the output of the newest command on this node. If `step` is not empty, the
+    /// output of all commands of this step is read instead.
     pub(crate) fn new(client: Client, node: NodeName, step: String) -> Self {
         Self { client, node, step }
     }
 
-    /// Lists the commands that steps ran on the node, with the whole output so far of the newest
-    /// one. If `step` is not empty, lists only commands of this step, each with its output so far.
+    /// Lists the commands that steps ran on the node. The list includes what the newest command has
+    /// printed so far. If `step` is not empty, the list has only the commands of this step, and
+    /// includes what each of them has printed.
     pub(crate) async fn read(&mut self) -> Result<LogsView, CliError> {
         let mut view = self.commands().await?;
         outputs::read(&mut view, 0, |wanted| output_of(self.client.clone(), &self.node, wanted)).await?;
         Ok(view)
     }
 
-    /// The commands whose output the node has kept, without their output.
+    /// Lists the commands for which the node has kept output. Does not read the output.
     pub(super) async fn commands(&mut self) -> Result<LogsView, CliError> {
         let asked = Kind::ListCommands(ListCommands { step: self.step.clone() });
         let commands = ask(&mut self.client, &self.node, asked, answer!(Commands)).await?;
@@ -137,7 +138,7 @@ impl Following<'_> {
         }
     }
 
-    /// Shows new output. Returns whether more can follow.
+    /// Prints the output that is new since the last call. Returns whether more output can follow.
     async fn look(&mut self) -> Result<bool, CliError> {
         let view = self.source.commands().await?;
         let first = self.read.is_none();
@@ -202,9 +203,10 @@ impl Following<'_> {
         output::write(&output::render_one_of_many(command, self.format, self.desk.paint)?)
     }
 
-    /// Waits if the agent or the coordinator does not answer, because the node's lease continues.
-    /// Returns every other error. Also returns an error before the first answer, and after
-    /// [`PATIENCE`].
+    /// Decides whether to keep following the log after `error`. If the agent or the coordinator
+    /// does not answer, this reconnects and returns `Ok`, because the node's lease continues. It
+    /// returns `error` in three cases: the error is of another kind, there was never an answer, or
+    /// there was no answer for [`PATIENCE`].
     async fn wait_or(&mut self, error: CliError) -> Result<(), CliError> {
         let away = matches!(
             error,

@@ -75,7 +75,8 @@ pub(crate) fn run(args: &ManArgs) -> Result<Exit, CliError> {
     Ok(Exit::Done)
 }
 
-/// Finds the definition of a verb, such as `token create`. Without a verb, returns `program`.
+/// Finds the definition of a subcommand, such as `token create`. Without a subcommand, returns
+/// `program`.
 fn find<'a>(program: &'a Command, verb: &[String]) -> Result<&'a Command, CliError> {
     verb.iter().try_fold(program, |command, word| command.find_subcommand(word)).ok_or_else(|| {
         CliError::Usage(format!("there is no verb `{}`: `liftlock --help` lists all verbs", verb.join(" ")))
@@ -103,8 +104,8 @@ fn commands(command: &Command) -> Vec<&Command> {
     std::iter::once(command).chain(command.get_subcommands().flat_map(commands)).collect()
 }
 
-/// One manual page: the sections of clap, then the exit codes, environment and files under the
-/// titles of man-pages(7).
+/// Renders one manual page. The sections that clap generates come first. The exit codes, the
+/// environment variables and the files follow, with the section titles from man-pages(7).
 fn page(command: &Command, man: &Man) -> io::Result<String> {
     let mut roff = Vec::new();
     man.render_title(&mut roff)?;
@@ -156,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn manual_page_is_found_by_its_verb() {
+    fn manual_page_is_found_by_the_name_of_its_subcommand() {
         let program = command();
         let found = |words: &str| {
             let words: Vec<String> = words.split_whitespace().map(str::to_owned).collect();

@@ -1,4 +1,4 @@
-//! Removes secrets from what `liftlock bundle` and `liftlock report` write into files, because
+//! Removes secrets from the files that `liftlock bundle` and `liftlock report` write, because
 //! people send these files to others.
 
 use liftlock_proto::secrets::{MASK, is_operators_own, masked, masked_command, masked_output};

@@ -1,5 +1,5 @@
-//! The command line for operators. Each verb, or a group of similar verbs, has a file of its own.
-//! The other files contain the code that verbs share.
+//! The command line for operators. Each subcommand, or a group of similar subcommands, has a file
+//! of its own. The other files contain the code that subcommands share.
 
 pub mod apply;
 pub mod ask;
@@ -123,8 +123,8 @@ pub struct Globals {
     pub color: ColorChoice,
 }
 
-/// The options `--coordinator` and `--identity`, hidden from the help. Verbs that connect to no
-/// coordinator accept these options, but do not use them.
+/// The options `--coordinator` and `--identity`, hidden from the help. Subcommands that connect to
+/// no coordinator accept these options, but do not use them.
 fn unused_connection() -> Vec<Arg> {
     let globals = Globals::augment_args(clap::Command::new(""));
     let connection = globals.get_arguments().filter(|arg| arg.get_help_heading() == Some("Connection"));
@@ -281,7 +281,7 @@ pub enum OperatorVerb {
     Man(man::ManArgs),
 }
 
-/// What every verb needs: the identity, the coordinator and the colours.
+/// What every subcommand needs: the identity, the coordinator and the colours.
 #[derive(Debug, Clone)]
 pub struct Desk {
     /// Finds the identity and the coordinator.
@@ -318,14 +318,14 @@ impl Desk {
         }
     }
 
-    /// Prints the output of a verb to standard output. Returns [`Exit::Done`].
+    /// Prints the output of a subcommand to standard output. Returns [`Exit::Done`].
     pub(crate) fn show(&self, view: &impl View, args: OutputArgs) -> Result<Exit, CliError> {
         output::write(&output::render(view, args.output, self.paint)?)?;
         Ok(Exit::Done)
     }
 }
 
-/// Runs the verb and prints its error, if any, to standard error.
+/// Runs the subcommand and prints its error, if any, to standard error.
 pub async fn run(globals: Globals, verb: OperatorVerb) -> Exit {
     let desk = Desk::new(globals);
     let done = match verb {

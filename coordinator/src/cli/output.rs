@@ -1,4 +1,4 @@
-//! Writes the output of verbs, for people or for programs.
+//! Writes the output of subcommands, for people or for programs.
 
 use std::borrow::Cow;
 use std::io::{self, Write};
@@ -35,7 +35,7 @@ pub struct OutputArgs {
     pub output: Format,
 }
 
-/// Formats the output of a verb. Each line ends with a newline.
+/// Formats the output of a subcommand. Each line ends with a newline.
 pub fn render(view: &impl View, format: Format, paint: Paint) -> Result<String, CliError> {
     match format {
         Format::Table => Ok(for_terminal(&view.table(paint), paint.columns()).into_owned()),
@@ -44,7 +44,8 @@ pub fn render(view: &impl View, format: Format, paint: Paint) -> Result<String, 
     }
 }
 
-/// Formats one of several documents that a verb prints: one line of JSON, or YAML after `---`.
+/// Formats one document in a stream of documents: as one line of JSON, or as YAML that starts with
+/// `---`.
 pub fn render_one_of_many(view: &impl View, format: Format, paint: Paint) -> Result<String, CliError> {
     match format {
         Format::Table => render(view, format, paint),
@@ -63,8 +64,9 @@ pub fn write(text: &str) -> Result<(), CliError> {
     })
 }
 
-/// Refuses a path at which a verb cannot write a new file. A folder, a link or a device such as
-/// /dev/null must not be replaced. Call this before work that takes long.
+/// Fails if a subcommand cannot write its output file at `path`. This includes a path that is a
+/// folder, a link or a device such as /dev/null, because these must not be replaced. Call this
+/// before you start slow work.
 pub(crate) fn check_file(path: &Path) -> Result<(), CliError> {
     if files::found(path)?.is_some() && !files::is_file(path)? {
         let why = "is a folder, a link or a device: give the name of a file with --output";
@@ -115,7 +117,7 @@ mod tests {
     use crate::view::paint::Tone;
 
     #[test]
-    fn output_never_replaces_a_folder_or_a_device() {
+    fn output_file_is_refused_if_its_path_is_a_folder_or_a_device() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("bundle");
         check_file(&file).unwrap();

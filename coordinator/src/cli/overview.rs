@@ -1,5 +1,5 @@
-//! `liftlock` without a verb: the state of the nodes and of the newest rollout in a few lines, and
-//! the next command.
+//! What `liftlock` prints without a subcommand: a few lines about the nodes and the newest rollout,
+//! and the command to run next.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -18,7 +18,8 @@ use crate::view::nodes::{NodeView, NodesView};
 use crate::view::paint::{Paint, Tone};
 use crate::view::rollout::RolloutView;
 
-/// The first commands, for a user without an identity.
+/// The text that shows a user without an identity (key and certificate) which commands to run
+/// first.
 const START: &str = "
 To start, run as root on the coordinator's machine:
   liftlock init                          set up and start the coordinator (without systemd: liftlock serve)
@@ -30,8 +31,8 @@ To start, run as root on the coordinator's machine:
 On other machines, run `liftlock login` first. To try these commands without a cluster, run
 `liftlock playground`. `liftlock --help` lists all commands.";
 
-/// The largest number of nodes that a line names. If there are more, the line has only their
-/// number.
+/// The maximum number of node names in a line. If there are more nodes, the line shows only how
+/// many there are.
 const NAMED: usize = 5;
 
 /// Prints the overview. If the user has no identity, prints how to start a coordinator.

@@ -27,7 +27,7 @@ pub(crate) async fn run(desk: &Desk) -> Result<Exit, CliError> {
 }
 
 /// What the operator should know before they open the link to the web page. `reached` is the host
-/// under which this command reaches the coordinator.
+/// name or address at which this command reaches the coordinator.
 fn notes(page: &OpenPageResponse, reached: &str) -> String {
     let OpenPageResponse { url, code, certificate_sha256, host } = page;
     let host = if host.is_empty() { reached } else { host };
@@ -55,8 +55,8 @@ fn notes(page: &OpenPageResponse, reached: &str) -> String {
     notes
 }
 
-/// Opens the link to the web page in the user's browser. The link is printed too, so a failure does
-/// not matter.
+/// Opens the link to the web page in the user's browser. A failure is ignored, because the link is
+/// also printed.
 #[expect(clippy::disallowed_methods, reason = "this starts the user's own browser, not a step of an upgrade")]
 fn open(link: &str) {
     let _ = Command::new("xdg-open")
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn ssh_command_is_shown_if_the_page_is_on_loopback_of_another_machine() {
+    fn ssh_tunnel_command_is_shown_if_a_remote_coordinator_serves_the_page_only_on_loopback() {
         let notes = |host| notes(&page("http://127.0.0.1:7444", ""), host);
         assert_has(&notes("lift.example"), &["`ssh -L 7444:127.0.0.1:7444 lift.example`"]);
         for local in ["127.0.0.1", "[::1]", "localhost"] {

@@ -93,7 +93,7 @@ pub(crate) fn refuse(
     Ok(Exit::Refused)
 }
 
-/// What is refused, and the reasons, one per line.
+/// Formats a refusal: a first line that says what is refused, and then one line for each reason.
 pub(crate) fn reasons(what: &str, refusals: &[RefusalView], paint: Paint) -> String {
     let mut text = format!("{} {what}:\n", paint.paint(Tone::Bad, "refused:"));
     for refusal in refusals {

@@ -7,8 +7,8 @@ use liftlock_proto::name::{NameError, NodeName, PlanId};
 /// What `status` and `history` show.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PlanOrNode {
-    /// No plan and no node: `status` shows the newest rollout, and `history` shows the events of
-    /// all plans.
+    /// Neither a plan nor a node was named. Then `status` shows the newest rollout, and `history`
+    /// shows the events of all plans.
     Neither,
     /// A plan.
     Plan(PlanId),

@@ -46,8 +46,8 @@ pub(crate) fn run(args: PlaygroundArgs) -> Result<Exit, CliError> {
     }))
 }
 
-/// The path of the playground's program: in the folder of this program, or else only its name,
-/// which is then searched in `PATH`.
+/// Finds the playground's program. Returns its path if it is in the same folder as `liftlock`.
+/// Otherwise returns only its name, which the system then looks up in `PATH`.
 fn program() -> PathBuf {
     let beside = env::current_exe().ok().map(|own| own.with_file_name(PROGRAM));
     beside.filter(|path| path.exists()).unwrap_or_else(|| Path::new(PROGRAM).to_owned())

@@ -34,8 +34,8 @@ pub(crate) trait Display {
     }
 }
 
-/// Makes a display that prints lines to standard output. If `format` is for programs, it prints
-/// them to standard error.
+/// Makes a display that prints a line for each change of the rollout. The lines go to standard
+/// output if `format` is the table, and to standard error if it is JSON or YAML.
 pub(crate) fn lines(format: Format, desk: &Desk) -> Box<dyn Display> {
     let to_stdout = format == Format::Table;
     let paint = if to_stdout { desk.paint } else { desk.error_paint };
@@ -61,10 +61,11 @@ impl Display for Documents {
     }
 }
 
-/// Reports once that a rollout is stuck.
+/// Reports that a rollout is stuck, and does not repeat this report.
 #[derive(Default)]
 struct Alarm {
-    /// Where the rollout was stuck when this was last checked: the node, and since when.
+    /// The result of the last check: the node at which the rollout was stuck, and the time since
+    /// which it was stuck. `None` if it was not stuck.
     reported: Option<(Option<String>, Option<Timestamp>)>,
 }
 

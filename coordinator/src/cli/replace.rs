@@ -37,7 +37,8 @@ pub struct ReplaceArgs {
 }
 
 impl ReplaceArgs {
-    /// The request for a plan. It names no version, as only the coordinator knows the current one.
+    /// Makes the request for a plan. The request names no version, because only the coordinator
+    /// knows which version the cluster runs.
     fn request(&self) -> MakePlanRequest {
         let policy = Policy {
             accepted: self.accept.clone(),

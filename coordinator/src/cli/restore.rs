@@ -81,7 +81,7 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<Exit, CliError> {
 }
 
 /// Says what was restored, what is lost, and what to do next. `use_saved` is the command that
-/// restores the configuration; `None` if this is not needed.
+/// restores the configuration; it is `None` if the configuration needs no restore.
 fn report(taken_at_ms: u64, state_dir: &Path, restored: &Restored, use_saved: Option<&str>) -> String {
     let taken = clock(moment(taken_at_ms));
     let mut text = format!("Restored the coordinator's state of {taken} to {}.", state_dir.display());

@@ -1,8 +1,8 @@
 //! `liftlock upgrade-agents [NODE…]`
 //!
 //! This command stores nothing. If it is interrupted, the next call finds out again which agents
-//! are not upgraded yet. The coordinator refuses to upgrade another agent until every upgraded
-//! agent is connected again.
+//! are not upgraded yet. The coordinator refuses to upgrade the next agent until every upgraded
+//! agent has reconnected.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -34,7 +34,7 @@ use crate::view::{View as _, counted};
 /// How many agents look for newer packages at the same time.
 const AT_ONCE: usize = 32;
 
-/// What to do if no agent can be upgraded.
+/// The advice that is printed if no node's repositories offer a newer package of the agent.
 const NOTHING_OFFERED: &str = "The nodes found no newer package liftlock-agent in their package \
                                repositories. Add a newer package there: `deploy/package` in Liftlock's source \
                                code builds it. Or copy the package to each node, and run `apt install \

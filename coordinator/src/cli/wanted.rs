@@ -119,7 +119,8 @@ struct PolicyArgs {
     with: Vec<String>,
 }
 
-/// The arguments that a document replaces, each with the document's field for the same setting.
+/// The command-line arguments that cannot be used with a document. Each is paired with the field of
+/// the document that has the same setting.
 const FIELDS: [(&str, &str); 18] = [
     ("[VERSION]", "spec.toVersion"),
     ("--accept", "spec.policy.accepted"),
@@ -147,8 +148,8 @@ fn set_by_documents() -> Vec<Id> {
     options.get_arguments().map(|option| option.get_id().clone()).collect()
 }
 
-/// The field of a document that has the same setting as an argument. The argument is written as in
-/// clap's errors, such as `--canary <N>`. `None` if documents do not have this setting.
+/// Finds the field of a document that corresponds to a command-line argument. `argument` is written
+/// as in clap's errors, such as `--canary <N>`. `None` if documents have no such field.
 pub(super) fn field_for(argument: &str) -> Option<&'static str> {
     let name = argument.split(' ').next()?;
     FIELDS.iter().find(|(known, _)| *known == name).map(|(_, field)| *field)

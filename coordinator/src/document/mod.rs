@@ -17,9 +17,10 @@
 //! order and their steps. A document describes the same [`Policy`] as the options of the command
 //! line, and also [windows, alerts and hooks](Conduct).
 //!
-//! Documents have types of their own, and are not parsed as a [`Policy`]. Documents are checked
-//! strictly, but plans store policies, and every later version of Liftlock must be able to read
-//! these policies. The JSON schema is made from the types of documents.
+//! Documents have types of their own, and are not parsed as a [`Policy`]. The reason is that
+//! documents are checked strictly. A `Policy` cannot be that strict: it is stored in plans, and
+//! every later version of Liftlock must be able to read it. The JSON schema is made from the types
+//! of documents.
 
 use liftlock_proto::plan::Policy;
 use liftlock_proto::version::KubernetesVersion;

@@ -12,9 +12,11 @@ use crate::printable;
 /// The maximum length of a value in an error message, in characters.
 const SHOWN: usize = 60;
 
-/// How many characters at the start of a long error are shown. The invalid value is there.
+/// How many characters from the start of a long error message are kept. The start names the invalid
+/// value.
 const HEAD: usize = 200;
-/// How many characters at the end of a long error are shown. The expected values are there.
+/// How many characters from the end of a long error message are kept. The end lists the expected
+/// values.
 const TAIL: usize = 1200;
 
 /// The text is not a valid document. Lines and columns are counted from 1.
@@ -49,7 +51,8 @@ pub fn parse(text: &str) -> Result<UpgradePlan, DocumentError> {
 }
 
 /// The options of the YAML parser. Types are strict: a string is never a number, and `yes` is not
-/// `true`. The limits leave room for the status of a large cluster's rollout.
+/// `true`. The size limits are high enough for a document that includes the status of a rollout in
+/// a large cluster.
 fn options() -> Options {
     serde_saphyr::options! {
         budget: serde_saphyr::budget! { max_nodes: 10_000_000, max_events: 20_000_000 },

@@ -25,7 +25,7 @@ fn why(text: &str) -> String {
 }
 
 #[test]
-fn document_contains_version_and_policy() {
+fn parsing_a_document_returns_its_target_version_and_its_policy() {
     assert_eq!(parse(PLAN).unwrap().wanted(), (KubernetesVersion::new(1, 20, 2), Policy::default()));
     let json = r#"{"apiVersion": "liftlock.dev/v1", "kind": "UpgradePlan", "metadata": {"name": "a"},
         "spec": {"toVersion": "v1.20.2", "policy": {"accepted": ["api-outage"], "deleteEmptyDirData": true}}}"#;
@@ -293,7 +293,7 @@ fn status_and_comments_of_a_document_are_ignored() {
 }
 
 #[test]
-fn missing_field_equals_its_default() {
+fn comparison_of_documents_treats_a_missing_field_as_its_default_value() {
     let spec = |text: &str| parse(text).unwrap().spec;
     let same = spec(&format!("{PLAN}  policy:\n    onFailure: halt\n"));
     assert_eq!(differences(&spec(PLAN), &same).unwrap(), []);
@@ -522,7 +522,7 @@ proptest! {
 
     // Invariant: PLAN-8
     #[test]
-    fn invalid_text_causes_no_panic(text in "\\PC*") {
+    fn parser_does_not_panic_on_arbitrary_text(text in "\\PC*") {
         let _ = parse(&text);
         let _ = parse(&format!("{PLAN}  policy: {text}\n"));
     }

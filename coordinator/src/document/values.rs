@@ -66,8 +66,9 @@ pub struct PoolName(#[serde(deserialize_with = "pool_name")] String);
 #[schemars(with = "String", extend("examples" = ["pool=gpu"]))]
 pub struct SelectorText(#[serde(deserialize_with = "selector")] String);
 
-/// Implements conversions between values of a document and values of a stored policy, without a
-/// check. The values were checked earlier, perhaps by a newer coordinator that knows more gates.
+/// Implements `From` in both directions between a value in a document and the same value in a
+/// stored policy. The conversions check nothing. A stored value was checked earlier, perhaps by a
+/// newer coordinator that knows more gates.
 macro_rules! unchecked {
     ($($Type:ident: $Value:ty),+) => {$(
         impl From<$Value> for $Type {
@@ -171,7 +172,7 @@ fn any_number<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Erro
     deserializer.deserialize_any(WholeNumber { least: 0 })
 }
 
-/// Parses a whole number, but not a string with digits.
+/// Parses a whole number. Refuses a string such as `"5"`.
 struct WholeNumber {
     least: u32,
 }
@@ -189,7 +190,7 @@ impl Visitor<'_> for WholeNumber {
     }
 }
 
-/// Parses a boolean, but not a string such as `"true"`.
+/// Parses a boolean. Refuses a string such as `"true"`.
 pub(super) fn true_or_false<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
     struct TruthValue;
 

@@ -25,7 +25,7 @@ const DAY: i64 = 24 * 3600;
 const CLIENT_LIFE: i64 = 30 * DAY;
 /// How many seconds the coordinator's own certificates are valid. When the coordinator starts, it
 /// renews them if half of this time is over. A shorter time would not be safer: whoever can steal
-/// their keys can also steal the CA's key.
+/// the keys of these certificates can also steal the CA's key.
 const OWN_LIFE: i64 = 5 * 365 * DAY;
 const CA_LIFE: i64 = 20 * 365 * DAY;
 /// The coordinator's own certificates are already valid this many seconds before their creation,
@@ -67,7 +67,7 @@ pub enum IdentityError {
     /// The operating system returned no random numbers.
     #[error("the operating system of the coordinator's machine returned no random numbers: {0}")]
     Random(getrandom::Error),
-    /// X.509 cannot express the time of this machine's clock.
+    /// This machine's clock shows a time that an X.509 certificate cannot contain.
     #[error("the clock of the coordinator's machine is wrong: set it, then try again")]
     Clock,
 }
@@ -158,8 +158,8 @@ impl Authority {
         Ok(Self { issuer, certificate_pem, fingerprint })
     }
 
-    /// Fails if the folder has no CA key. Call this if the coordinator had a CA before, because
-    /// agents and operators would not trust a new one.
+    /// Fails if the folder has no CA key. Call this if the coordinator already had a CA. A missing
+    /// CA must then not be created again, because agents and operators would not trust the new one.
     pub fn require(folder: &Path) -> Result<(), IdentityError> {
         if files::read(&folder.join("ca-key.pem"))?.is_some() {
             return Ok(());
@@ -467,7 +467,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_key_in_a_certificate_request_is_used() {
+    fn ca_takes_only_the_public_key_from_a_certificate_request() {
         let folder = tempfile::tempdir().unwrap();
         let authority = Authority::open(folder.path(), &NOW).unwrap();
         let key = KeyPair::generate().unwrap();

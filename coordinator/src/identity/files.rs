@@ -79,9 +79,9 @@ pub fn is_owners_only(path: &Path) -> Result<bool, FileError> {
     Ok(others == 0)
 }
 
-/// Checks whether another user could change the file, replace a folder above it, or change a link
-/// in its path. Returns the problem and how to fix it. `None` if only root and this process's user
-/// can do this.
+/// Checks that only root and this process's user can change the file, replace a folder above it, or
+/// change a link in its path. Returns `None` if this is true. Otherwise returns a message that
+/// names the problem and how to fix it.
 pub fn distrust(path: &Path) -> Result<Option<String>, FileError> {
     let own = geteuid().as_raw();
     let real = real_path(path)?;
@@ -213,9 +213,9 @@ fn replace(
     })
 }
 
-/// Makes this process act as the user that owns a folder, if root runs the process. Root would
-/// create files that this user cannot read, and would follow links that this user has made. Returns
-/// false if the process runs neither as root nor as the owner of the folder.
+/// If the process runs as root, switches it to the user that owns `folder`. As root, the process
+/// would create files that this user cannot read, and would follow links that this user has made.
+/// Returns false if the process runs neither as root nor as the owner of the folder.
 pub fn act_as_owner(folder: &Path) -> Result<bool, FileError> {
     let failed = |source| FileError { path: folder.to_owned(), what: "used", source };
     let owner = fs::metadata(folder).map_err(failed)?;
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_file_is_read_as_none_and_an_unreadable_one_fails() {
+    fn reading_returns_none_for_a_missing_file_and_an_error_for_an_unreadable_file() {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(read(&folder.path().join("nothing")).unwrap(), None);
         let error = read(folder.path()).unwrap_err().to_string();

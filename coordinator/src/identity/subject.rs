@@ -23,8 +23,8 @@ pub enum Role {
     Coordinator,
 }
 
-/// The owner of a certificate. The role is the certificate's organisation, the name its common
-/// name.
+/// The owner of a certificate. The certificate stores the role as its organisation (O), and the
+/// name as its common name (CN).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Subject {
     /// What the owner may do.
@@ -148,7 +148,8 @@ impl Peer {
     }
 }
 
-/// The only text among these attributes. `None` if no attribute or several of them are text.
+/// Returns the value of the one attribute that is a string. `None` if there is no such attribute,
+/// or more than one.
 fn only_text<'a>(attributes: impl Iterator<Item = &'a AttributeTypeAndValue<'a>>) -> Option<&'a str> {
     let mut texts = attributes.filter_map(|attribute| attribute.as_str().ok());
     texts.next().filter(|_| texts.next().is_none())
@@ -159,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn join_token_needs_the_kind_and_a_valid_name_of_its_holder() {
+    fn request_for_a_join_token_is_refused_without_a_role_or_with_an_invalid_name() {
         let requested = |kind, name: &str| Subject::requested(kind, name);
         assert!(requested(v1::Subject::Node, "cp1.example").is_ok());
         assert!(requested(v1::Subject::Operator, "alice@example.org").is_ok());

@@ -1,4 +1,5 @@
-//! Join tokens. A token is shown once and works for one key.
+//! Join tokens. A token is shown only when it is created, and can be exchanged for a certificate
+//! for only one key.
 
 use std::hint::black_box;
 
@@ -11,8 +12,8 @@ use super::subject::{Role, Subject};
 /// The longest life of a token, in seconds: 7 days.
 pub const MAX_TTL_SECONDS: u32 = 7 * 24 * 3600;
 
-/// The most tokens that are created at once: one for each node of the largest cluster that Kubernetes
-/// supports.
+/// The maximum number of tokens that one request can create. This is one token for each node of the
+/// largest cluster that Kubernetes supports.
 pub const MAX_AT_ONCE: usize = 5000;
 
 /// A join token in the store, without its secret.
@@ -100,8 +101,8 @@ impl TokenRecord {
         (token, Self { subject, secret_sha256, expires_at_ms, used_for: None, revoked: false })
     }
 
-    /// Checks whether a client with this secret may get a certificate now. `given` names the node
-    /// or operator that enrols. Operators may leave it empty.
+    /// Checks whether a client with this secret may get a certificate now. `given` is the name of
+    /// the node or operator that enrols. Operators may leave this name empty.
     pub fn check(&self, id: &str, secret: &str, given: &str, now_ms: u64) -> Result<(), TokenRefused> {
         if !same(&hex(&Sha256::digest(secret)), &self.secret_sha256) || self.revoked {
             return Err(TokenRefused::Unknown);

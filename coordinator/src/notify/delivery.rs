@@ -10,8 +10,8 @@ use crate::core::rollout::hooks::origin;
 use crate::https::HttpsError;
 use crate::identity::files::{self, FileError};
 
-/// Why a destination has not accepted a notification. The text contains no secrets. Of a URL, it
-/// shows only the host.
+/// Why a destination has not accepted a notification. The text contains no secrets. If the text
+/// mentions a URL, it shows only the host.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DeliveryError {
     #[error(transparent)]
@@ -49,7 +49,8 @@ impl Via {
     }
 }
 
-/// Reads a secret or a URL from a file that contains nothing else. Editors may add a line break.
+/// Reads a secret or a URL from a file that contains nothing else. Ignores a line break at the end,
+/// because editors may add one.
 pub(super) fn line_of(file: &Path) -> Result<String, DeliveryError> {
     let text = files::read(file)?.ok_or_else(|| DeliveryError::NoFile(file.to_owned()))?;
     let line = text.trim();

@@ -27,7 +27,7 @@ const CONNECT: Duration = Duration::from_secs(10);
 /// How long to wait for the answer to the last command, which only ends the connection.
 const GOODBYE: Duration = Duration::from_secs(2);
 
-/// How many bytes of a text fit into one line of 76 characters in Base64.
+/// How many bytes of text become one line of 76 characters when they are encoded in Base64.
 const LINE: usize = 57;
 
 /// A mail server, and who gets mails.
@@ -101,7 +101,7 @@ impl Mail {
         Ok(Self { host, port, encryption, from: address("from", from)?, to, login, ca_file })
     }
 
-    /// The files with secrets.
+    /// The paths of the files that contain the secrets for this mail server.
     pub(super) fn secrets(&self) -> Vec<&Path> {
         self.login.iter().map(|(_, file)| file.as_path()).collect()
     }
@@ -155,8 +155,8 @@ impl Mail {
         parameters.build().map_err(failed)
     }
 
-    /// The whole message. The headers have only visible ASCII characters and spaces, and the text
-    /// is in Base64. So no text can add a header or a recipient.
+    /// Makes the whole e-mail. The headers have only visible ASCII characters and spaces, and the
+    /// body is in Base64. So the content of a notification cannot add a header or a recipient.
     fn message(&self, notice: &Notice) -> String {
         let to: Vec<String> = self.to.iter().map(ToString::to_string).collect();
         let text = notice.text.replace('\n', "\r\n");

@@ -5,8 +5,8 @@
 //! it keeps its own file for each destination, outside of the store.
 //!
 //! A notification is removed from this file when its destination has accepted it. If the
-//! coordinator ends after the answer but before the removal, the destination gets the notification
-//! twice, with the same id.
+//! coordinator stops between the destination's answer and the removal, the destination gets the
+//! notification twice, with the same id.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -40,8 +40,8 @@ use settings::Destination;
 /// rollout can become blocked, and a failed notification must be sent again.
 const LOOK_AGAIN: Duration = Duration::from_secs(30);
 
-/// The pause after each look at the rollout. During an upgrade the rollout changes many times a
-/// second.
+/// The pause after each check of the rollout. It limits the number of checks during an upgrade,
+/// when the rollout changes many times a second.
 const PAUSE: Duration = Duration::from_secs(2);
 
 /// Sends notifications to the destinations in the coordinator's configuration.
@@ -52,7 +52,7 @@ pub struct Notifier {
     posts: Vec<Post>,
 }
 
-/// A destination and its stored state.
+/// A destination of notifications, and the state that the coordinator stores for it.
 struct Post {
     to: Destination,
     file: PathBuf,

@@ -12,8 +12,8 @@ use crate::view::paint::Paint;
 use crate::view::rollout::RolloutView;
 use crate::view::standstill::Standstill;
 
-/// The maximum length of a notification's text, in characters. After an abort, the text lists what
-/// was left half done, and this list can be long.
+/// The maximum length of a notification's text, in characters. The limit matters after an abort,
+/// when the text has a list of all unfinished work.
 const LONGEST: usize = 4000;
 
 /// The value of [`Notice::event`] in a test message. It is not a [`Topic`], because operators

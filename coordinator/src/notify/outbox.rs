@@ -73,8 +73,8 @@ impl Outbox {
         self.waiting.retain(|waiting| waiting.notice.id != id);
     }
 
-    /// Plans the next attempt after a failure. If the time for attempts is over, removes the
-    /// notification and returns false.
+    /// Records that a notification could not be sent, and schedules the next attempt. If the
+    /// notification's deadline has passed, removes the notification instead and returns false.
     pub(super) fn failed(&mut self, id: &str, why: &str, now_ms: u64) -> bool {
         self.failure = Some(why.to_owned());
         let before = self.waiting.len();

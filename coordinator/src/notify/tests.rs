@@ -105,7 +105,7 @@ async fn refused_notification_is_kept_for_a_later_attempt() {
 }
 
 #[tokio::test]
-async fn missing_url_file_and_the_result_of_a_test_message_are_reported() {
+async fn list_of_destinations_reports_a_missing_url_file_and_the_result_of_a_test_message() {
     let folder = tempfile::tempdir().unwrap();
     let url_file = folder.path().join("chat.url");
     let table = format!("name = 'chat'\ntype = 'slack'\nurl-file = '{}'\n", url_file.display());

@@ -43,7 +43,7 @@ pub(super) enum Format {
     Slack,
 }
 
-/// Where the URL is written.
+/// Where the webhook's URL comes from: the configuration or a separate file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Place {
     /// The URL is in the configuration.
@@ -79,7 +79,7 @@ impl Webhook {
         }
     }
 
-    /// The files with secrets.
+    /// The paths of the files that contain the secrets for this webhook.
     pub(super) fn secrets(&self) -> Vec<&Path> {
         let url = match &self.place {
             Place::Url(_) => None,

@@ -19,8 +19,8 @@ pub(crate) const CODE_LIFE_MS: u64 = 2 * 60 * 1000;
 /// How long a session lasts, in milliseconds.
 pub(crate) const SESSION_LIFE_MS: u64 = 12 * 60 * 60 * 1000;
 
-/// The maximum number of codes, and of sessions, that one operator has at the same time. A new one
-/// ends the oldest.
+/// The maximum number of sign-in codes that one operator has at the same time. The same limit
+/// applies to sessions. At the limit, a new code or session replaces the oldest one.
 const MOST: usize = 10;
 
 /// The characters of a code. Letters that look like digits are left out.
@@ -38,8 +38,8 @@ pub(crate) struct Access {
 pub(crate) struct Visitor {
     /// The certificate whose rights the session has.
     pub(crate) peer: Peer,
-    /// Every form must contain this text. Other sites cannot know it, so they cannot send a form in
-    /// the visitor's name.
+    /// The token against cross-site request forgery, which every form must contain. Other sites
+    /// cannot know the token, so they cannot send a form in the visitor's name.
     pub(crate) form_token: String,
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct Visitor {
 pub(crate) struct Session {
     /// The text that identifies the browser.
     pub(crate) secret: String,
-    /// The rights of the session.
+    /// The certificate whose rights the session has.
     pub(crate) peer: Peer,
 }
 

@@ -117,8 +117,8 @@ impl Chart {
         }
     }
 
-    /// A table with the steps of a lease. Its bars show only the time of this lease, because most
-    /// steps are short.
+    /// A table with the steps of a lease. The time axis of its bars covers only this lease, because
+    /// most steps are too short to see on the axis of the whole upgrade.
     fn steps(&self, lease: &Lease) -> Markup {
         let scale = Scale { from: lease.bar.from, to: lease.bar.to.unwrap_or(self.scale.to) };
         html! {
@@ -147,7 +147,8 @@ impl Chart {
 }
 
 impl Scale {
-    /// Bars on this scale. Screen readers skip them, because the same times are beside them.
+    /// Draws bars on this scale. They are hidden from screen readers, because the same times are
+    /// shown as text beside them.
     fn bars<'a>(self, bars: impl Iterator<Item = &'a Bar>) -> Markup {
         html! {
             svg.bars aria-hidden="true" {

@@ -7,7 +7,8 @@ use super::access::Visitor;
 /// The style of the page and of reports.
 pub(crate) const STYLE: &str = include_str!("style.css");
 
-/// The script of the page. Without it, a visitor has to reload the page to see changes.
+/// The JavaScript that keeps the page up to date. Without it, a visitor has to reload the page to
+/// see changes.
 pub(crate) const SCRIPT: &str = include_str!("script.js");
 
 /// The Content Security Policy of pages. Browsers load only the page's own style and script, and
@@ -27,10 +28,10 @@ const PAGES: [(&str, &str); 3] = [("/", "Upgrade"), ("/forecast", "Forecast"), (
 pub(crate) struct Page {
     /// The title in the browser's tab.
     pub(crate) title: String,
-    /// Whether the script replaces the content after each change.
+    /// Whether the page's script updates the content whenever something changes.
     pub(crate) live: bool,
-    /// Whether an upgrade runs. If it does and the coordinator does not answer, the page also says
-    /// that the upgrade continues later.
+    /// Whether an upgrade is running. If so, the warning that the page shows when the coordinator
+    /// does not answer also says that the upgrade will continue later.
     pub(crate) upgrades: bool,
     /// The content of the page, without its header.
     pub(crate) content: Markup,

@@ -33,7 +33,7 @@ mod upgrade;
 use access::{Access, Visitor};
 pub(crate) use routes::router;
 
-/// The page of a running coordinator.
+/// The web page that a running coordinator serves to operators.
 pub(crate) struct Site {
     keeper: Arc<Keeper>,
     clock: Box<dyn Clock>,
@@ -77,8 +77,9 @@ impl Site {
         Ok(Some(v1::OpenPageResponse { url: address.url(&host), code, certificate_sha256, host }))
     }
 
-    /// The host under which other machines reach the coordinator. This is `host`, unless `host` is
-    /// empty or works only on the coordinator's own machine. Then it is the first configured name.
+    /// Returns the host name or address at which other machines reach the coordinator. Normally
+    /// this is `host`. If `host` is empty or works only on the coordinator's own machine, the
+    /// coordinator's first configured name is returned instead.
     fn outside(&self, host: &str) -> String {
         let named = self.keeper.url().parse::<CoordinatorUrl>().ok();
         match named {
@@ -100,8 +101,8 @@ impl Site {
         (is_valid && self.keeper.check_peer(&visitor.peer).is_ok()).then_some(visitor)
     }
 
-    /// Whether a page of this site has sent the request. A browser always names the site from which
-    /// a form comes.
+    /// Whether the request comes from a page of this site. This checks the header `Origin`, which
+    /// browsers send with every form.
     fn is_from_own_page(&self, headers: &HeaderMap) -> bool {
         let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
         let Some(origin) = text(ORIGIN) else { return false };

@@ -22,8 +22,8 @@ use crate::view::paint::Paint;
 use crate::view::preview::{Preview, question};
 use crate::view::rollout::RolloutView;
 
-/// Returns the order with this name, such as `pause`. Only `retry` uses `node`. `None` if there is
-/// no such order, or if `node` is not a valid name.
+/// Parses the name of an order, which is an operator's command such as `pause`. Only `retry` uses
+/// `node`. `None` if there is no such order, or if `node` is not a valid name.
 fn read(name: &str, node: &str) -> Option<Order> {
     match name {
         "pause" => Some(Order::Pause),
@@ -34,8 +34,8 @@ fn read(name: &str, node: &str) -> Option<Order> {
     }
 }
 
-/// The buttons that pause, resume or end the upgrade. There is a button only for orders that the
-/// coordinator would accept now.
+/// The buttons that pause, resume or end the upgrade. A button is shown only if the coordinator
+/// would accept its command now.
 pub(crate) fn links(rollout: &RolloutView) -> Markup {
     let v1::AcceptedOrders { pause, resume, abort, .. } = rollout.accepted;
     let orders = [(pause, "pause", "Pause"), (resume, "resume", "Resume"), (abort, "abort", "End")];
@@ -97,7 +97,8 @@ pub(super) struct Confirmed {
     node: String,
 }
 
-/// Does the same as [`read`], but also fails if the visitor is not an operator.
+/// Parses the name of an operator's command, as [`read`] does. Also fails if the visitor is not an
+/// operator.
 fn order_of(visitor: &Visitor, name: &str, node: &str) -> Result<Order, Failure> {
     if !visitor.may_order() {
         let why = format!(

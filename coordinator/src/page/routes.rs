@@ -40,8 +40,8 @@ const LIMIT: Duration = Duration::from_mins(1);
 /// The number of events on one page of the history.
 const EVENTS: usize = 100;
 
-/// The headers of every answer. The browser must name the origin of each form, so the policy for
-/// referrers must not be `no-referrer`.
+/// The HTTP headers of every answer. The referrer policy must not be `no-referrer`: browsers would
+/// then hide the origin of a form, and the coordinator must check this origin.
 const HEADERS: [(&str, &str); 4] = [
     ("cache-control", "no-store"),
     ("content-security-policy", frame::POLICY),
@@ -163,8 +163,8 @@ impl IntoResponse for Failure {
 }
 
 impl Site {
-    /// A text that changes whenever the visitor could see something new. It also changes every
-    /// minute, because the page shows how many minutes ago something happened.
+    /// The `ETag` of a page, which changes whenever the visitor could see something new. It also
+    /// changes every minute, because the page shows how many minutes ago something happened.
     fn tag(&self, visitor: &Visitor) -> String {
         let session = visitor.form_token.get(..16).unwrap_or_default();
         let revision = *self.keeper.changes().borrow();
@@ -180,7 +180,8 @@ impl Site {
         Ok(Upgrade::new(rollout.into(), history, self.clock.now()))
     }
 
-    /// A page that the script keeps up to date. Answers 304 if the browser has this state already.
+    /// Answers a request for a page that its script keeps up to date. The status is 304 if the
+    /// browser already has the current content.
     async fn live(
         self: Arc<Self>,
         visitor: Visitor,

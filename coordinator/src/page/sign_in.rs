@@ -94,9 +94,9 @@ pub(super) fn cookie(headers: &HeaderMap) -> Option<&str> {
     pairs.find_map(|pair| pair.strip_prefix(SESSION)?.strip_prefix('='))
 }
 
-/// The cookie with a session, for this many seconds. Browsers send it only to this site, and only
-/// with requests from this site. If the browser got the cookie over HTTPS, it never sends the
-/// cookie without encryption.
+/// Makes the cookie that holds a session for this many seconds. Browsers send the cookie only to
+/// this site, and only with requests from this site. If the browser got the cookie over HTTPS, it
+/// never sends the cookie without encryption.
 fn session_cookie(headers: &HeaderMap, secret: &str, seconds: u64) -> String {
     let uses_https = headers.get(ORIGIN).is_some_and(|origin| origin.as_bytes().starts_with(b"https://"));
     let secure = if uses_https { "; Secure" } else { "" };

@@ -81,7 +81,7 @@ async fn text(answer: Response) -> String {
 
 // Invariant: ACCESS-5
 #[tokio::test]
-async fn page_refuses_forms_from_other_sites_and_visitors_without_a_session() {
+async fn page_refuses_visitors_without_a_session_and_forms_that_come_from_other_sites() {
     let stranger = Browser::start();
     for path in ["/", "/history", "/forecast", "/nodes/w1", "/orders/abort"] {
         let answer = stranger.get(path).await;
@@ -126,7 +126,7 @@ async fn invalid_request_gets_an_error_page_with_a_link_to_the_upgrade() {
 }
 
 #[tokio::test]
-async fn viewer_may_look_but_not_give_orders() {
+async fn viewer_can_open_the_page_but_cannot_change_the_rollout() {
     let viewer = Browser::signed_in(Role::Viewer).await;
     assert_eq!(viewer.get("/").await.status(), StatusCode::OK);
     assert_eq!(viewer.get("/orders/abort").await.status(), StatusCode::FORBIDDEN);
@@ -178,7 +178,7 @@ fn link_to_the_page_has_the_coordinators_host_unless_a_url_is_configured() {
 }
 
 #[test]
-fn page_link_created_on_the_coordinators_machine_has_its_name_not_localhost() {
+fn link_created_on_the_coordinators_machine_contains_the_machines_name_instead_of_localhost() {
     let folder = tempfile::tempdir().unwrap();
     let keeper = Arc::into_inner(keeper(folder.path(), SystemClock)).unwrap();
     let keeper = Arc::new(keeper.reached_at("https://lift.example:7443".to_owned()));
@@ -202,7 +202,8 @@ fn page_link_created_on_the_coordinators_machine_has_its_name_not_localhost() {
 /// A name that would start a script if it were not escaped.
 const NASTY: &str = "\"><script>alert('w1')</script>";
 
-/// An upgrade in which every text from other machines is [`NASTY`].
+/// An upgrade in which every text that comes from another machine is [`NASTY`], an attempt to
+/// inject a script.
 fn nasty() -> Upgrade {
     let node = v1::RolloutNode {
         name: NASTY.to_owned(),
@@ -305,7 +306,7 @@ fn page(phase: v1::RolloutPhase) -> String {
 }
 
 #[test]
-fn page_of_a_failed_node_shows_the_failure_once() {
+fn page_of_a_failed_node_shows_the_failure_only_once() {
     let shown = node::markup(Some(&upgrade(v1::RolloutPhase::Halted)), "w1", &Err(String::new()));
     assert_eq!(shown.into_string().matches("a pod is blocked").count(), 1);
 }

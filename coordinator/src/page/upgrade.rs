@@ -22,7 +22,8 @@ use crate::view::standstill::Standstill;
 use crate::view::time::{elapsed, span};
 use crate::view::{Named as _, counted};
 
-/// The maximum number of nodes on the page. A browser asks for the whole page after every change.
+/// The maximum number of nodes on the page. There is a limit because a browser loads the whole page
+/// again after every change.
 const NODES: usize = 200;
 
 /// The number of events on the page.
@@ -45,7 +46,7 @@ pub(crate) struct Upgrade {
 pub(crate) enum Medium {
     /// The web page, which has links to other pages.
     Page {
-        /// Whether there are also links for orders such as `pause`.
+        /// Whether the page also has links for operators' commands, such as `pause`.
         may_order: bool,
     },
     /// A report, which is a single file.
@@ -64,8 +65,8 @@ impl Medium {
 }
 
 impl Upgrade {
-    /// Collects what is shown about a rollout, without the output of failed steps. `history` has the
-    /// events of the rollout's plan. Those of earlier rollouts are left out.
+    /// Collects what is shown about a rollout, without the output of failed steps. `history` has
+    /// the events of the rollout's plan. Events of earlier rollouts of this plan are left out.
     pub(crate) fn new(rollout: RolloutView, history: HistoryView, now: Timestamp) -> Self {
         let HistoryView(events) = history.since(rollout.started_at);
         Self { rollout, events, outputs: BTreeMap::new(), now }
@@ -173,8 +174,8 @@ impl Upgrade {
         }
     }
 
-    /// Why the upgrade makes no progress. A report does not show how long the upgrade still waits,
-    /// because the reason already contains the time at which the upgrade continues.
+    /// Explains why the upgrade makes no progress. In a report, the explanation leaves out the
+    /// remaining waiting time, because it already says at which time the upgrade continues.
     fn why<'a>(&'a self, standstill: &'a Standstill, medium: Medium) -> &'a str {
         let reason = self.rollout.reason.as_deref().filter(|_| self.rollout.held_until.is_some());
         let reason = reason.filter(|reason| !medium.is_page() && standstill.why.starts_with(reason));

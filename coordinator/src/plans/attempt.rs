@@ -12,7 +12,8 @@ use crate::document::UpgradePlan;
 use crate::keeper::{Followed, Keeper, KeeperError, addons};
 
 /// How long to wait before trying a refused document again, if the coordinator knows of no change
-/// in the cluster. Each attempt makes the nodes update their package lists.
+/// in the cluster. Attempts should be rare, because each one makes the nodes update their package
+/// lists.
 const TRY_AGAIN: Duration = Duration::from_mins(5);
 
 /// Why the upgrade of a document was not started.
@@ -36,7 +37,8 @@ impl fmt::Display for NotBegun {
     }
 }
 
-/// Remembers the last failed attempt, so that agents are not asked again without a reason.
+/// Remembers the last failed attempt to start an upgrade, so that the coordinator does not ask the
+/// agents for new facts again while nothing has changed.
 #[derive(Default)]
 pub(super) struct Attempts {
     failed: Option<Failed>,
@@ -52,8 +54,8 @@ struct Failed {
 }
 
 impl Attempts {
-    /// Returns why the last attempt with this document failed. `None` if it did not fail, or if it
-    /// was for another document.
+    /// Returns why the last attempt to start an upgrade failed. `None` if the attempt did not fail,
+    /// or if its document did not have this hash.
     pub(super) fn failed(&self, hash: &str) -> Option<&NotBegun> {
         self.failed.as_ref().filter(|failed| failed.hash == hash).map(|failed| &failed.why)
     }

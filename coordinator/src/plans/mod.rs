@@ -3,9 +3,9 @@
 //!
 //! The folder is a Git checkout or a mounted `ConfigMap`. It must have exactly one document. The
 //! coordinator starts the upgrade only if no other rollout is active, and if two checks in a row
-//! have found the same content. So it never uses a half-written document. In the same batch as the
-//! new rollout it stores a hash of the document. So an upgrade that was aborted, rolled back or
-//! completed does not start again until the document changes.
+//! have found the same content. So it never uses a half-written document. The coordinator stores a
+//! hash of the document atomically with the new rollout. So an upgrade that was aborted, rolled
+//! back or completed does not start again until the document changes.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -76,7 +76,7 @@ impl AgentService for Agents {
     }
 }
 
-/// The stream of one agent, from its Hello to its end.
+/// The gRPC stream of one agent, from the agent's first message (`Hello`) until the stream ends.
 struct Conversation {
     keeper: Arc<Keeper>,
     peer: Peer,

@@ -30,15 +30,16 @@ use crate::messages;
 use crate::notify::Notifier;
 use crate::page::Site;
 
-/// How long a request for the list of nodes waits for new facts if a lease has just ended.
+/// When a lease has just ended, a request for the list of nodes waits for new facts. This is the
+/// longest time that it waits.
 const CHANGES_LIMIT: Duration = Duration::from_secs(5);
 
 /// How long an agent may take to answer a question. The agent may have to read a backup of several
 /// gigabytes.
 const ANSWER_LIMIT: Duration = Duration::from_mins(5);
 
-/// The minimum time between two messages to a client that watches a rollout. A command can print a
-/// thousand lines a second.
+/// The minimum time between two messages to a client that watches a rollout. Without this pause
+/// there would be too many messages, because a command can print a thousand lines a second.
 const WATCH_PAUSE: Duration = Duration::from_millis(100);
 
 /// The maximum size of a message from an operator, in bytes. It is large enough for a path with
@@ -447,7 +448,8 @@ impl OperatorService for Operators {
     }
 }
 
-/// The roles that may ask this question. Only operators may ask for a change on the node.
+/// The roles that may send this question to an agent. If the question changes something on the
+/// node, only operators may send it.
 fn askers(asked: &Kind) -> &'static [Role] {
     match asked {
         Kind::ListBackups(_)
@@ -478,8 +480,9 @@ struct Watched {
 }
 
 impl Watched {
-    /// Sends the rollout if it has changed, and then the rollout that continues its path. `None` if
-    /// there will be no more changes.
+    /// Sends the rollout to the client if it has changed. If the rollout has reached its stop, also
+    /// sends the rollout for the next stop of the path. Returns `None` if there will be no more
+    /// changes.
     async fn tell(
         &mut self,
         keeper: &Arc<Keeper>,

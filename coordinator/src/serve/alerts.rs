@@ -17,7 +17,7 @@ use crate::keeper::{Keeper, LOOK_AGAIN};
 /// The time limit of a request.
 const LIMIT: Duration = Duration::from_secs(10);
 
-/// The maximum size of an answer. Thousands of alerts fit.
+/// The maximum size of an answer from Prometheus, in bytes. It is enough for thousands of alerts.
 const MAX_BYTES: usize = 8 * 1024 * 1024;
 
 /// The address of a Prometheus, and how to authenticate.
@@ -33,7 +33,7 @@ pub(super) struct Prometheus {
     ca_file: Option<PathBuf>,
 }
 
-/// Why a request has failed. The text never has the token.
+/// Why a request to Prometheus has failed. The message never contains the bearer token.
 #[derive(Debug, thiserror::Error)]
 enum AskError {
     #[error(transparent)]
@@ -47,7 +47,8 @@ enum AskError {
 }
 
 impl Prometheus {
-    /// Refuses an invalid URL, and one that would send the token without encryption.
+    /// Checks the settings. Fails if the URL is invalid, or if the token would be sent without
+    /// encryption.
     pub(super) fn checked(self) -> Result<Self, String> {
         if self.url.contains('@') {
             return Err(

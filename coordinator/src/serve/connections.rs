@@ -26,8 +26,8 @@ use tonic::{Request, Status};
 /// The time limit from the opening of a connection to its first call, including TLS.
 const FIRST_CALL: Duration = Duration::from_secs(20);
 
-/// The maximum number of connections without a call. Agents and operators make their first call as
-/// soon as they are connected.
+/// The maximum number of connections that have not made a gRPC call yet. Agents and operators make
+/// their first call as soon as they are connected.
 const STRANGERS: usize = 256;
 
 /// The pause after a connection could not be accepted, for example because the system had no file
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn oldest_of_too_many_silent_connections_is_closed() {
+    async fn oldest_connection_without_a_call_is_closed_if_there_are_too_many_of_them() {
         let (listener, address) = listener().await;
         let connections = Connections::default();
         let mut guests = Vec::new();

@@ -168,7 +168,8 @@ impl HookTarget {
     }
 }
 
-/// What the plan does to the node, if the hook is about a node.
+/// What the plan does to the node for which the hook is called, such as removing it from the
+/// cluster. `None` if the hook is not called for a node of the plan.
 fn part(order: &HookOrder) -> Option<Part> {
     let node = order.call.moment.node()?;
     order.plan.nodes.iter().find(|planned| planned.name == *node).map(PlannedNode::part)
@@ -267,7 +268,7 @@ async fn tail(stream: Option<impl AsyncRead + Unpin>, kept: &mut VecDeque<u8>) {
     }
 }
 
-/// The last [`LINES`] lines of a text that are not blank.
+/// The last [`LINES`] non-blank lines of a text.
 fn last_lines(text: &str) -> String {
     let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).collect();
     lines.get(lines.len().saturating_sub(LINES)..).unwrap_or_default().join("\n")

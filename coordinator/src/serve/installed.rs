@@ -10,8 +10,8 @@ use super::settings::{ServeOptions, Settings};
 pub(crate) struct Installed {
     /// The URL at which agents reach the coordinator.
     pub(crate) url: String,
-    /// The folder with the certificate with which root runs `liftlock` on this machine. The
-    /// coordinator creates this folder when it starts.
+    /// The folder with the operator's certificate that root uses to run `liftlock` on this machine.
+    /// The coordinator creates this folder when it starts.
     pub(crate) operator: PathBuf,
 }
 

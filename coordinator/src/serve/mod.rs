@@ -59,8 +59,8 @@ pub(crate) use settings::host_name;
 pub use settings::{DEFAULT_CONFIG, ServeOptions, StateArgs, state_dir_of};
 use settings::{PlansSource, Settings, local_url};
 
-/// The pause between two checks of an idle connection, and also the time limit for the answer. So
-/// the coordinator notices after at most 20 s that a node has lost power.
+/// The time between two keepalive pings on an idle connection, and also the time limit for the
+/// answer to a ping. So the coordinator notices after at most 20 s that a node has lost power.
 const KEEPALIVE: Duration = Duration::from_secs(10);
 
 /// The time limit for a client's TLS handshake.
@@ -316,8 +316,8 @@ fn open_state(settings: &Settings, bound: SocketAddr) -> Result<(Keeper, ServerT
     Ok((if settings.alerts.is_some() { keeper.asking_for_alerts() } else { keeper }, tls))
 }
 
-/// Identifies this machine by its machine-id. Many containers have no machine-id. Then it is
-/// unknown on which node the coordinator runs.
+/// Identifies this machine by its machine-id. `None` if there is no machine-id, as in many
+/// containers. The coordinator then cannot find out on which node it runs.
 fn this_machine() -> Option<Whereabouts> {
     let id = files::read(Path::new(MACHINE_ID)).ok().flatten()?;
     mark(&id).map(Whereabouts::Marked)
@@ -357,7 +357,8 @@ fn services(
     Ok((reporter, router))
 }
 
-/// Reports to systemd and to health checks when the coordinator can no longer store changes.
+/// Waits until the coordinator can no longer store changes, and then reports this failure to
+/// systemd and to gRPC health checks.
 async fn report_failure(keeper: Arc<Keeper>, health: HealthReporter) {
     let mut changes = keeper.changes();
     loop {
@@ -381,7 +382,7 @@ async fn look_again(keeper: Arc<Keeper>) {
     }
 }
 
-/// Waits until one of these tasks panics. Tasks may end normally.
+/// Waits until one of these tasks panics. A task that ends normally is ignored.
 async fn broken(tasks: &mut JoinSet<()>) -> JoinError {
     while let Some(ended) = tasks.join_next().await {
         if let Err(error) = ended {

@@ -74,8 +74,8 @@ pub(super) enum PageError {
     Certificate(String),
 }
 
-/// The page that is configured. The coordinator also starts if the port of the page is in use,
-/// because upgrades must not depend on the page.
+/// The configured web page, whose port may not be open yet. The coordinator starts even if another
+/// process uses this port, because upgrades must not depend on the page.
 pub(super) struct Page {
     settings: PageSettings,
     own: CertificateFiles,
@@ -169,7 +169,8 @@ fn invalid(path: &Path, error: &dyn Error) -> String {
 }
 
 impl Page {
-    /// Tries to open the port of the page. `own` are the files with the coordinator's certificate.
+    /// Tries to open the port of the page. `own` names the files with the coordinator's
+    /// certificate.
     pub(super) async fn open(settings: PageSettings, own: CertificateFiles) -> Self {
         let opened = OpenedPage::open(settings.clone(), own.clone()).await;
         let opened = opened.inspect_err(|error| {
@@ -205,7 +206,7 @@ impl Page {
 }
 
 impl OpenedPage {
-    /// Opens the port of the page, and checks its certificate. `own` are the files with the
+    /// Opens the port of the page, and checks its certificate. `own` names the files with the
     /// coordinator's certificate.
     async fn open(settings: PageSettings, own: CertificateFiles) -> Result<Self, PageError> {
         let PageSettings { listen, url, certificate } = settings;

@@ -87,7 +87,7 @@ pub struct StateArgs {
 }
 
 impl StateArgs {
-    /// The path of the configuration file. The default one may be missing.
+    /// The path of the configuration file. If this is the default path, the file need not exist.
     pub fn config(&self) -> &Path {
         self.config.as_deref().unwrap_or(Path::new(DEFAULT_CONFIG))
     }
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn flag_overrides_the_file_and_the_file_overrides_the_default() {
+    fn flag_overrides_the_configuration_file_and_this_file_overrides_the_default() {
         let file = "listen = \"10.0.0.5:1\"\nstate-dir = \"/srv/liftlock\"\nnames = [\"lift.example\"]\nplans = \"/srv/plans\"\n\
                     catalogue = \"/srv/catalogue.toml\"\non-node = \"w3\"\n";
         let from_file = settings(file, ServeOptions::default()).unwrap();

@@ -37,8 +37,8 @@ async fn open(state_dir: &Path) -> Coordinator {
     Coordinator::open(options(state_dir)).await.unwrap()
 }
 
-/// A clock that panics whenever a duration is measured. The coordinator measures one at each
-/// regular check of the cluster, every few seconds.
+/// A clock that panics whenever it is used to measure a duration. The coordinator measures a
+/// duration at each regular check of the cluster, every few seconds.
 struct Broken;
 
 impl Clock for Broken {
@@ -82,7 +82,7 @@ const CONTROL_PLANES: usize = 3;
 /// The default maximum size of a gRPC message in bytes.
 const USUAL: usize = 4 * 1024 * 1024;
 
-/// A node name of the length that clouds use.
+/// A node name that is as long as the names that cloud providers give to nodes.
 fn name(number: usize) -> NodeName {
     let role = if number < CONTROL_PLANES { "cp" } else { "worker" };
     format!("{role}-{number:04}.eu-central-1.compute.internal").parse().unwrap()

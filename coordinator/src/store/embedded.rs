@@ -53,7 +53,8 @@ pub struct SledStore {
     _lock: Flock<File>,
 }
 
-/// sled and its data file. Fields are dropped in this order, so sled closes first.
+/// The sled database and its data file. Rust drops the fields in the order of their declaration, so
+/// the database closes before the file.
 struct Sled {
     db: sled::Db,
     data: Data,
@@ -110,8 +111,9 @@ impl SledStore {
         Ok(store)
     }
 
-    /// Completes a large batch that an earlier process has set aside (see [`pieces`]), but may not
-    /// have applied completely. It does no harm to apply a write twice.
+    /// Finishes a large batch after a crash. An earlier process has stored the batch under
+    /// temporary keys (see [`pieces`]), but may not have copied all values to their real keys. It
+    /// does no harm to copy a value twice.
     fn take_up(&self) -> Result<(), StoreError> {
         let count = number(&self.folder, &self.sled.db, pieces::TO_TAKE_UP)?.unwrap_or(0);
         if count == 0 {
@@ -199,8 +201,9 @@ fn number(folder: &Path, db: &sled::Db, key: &[u8]) -> Result<Option<u64>, Store
     number.map(Some).map_err(|_| StoreError::Corrupt { path: folder.to_owned(), why })
 }
 
-/// Returns the number of commits in sled. It must be the number in the [`Witness`], or higher by
-/// one if the last commit was not acknowledged.
+/// Returns the number of commits that sled has stored. Fails unless this number equals the count in
+/// the [`Witness`] or is higher by one. It is higher if the last commit was stored but not
+/// acknowledged.
 fn compare(folder: &Path, db: &sled::Db, witness: &Witness) -> Result<u64, StoreError> {
     let corrupt = |why: String| StoreError::Corrupt { path: folder.to_owned(), why };
     let known = number(folder, db, COMMITS)?.unwrap_or(0);
@@ -217,8 +220,9 @@ fn compare(folder: &Path, db: &sled::Db, witness: &Witness) -> Result<u64, Store
     }
 }
 
-/// If the store was never opened completely, marks the folder and removes the files of an
-/// interrupted first start. Returns whether this is the first start.
+/// Prepares the folder for the first start of the store: removes the files of an interrupted first
+/// start, and creates the file [`UNFINISHED`]. Returns false, and changes nothing, if the store was
+/// opened successfully before.
 fn begin_anew(folder: &Path) -> io::Result<bool> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder)? {
@@ -250,7 +254,8 @@ pub(super) fn open_data(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
 }
 
-/// Locks the folder with a lock of our own, because sled reports a locked store only as text.
+/// Locks the store's folder with Liftlock's own lock file. sled has a lock too, but only the text
+/// of sled's error would show that another process holds it.
 pub(super) fn lock(folder: &Path) -> Result<Flock<File>, StoreError> {
     let path = folder.join(LOCK);
     let file =
@@ -364,7 +369,7 @@ mod tests {
         });
     }
 
-    /// Other stores keep sled's threads busy at the same time.
+    /// During this test, other stores keep sled's threads busy.
     #[test]
     fn store_can_be_opened_again_right_after_closing() {
         std::thread::scope(|scope| {
@@ -474,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn commit_survives_a_crash_before_it_was_counted() {
+    fn commit_is_kept_if_the_process_crashes_before_the_witness_file_counts_it() {
         let folder = filled(3);
         Witness::open(&folder.path().join("witness")).unwrap().write(2).unwrap();
         // The slot of commit 3 is still there. Clear it, as if it had never been written.

@@ -23,7 +23,8 @@ pub struct Exchange {
 
 impl Exchange {
     /// Locks the existing store in the folder `present`, and creates the folder `other`, which must
-    /// not exist yet. If there is no store yet, creates `present` too, so that it can be locked.
+    /// not exist yet. If there is no store yet, this also creates the folder `present`, in order to
+    /// lock it.
     pub fn begin(present: &Path, other: PathBuf) -> Result<Self, StoreError> {
         let create = |path: &Path, recursive| {
             let made = DirBuilder::new().recursive(recursive).mode(0o700).create(path);
@@ -46,8 +47,9 @@ impl Exchange {
         has_only_a_lock(&self.present).map_err(failed)
     }
 
-    /// Exchanges the folders of the existing and the other store. Close the other store before
-    /// this. Returns the folder that now has the earlier store, or `None` if there was none.
+    /// Swaps the folders of the existing store and the new store. Close the new store before you
+    /// call this. Returns the folder that now contains the earlier store, or `None` if there was no
+    /// earlier store.
     pub fn finish(mut self) -> Result<Option<PathBuf>, StoreError> {
         let (present, other) = (self.present.clone(), self.other.clone());
         let failed = |source| StoreError::Io { path: present.clone(), what: "replaced", source };

@@ -25,18 +25,20 @@ pub(super) const MAX_WRITES: usize = 192 * 1024;
 /// Separates a record's key from the number of a piece.
 const MARK: char = '\0';
 
-/// The key for the number of writes that are set aside and must still be applied.
+/// The key that stores how many writes of a large batch are set aside under temporary keys and must
+/// still be applied.
 pub(super) const TO_TAKE_UP: &[u8] = b"\xffto-take-up";
 
-/// The prefix of the keys for writes that are set aside. Its first byte is not valid text, so no
-/// record's key starts with it.
+/// The prefix of the temporary keys under which the writes of a large batch are set aside. Its
+/// first byte is not valid text, so no record's key starts with it.
 const ASIDE: &[u8] = b"\xffset-aside/";
 
 /// A key in sled and its new value.
 pub(super) type Write = (Vec<u8>, Vec<u8>);
 
-/// Splits the records of a batch into writes for sled. `left_over` gets a record's key and the
-/// number of a piece. It returns the keys of this and all later pieces that are not empty.
+/// Splits the records of a batch into writes for sled, one for each piece. Old pieces that a record
+/// no longer needs are emptied. `left_over` finds them: given a record's key and a piece number, it
+/// returns the keys of the non-empty pieces from that number on.
 pub(super) fn of<E>(
     batch: &Batch,
     left_over: impl Fn(&str, usize) -> Result<Vec<Vec<u8>>, E>,
@@ -78,9 +80,10 @@ pub(super) fn join(records: &mut BTreeMap<String, Vec<u8>>, key: String, piece: 
     }
 }
 
-/// Splits writes into portions that are written one after the other. After a crash between two
-/// portions, the next start first [applies](TO_TAKE_UP) the writes that were set aside. Then the
-/// store has either all of the writes or none.
+/// Splits writes into portions that are written one after the other. If there are several portions,
+/// all writes are first set aside under temporary keys. After a crash between two portions, the
+/// next start [applies](TO_TAKE_UP) them if all were set aside. So the store ends up with all of
+/// the writes or none.
 pub(super) fn steps(writes: Vec<Write>) -> Vec<Vec<Write>> {
     let belongs = portions(writes);
     if belongs.len() == 1 {
@@ -113,7 +116,8 @@ pub(super) fn portions(writes: Vec<Write>) -> Vec<Vec<Write>> {
     full
 }
 
-/// The note with the number of writes that are set aside and must still be applied.
+/// Makes the write that stores how many writes of a large batch are set aside and must still be
+/// applied.
 pub(super) fn to_take_up(count: usize) -> Write {
     (TO_TAKE_UP.to_vec(), u64::try_from(count).unwrap_or(u64::MAX).to_be_bytes().to_vec())
 }
@@ -123,12 +127,13 @@ fn set_aside(number: u64, (key, value): &Write) -> Write {
     (aside_key(number), [&length, key.as_slice(), value].concat())
 }
 
-/// The key under which the write with this number is set aside.
+/// The temporary key for the write with this number, while a large batch is set aside.
 pub(super) fn aside_key(number: u64) -> Vec<u8> {
     [ASIDE, format!("{number:08}").as_bytes()].concat()
 }
 
-/// Reads a write that was set aside from its stored value. Returns `None` if the value is invalid.
+/// Decodes a write of a large batch from the value under its temporary key. Returns `None` if the
+/// value is invalid.
 pub(super) fn taken_up(value: &[u8]) -> Option<Write> {
     let (length, rest) = value.split_first_chunk()?;
     let (key, value) = rest.split_at_checked(usize::try_from(u32::from_be_bytes(*length)).ok()?)?;

@@ -38,8 +38,8 @@ impl Default for Kept {
     }
 }
 
-/// Granted leases whose records were removed, as ranges: the first and the last number of each, in
-/// ascending order.
+/// The fencing tokens of leases that were granted and whose history records were removed. They are
+/// stored as ranges (first token, last token), in ascending order.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(super) struct Granted(Vec<(u64, u64)>);
@@ -94,8 +94,9 @@ impl Saved {
         Ok(())
     }
 
-    /// The number of the oldest rollout that stays. The rollouts that stay upgrade at most `nodes`
-    /// nodes in total. But the newest rollout and its path always stay.
+    /// Returns the number of the oldest rollout to keep. The newest rollouts are kept as long as
+    /// they upgrade at most `nodes` nodes in total. The newest rollout and the other rollouts of
+    /// its path are kept even if they exceed this limit.
     fn first_kept_rollout(&self, nodes: usize) -> u64 {
         let Some((newest, rollout)) = self.newest() else { return 0 };
         let path = newest.saturating_sub(u64::from(rollout.path.stop.saturating_sub(1)));
@@ -172,7 +173,7 @@ mod tests {
 
     // Invariant: SIZE-2
     #[test]
-    fn pruning_keeps_the_numbers_of_all_known_leases() {
+    fn store_still_knows_which_leases_were_granted_after_their_records_are_pruned() {
         let store = Arc::new(MemoryStore::default());
         let mut saved = filled(&store, &[1, 1, 1]);
         let found = vec![record(HistoryKind::FenceRaised, 7), record(HistoryKind::LeaseGranted, 8)];

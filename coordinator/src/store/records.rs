@@ -34,9 +34,9 @@ use crate::identity::subject::Subject;
 use crate::identity::token::TokenRecord;
 
 /// The version of the store's format. Increase it whenever older versions of Liftlock would misread
-/// a changed record. In format 1 the head of a rollout contained the reasons for skipped workers. A
-/// dozen reasons did not fit into the head, and then the end of a lease could not be stored. In
-/// format 3 old records can be missing, because they are pruned.
+/// a changed record. Format 1 kept the reasons for skipped workers in the main record of a rollout
+/// (its head). A dozen reasons made this record too large, so that the end of a lease could not be
+/// stored. In format 3 old records can be missing, because they are pruned.
 pub const FORMAT: u32 = 3;
 
 /// How many nodes of a plan are written in one batch.
@@ -59,8 +59,8 @@ pub struct Saved {
     /// The numbers of the history records about each lease. The coordinator needs them whenever an
     /// agent connects, to look up the node's last lease.
     of_leases: BTreeMap<FencingToken, Vec<u64>>,
-    /// The numbers of the history records that are warnings. Thousands of old records are removed
-    /// at once, so each one must be found fast.
+    /// The sequence numbers of the history records that are warnings. This is a set because pruning
+    /// removes thousands of records at once, and must find each number fast.
     warnings: BTreeSet<u64>,
     /// The numbers of granted leases whose records were removed.
     pub(super) granted: Granted,
@@ -72,16 +72,16 @@ pub struct Saved {
     pub enrolled: BTreeMap<NodeName, Enrolled>,
     /// The subjects whose earlier certificates are revoked.
     pub revocations: BTreeMap<Subject, Revocation>,
-    /// The last document that has started a rollout or needed none. It was in the folder that
-    /// `liftlock serve --plans` names.
+    /// The last document in the folder of `liftlock serve --plans` that has started a rollout, or
+    /// for which there was nothing to do.
     pub acted_on: Option<ActedOn>,
     /// The `UpgradePlan` objects that have started a rollout, or for which there was nothing to do,
     /// by uid.
     pub objects: BTreeMap<String, ActedOnObject>,
 }
 
-/// A document that has started a rollout or needed none. It was in the folder that
-/// `liftlock serve --plans` names.
+/// A document in the folder of `liftlock serve --plans` that has started a rollout, or for which
+/// there was nothing to do.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ActedOn {
@@ -93,8 +93,8 @@ pub struct ActedOn {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ActedOnObject {
-    /// SHA-256 of the object's content when it started the rollout, or when there was nothing to
-    /// do, in lower-case hexadecimal.
+    /// SHA-256 of the object's content at the time when the coordinator acted on it, in lower-case
+    /// hexadecimal.
     pub document: String,
     /// The number of the rollout that the object started. On a path this is the rollout to the
     /// first stop. `None` if there was nothing to do.
@@ -151,7 +151,7 @@ struct Head {
 struct NodeRecord {
     #[serde(flatten)]
     state: NodeState,
-    /// Why the node was skipped, if it was.
+    /// Why the rollout has skipped the node; `None` if the node was not skipped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     quarantined: Option<String>,
     /// The files that kubeadm overwrites, as they were when the rollout started.
@@ -430,7 +430,7 @@ fn put_rollout(
     Ok(())
 }
 
-/// The state of a node, and why it was skipped, if it was.
+/// The state of a node and, if the rollout has skipped the node, the reason.
 fn node(rollout: &Rollout, index: usize) -> Option<(&NodeState, Option<&String>)> {
     let name = &rollout.plan.nodes.get(index)?.name;
     Some((rollout.nodes.get(index)?, rollout.quarantined.get(name)))
@@ -444,8 +444,9 @@ fn put_node(batch: &mut Batch, number: u64, rollout: &Rollout, index: usize) -> 
     batch.put(format!("{}/node/{index:05}", head_key(number)), &record)
 }
 
-/// Writes the parts of a rollout that never change: the nodes of its plan and of the later stops,
-/// in as many batches as necessary. No record refers to them until the rollout's head exists.
+/// Makes the batches that store the parts of a rollout that never change: the nodes of its plan and
+/// of the later stops. These records have no effect until the rollout's main record (its head) is
+/// stored.
 fn plan_batches(number: u64, rollout: &Rollout) -> Result<Vec<Batch>, StoreError> {
     let head = head_key(number);
     let mut batches = parts(&format!("{head}/plan"), &rollout.plan.nodes)?;
@@ -689,7 +690,7 @@ pub(super) mod tests {
         batch.writes().map(|(key, _)| key).collect()
     }
 
-    /// Rollout 1 after the second node has prepared.
+    /// Rollout 1 after its second node has been prepared.
     fn prepared(saved: &Saved) -> Rollout {
         let node = "node-0001.cluster.example".parse().unwrap();
         saved.rollouts[&1].after(&Event::PrepareReported { node, failure: None }).unwrap()

@@ -19,8 +19,8 @@ pub struct AgentsView(pub Vec<AgentView>);
 pub struct AgentView {
     /// The node's name.
     pub node: String,
-    /// The version of the installed package, or else of the running agent; null if both are
-    /// unknown.
+    /// The version of the agent's installed package. If that is unknown, the version of the running
+    /// agent; null if both are unknown.
     pub version: Option<String>,
     /// The newer version that the node's package manager offers; null if there is none.
     pub offered_version: Option<String>,

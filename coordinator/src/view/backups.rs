@@ -74,7 +74,7 @@ pub struct VerdictView {
     pub name: String,
     /// When the backup was started.
     pub taken_at: Option<Timestamp>,
-    /// Whether the backup is intact. Then `findings` is empty.
+    /// Whether the backup is intact. If it is, `findings` is empty.
     pub whole: bool,
     /// The number of files that were read.
     pub files: u32,
@@ -106,7 +106,8 @@ pub struct PrunedBackupView {
     pub name: String,
     /// The size of all files in the folder.
     pub bytes: u64,
-    /// Why the folder is removed: the limit that the backup exceeds, or that kubeadm left it.
+    /// Why the folder is removed: either the backup exceeds a limit, which this text names, or the
+    /// folder is a leftover of kubeadm.
     pub reason: String,
 }
 
@@ -301,7 +302,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn size_uses_the_largest_unit_and_one_decimal() {
+    fn size_is_shown_in_the_largest_fitting_unit_with_one_decimal_place() {
         let sizes = [0, 1023, 1024, 1536, 4_404_020, 5 << 30, u64::MAX].map(size);
         assert_eq!(sizes, ["0 B", "1023 B", "1.0 KiB", "1.5 KiB", "4.2 MiB", "5.0 GiB", "16777215.9 TiB"]);
     }

@@ -28,7 +28,8 @@ pub struct CheckView {
     pub state: State,
     /// What the check has found.
     pub finding: String,
-    /// What to do; null if there is nothing to do, or if `finding` says it.
+    /// How to solve the problem; null if there is nothing to do, or if `finding` already says what
+    /// to do.
     pub fix: Option<String>,
 }
 
@@ -78,7 +79,7 @@ impl fmt::Display for Place {
 }
 
 impl Place {
-    /// Adds this place to the result of a check, for the output.
+    /// Combines the result of a check with the place that was checked (`self`), for the output.
     pub fn checked(self, check: Check) -> CheckView {
         let state = match check.result() {
             CheckResult::Passed => State::Fine,

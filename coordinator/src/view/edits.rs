@@ -40,8 +40,8 @@ fn short(text: &str) -> String {
     }
 }
 
-/// A list with one line for each setting; empty if there are no settings. If machines join, a last
-/// line warns that they do not get the settings of other nodes.
+/// Lists the settings that operators have changed on nodes, one per line; empty if there are none.
+/// If new machines join the cluster, a last line warns that they do not get these settings.
 pub fn table(edits: &[EditView], joins: &[&str], paint: Paint) -> String {
     if edits.is_empty() {
         return String::new();

@@ -11,7 +11,8 @@ use super::{counted, said, value_name};
 use crate::view::paint::{Paint, Tone};
 use crate::view::time::{seconds, span};
 
-/// The kind of findings about blocked drains. The table always lists all of them.
+/// The value of `kind` in findings about blocked drains. The table always lists all of these
+/// findings.
 const BLOCKED: &str = "blocked";
 const REFUSED: &str = "refused";
 
@@ -26,14 +27,16 @@ pub struct ForecastView {
     pub unknown: Option<String>,
     /// The findings, in the order of the drains.
     pub findings: Vec<FindingView>,
-    /// How many findings about downtime and too little room the coordinator has left out.
+    /// How many findings the coordinator has left out of its answer. It leaves out only findings of
+    /// the kinds `downtime` and `no-room`.
     pub left_out: u32,
-    /// The number of pods with rules that the forecast ignores, such as affinities.
+    /// The number of pods that have scheduling rules, such as affinities, that the forecast
+    /// ignores.
     pub bound_otherwise: u32,
     /// How long earlier leases took in this cluster, by role.
     pub leases: Vec<RoleDurationView>,
-    /// The expected duration of all leases of the path together, in seconds; null if a role has no
-    /// earlier lease.
+    /// The expected duration of all leases of the path together, in seconds; null if, for one of
+    /// the node roles, there is no earlier lease to estimate from.
     pub duration_s: Option<f64>,
     /// How the leases fit into the maintenance windows; omitted if there are no windows.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -80,7 +83,7 @@ pub struct BudgetView {
     pub desired_healthy: u32,
 }
 
-/// How long earlier leases of one role took.
+/// How long earlier leases took on nodes of one role, such as workers.
 #[derive(Debug, Serialize)]
 pub struct RoleDurationView {
     /// The role of the nodes: `first-control-plane`, `control-plane` or `worker`.

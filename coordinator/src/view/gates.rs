@@ -26,8 +26,8 @@ pub struct GateView {
     pub name: String,
     /// The condition that the gate checks.
     pub about: String,
-    /// Whether `--accept` can open the gate: `always`, `never`, or `unknown` (only if the check has
-    /// the result `unknown`).
+    /// Whether `--accept` can open the gate: `always`, `never` or `unknown`. `unknown` means that
+    /// the gate can be accepted only if its check has the result `unknown`.
     pub consent: &'static str,
     /// Whether the gate is checked again before the upgrade of each node.
     pub between_nodes: bool,

@@ -59,8 +59,8 @@ impl From<v1::HistoryEvent> for HistoryEventView {
 }
 
 impl HistoryView {
-    /// Leaves out the events before this time, at which a rollout started. A plan that is applied
-    /// again keeps its ID, so these events can belong to an earlier rollout.
+    /// Leaves out the events before `start`, the time at which a rollout started. They can belong
+    /// to an earlier rollout of the same plan, because a plan that is applied again keeps its id.
     #[must_use]
     pub(crate) fn since(self, start: Option<Timestamp>) -> Self {
         // If the clock is set back during the rollout, its later events must stay.

@@ -54,9 +54,9 @@ pub struct CommandView {
 }
 
 impl LogsView {
-    /// Selects the commands whose output is shown. Normally this is only the newest command. If the
-    /// user named a step (`of_step`), these are all commands of the step for its newest plan, and
-    /// other commands are not listed.
+    /// Selects the commands whose output is shown. Normally this is only the newest command.
+    /// `of_step` is true if the user named a step. Then the view lists only the step's commands for
+    /// the newest plan that ran it, and shows the output of all of them.
     pub fn new(node: &NodeName, message: v1::Commands, of_step: bool) -> Self {
         let mut commands: Vec<CommandView> = message.commands.into_iter().map(Into::into).collect();
         if of_step && let Some(plan) = commands.last().map(|newest| newest.plan.clone()) {
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn logs_list_all_commands_but_show_only_the_newest_output() {
+    fn logs_list_all_commands_but_show_the_output_of_only_the_newest_command() {
         let ended = 1_767_268_861_000;
         let commands = vec![entry("pull-images", "p-1", 1, ended), entry("install-kubeadm", "p-1", 2, 0)];
         assert_eq!(

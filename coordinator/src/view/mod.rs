@@ -36,7 +36,7 @@ use serde::{Serialize, Serializer};
 pub(crate) use crate::core::counted;
 use crate::view::paint::Paint;
 
-/// The output of a verb. Programs rely on its JSON and YAML fields; the table may change.
+/// The output of a subcommand. Programs rely on its JSON and YAML fields; the table may change.
 pub trait View: Serialize {
     /// The output for people. Each line ends with a newline.
     fn table(&self, paint: Paint) -> String;

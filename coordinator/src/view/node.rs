@@ -61,8 +61,8 @@ impl RolloutNodeDetails {
         text
     }
 
-    /// A table of the events. The start of a step is left out if a later event about a step
-    /// follows.
+    /// A table of the events of the node's last lease. The start of a step is listed only if it is
+    /// the newest event about any step.
     fn steps(&self) -> Table {
         let is_of_step =
             |event: &HistoryEventView| event.kind.starts_with("step-") && event.kind != "step-remarked";

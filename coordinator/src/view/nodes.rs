@@ -130,8 +130,8 @@ impl NodeView {
         self.not_joined && !self.in_cluster
     }
 
-    /// Whether this is a node of the cluster. Until a control plane has reported the Nodes, every
-    /// machine counts, except those that report that they have not joined.
+    /// Whether this machine is a node of the cluster. Until a control plane has reported the Nodes,
+    /// a machine counts as a node unless its agent reports that it has not joined.
     pub fn is_inside(&self) -> bool {
         self.in_cluster || (!self.cluster_is_known && !self.not_joined)
     }

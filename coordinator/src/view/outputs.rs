@@ -5,8 +5,8 @@ use liftlock_proto::v1::{OutputText, ReadOutput};
 use crate::view::logs::{CommandView, LogsView};
 
 /// Fetches the output of every command whose output the view shows. `ask` sends a question to the
-/// agent. If `last` is 0, the output is complete. Otherwise only its last lines are kept, about
-/// `last` bytes.
+/// agent. If `last` is 0, the whole output is read. Otherwise only the last lines of each output
+/// are kept, about `last` bytes.
 ///
 /// # Errors
 /// The first error of `ask`.
@@ -40,7 +40,7 @@ where
     Ok(())
 }
 
-/// The last lines of a text, at most this many bytes.
+/// Returns the last lines of a text, as many as fit into `most` bytes.
 pub(crate) fn last_lines(text: &str, most: usize) -> &str {
     let cut = text.len().saturating_sub(most);
     if cut == 0 {

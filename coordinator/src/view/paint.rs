@@ -5,8 +5,8 @@ use clap::builder::styling::{AnsiColor, Style};
 
 use crate::view::wrap::NO_BREAK;
 
-/// Every escape sequence that this program prints. All others come from other machines and are
-/// escaped.
+/// Every escape sequence that this program prints itself. Any other sequence in a text comes from
+/// another machine, and is escaped.
 pub const SEQUENCES: [&str; 6] =
     ["\u{1b}[0m", "\u{1b}[1m", "\u{1b}[2m", "\u{1b}[31m", "\u{1b}[32m", "\u{1b}[33m"];
 

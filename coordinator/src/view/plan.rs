@@ -46,7 +46,7 @@ pub struct PlanAnswerView {
     /// What happens to operators' settings in files that kubeadm rewrites.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub edits: Vec<EditView>,
-    /// Nodes that run Windows, for which there is no agent.
+    /// The Windows nodes. They must be upgraded by hand, because there is no agent for Windows.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub raised_by_hand: Vec<String>,
     /// The reasons against the upgrade; empty if there is a plan.
@@ -156,8 +156,8 @@ pub struct PlannedNodeView {
     pub prepare: Vec<StepView>,
     /// The steps under the lease.
     pub steps: Vec<StepView>,
-    /// Where the node gets its packages from; omitted for apt with repositories that have all minor
-    /// versions.
+    /// Where the node gets its packages from; omitted if the node uses apt and its repositories
+    /// have all minor versions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub packages: Option<String>,
 }
@@ -185,7 +185,8 @@ pub enum Reversal {
     Automatic,
     /// The agent runs `kubeadm upgrade apply --force` with the earlier version.
     KubeadmForce,
-    /// Impossible: the step installs another minor version of etcd, or another system.
+    /// The step cannot be undone, because it installs another minor version of etcd or replaces the
+    /// node's operating system.
     Impossible,
 }
 
@@ -567,7 +568,7 @@ impl PlanView {
     }
 }
 
-/// Why only etcd is upgraded, and what stays unchanged.
+/// Explains why a plan upgrades only etcd, and what stays unchanged.
 fn why_etcd(release: EtcdRelease) -> String {
     let why = EtcdMinor::after(release).map_or_else(String::new, |next| {
         format!(
@@ -650,8 +651,8 @@ fn write_point(text: &mut String, paint: Paint) {
     let _ = writeln!(text, "      {}", paint.paint(Tone::Notice, "── point of no return ──"));
 }
 
-/// Describes a step that installs from a directory or from plain files. `None` for other steps, and
-/// if the packages come from repositories.
+/// Describes a step that gets its packages from a local directory or from plain files. `None` if
+/// the step does not handle packages, or if the packages come from repositories.
 fn out_of_directory(step: &Step, source: &PackageSource) -> Option<String> {
     let directory = source.directory.as_deref().unwrap_or("the folder in its configuration");
     let listed = format!("in {directory}, verified with SHA256SUMS there");

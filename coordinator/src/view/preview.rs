@@ -178,8 +178,9 @@ impl Preview {
         text
     }
 
-    /// Whether the rollback undoes every change, so that the rollout ends with it. This is false if
-    /// only workers that could not be drained are rolled back.
+    /// Whether the rollback undoes every change of the rollout, so that the rollout ends when the
+    /// rollback is complete. This is false if the rollback covers only workers that could not be
+    /// drained.
     fn leaves_no_change(&self) -> bool {
         use NodePhase::{Gone, Leased, Quarantined, RolledBack, ToRollBack};
         let is_undone = |node: &RolloutNodeView| {

@@ -79,9 +79,9 @@ pub struct FindingView {
     pub path: String,
     /// What has changed.
     pub differences: Vec<String>,
-    /// Whether a lease that ends now would restore the path.
+    /// Whether the agent would restore the path if a lease ended now.
     pub curable: bool,
-    /// Why a lease could not restore the path.
+    /// Why the agent could not restore the path at the end of a lease.
     pub why_not: Option<String>,
 }
 

@@ -57,8 +57,8 @@ pub struct RolloutView {
     /// The name of the document that was applied; omitted if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub document: Option<String>,
-    /// Why Liftlock's taint on nodes that are not upgraded yet is outdated; omitted if it is
-    /// correct.
+    /// Why Liftlock could not update its taint on the nodes that are not upgraded yet; omitted if
+    /// the taint is up to date.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub taint: Option<String>,
     /// What an abort left unfinished, with the commands that clean it up; omitted if there is
@@ -77,8 +77,8 @@ pub struct RolloutView {
     /// report it.
     #[serde(skip)]
     pub waits_for: Option<Cause>,
-    /// When every node should be upgraded, not counting later stops; `None` if this is unknown or
-    /// the rollout waits.
+    /// The expected time at which all nodes will have reached the current stop; `None` if this time
+    /// is unknown or the rollout waits.
     #[serde(skip)]
     pub expected_end: Option<Timestamp>,
     /// Which commands, such as `liftlock resume`, the coordinator would accept now.
@@ -151,7 +151,7 @@ pub struct LeaseTime {
     pub wait_s: Option<f64>,
     /// The time for the snapshot of etcd.
     pub snapshot_s: Option<f64>,
-    /// The rest of `lease_s`: the time of Liftlock itself.
+    /// The rest of `lease_s`: the time that Liftlock itself needed.
     pub overhead_s: Option<f64>,
 }
 
@@ -360,7 +360,7 @@ impl RolloutView {
     }
 
     /// The expected end, such as `expected end 2026-01-31T12:00:00Z, in 25 min`. `None` if it is
-    /// unknown. If several stops follow each other, this is the end of the current one.
+    /// unknown. On a path with several stops, this is the end of the current stop.
     pub fn expected_end_text(&self, now: Timestamp) -> Option<String> {
         let end = self.expected_end?;
         let what = if self.stops > 1 { "expected end of this stop" } else { "expected end" };
@@ -369,8 +369,9 @@ impl RolloutView {
         Some(format!("{what} {}{left}", clock(Some(end))))
     }
 
-    /// Whether a retry of this node helps: the node has failed or was rolled back, or it waits
-    /// until an operator accepts that its upgrade loses changed settings.
+    /// Whether `liftlock retry` helps this node. It helps if the node has failed or was rolled
+    /// back. It also helps if the node waits because its upgrade would lose settings that an
+    /// operator has changed.
     pub fn can_retry(&self, node: &RolloutNodeView) -> bool {
         use NodePhase::{Failed, Quarantined, RolledBack};
         // A rollback that has failed at another node has not ended.
@@ -464,7 +465,8 @@ impl RolloutView {
     }
 }
 
-/// The command with this verb for each node, such as `liftlock retry w1` and `liftlock retry w2`.
+/// Lists one `liftlock` command for each node. If `verb` is `retry`, the result names
+/// `liftlock retry w1` and `liftlock retry w2`, for example.
 fn commands<'a>(verb: &str, nodes: impl Iterator<Item = &'a str>) -> String {
     nodes.map(|node| format!("`liftlock {verb} {node}`")).collect::<Vec<_>>().join(" and ")
 }

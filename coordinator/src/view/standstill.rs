@@ -12,16 +12,16 @@ use crate::view::paint::{Paint, Tone};
 use crate::view::rollout::{RolloutNodeView, RolloutView, sentence};
 use crate::view::time::{clock, elapsed};
 
-/// How long an agent may be disconnected before the rollout counts as stuck. A machine restarts in
+/// How long an agent may be disconnected before the rollout counts as stuck. A normal reboot takes
 /// less time.
 const ABSENT: SignedDuration = SignedDuration::from_mins(5);
 
 /// How long pods may block a drain before the rollout counts as stuck. Most disruption budgets
-/// allow the eviction earlier, when the pods that were moved are ready.
+/// block a drain for less time, only until the pods that were already moved are ready.
 const BLOCKED: SignedDuration = SignedDuration::from_mins(2);
 
-/// How long a step may take before the rollout counts as stuck. Agents end nearly every command
-/// earlier.
+/// How long a step may take before the rollout counts as stuck. For nearly every command, the
+/// agent's own time limit is shorter.
 const STEP: SignedDuration = SignedDuration::from_mins(30);
 
 /// Why a rollout makes no progress.
@@ -76,8 +76,8 @@ impl RolloutView {
         }
     }
 
-    /// The standstill while the coordinator cannot store changes, and so refuses to change the
-    /// rollout.
+    /// Describes why the rollout makes no progress if the coordinator cannot write to its store.
+    /// The coordinator then refuses every change of the rollout.
     fn without_store(&self) -> Standstill {
         Standstill {
             stuck: true,
@@ -117,7 +117,7 @@ impl RolloutView {
         node.stuck(cause, node.lease_ended_at.or(self.progressed_at), why, help)
     }
 
-    /// The node with which the rollout continues, if no node holds a lease.
+    /// The node with which the rollout continues next. `None` while any node holds a lease.
     pub(super) fn next(&self) -> Option<&RolloutNodeView> {
         if self.nodes.iter().any(|node| node.phase == NodePhase::Leased) {
             return None;
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn command_that_outlives_its_lease_is_shown_with_its_systemd_unit() {
+    fn command_that_still_runs_after_its_lease_has_ended_is_shown_with_its_systemd_unit() {
         let waits = |minutes| {
             let last_output = left_running("liftlock-kubeadm.service");
             line(v1::RolloutPhase::Running, "", v1::RolloutNode { last_output, ..at("", minutes) })

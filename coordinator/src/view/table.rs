@@ -8,8 +8,8 @@ use crate::view::wrap::in_column;
 /// The number of spaces between two columns.
 const GAP: usize = 2;
 
-/// A column of sentences is at least this wide. If the terminal has no room for that, the table
-/// leaves out other columns.
+/// The minimum width of a column that contains sentences. If the terminal is too narrow for this
+/// width, the table leaves out other columns.
 const READABLE: usize = 24;
 
 /// A table of texts for people. Each column is as wide as its widest cell, if the terminal is wide
@@ -18,7 +18,8 @@ const READABLE: usize = 24;
 pub struct Table {
     heading: Vec<Cell>,
     rows: Vec<Vec<Cell>>,
-    /// The positions of the columns that may be left out, in the order in which this happens.
+    /// The positions of the columns that may be left out on a narrow terminal. The first one in
+    /// this list is left out first.
     spare: Vec<usize>,
 }
 
@@ -50,8 +51,8 @@ impl Cell {
         Self::new(Tone::Plain, text)
     }
 
-    /// Always shows the whole text, such as a sentence or a name that other commands take. If it is
-    /// too wide, it continues on the next lines. Other texts are shortened.
+    /// Marks the cell so that its text is never shortened. Use this for sentences, and for names
+    /// that users pass to other commands. If the text is too wide for its column, it is wrapped.
     #[must_use]
     pub fn full(self) -> Self {
         Self { full: true, ..self }
@@ -88,8 +89,8 @@ impl Table {
         Self { heading, rows: Vec::new(), spare: Vec::new() }
     }
 
-    /// Names the columns that may be left out on a narrow terminal, in the order in which this
-    /// happens.
+    /// Names the columns that may be left out on a narrow terminal. The first one in `titles` is
+    /// left out first.
     #[must_use]
     pub fn spare(mut self, titles: &[&str]) -> Self {
         let position = |title: &&str| self.heading.iter().position(|cell| cell.text == *title);
@@ -106,8 +107,9 @@ impl Table {
         std::iter::once(&self.heading).chain(&self.rows)
     }
 
-    /// The columns that fit into a terminal of this width. If all are needed and they are too wide,
-    /// the widest ones become narrower.
+    /// Chooses the columns and their widths for a terminal of this width. Optional columns are left
+    /// out if there is no room for them. If the table is still too wide, the widest columns become
+    /// narrower.
     fn columns(&self, terminal: usize) -> Vec<Column> {
         let column = |position: usize| {
             let cells = || self.lines().filter_map(move |line| line.get(position));

@@ -201,7 +201,7 @@ fn plan_summary_describes_pools() {
 }
 
 #[test]
-fn waiting_rollout_shows_the_reason() {
+fn status_of_a_waiting_rollout_shows_why_it_waits() {
     let reason = "pool others: the soak time of the canaries ends in 3 min 10 s".to_owned();
     let soaking = v1::Rollout { reason, ..rollout(v1::RolloutPhase::Running, raised()) };
     let table = RolloutView::from(soaking).table(Paint::OFF);

@@ -23,7 +23,7 @@ pub struct VersionsView {
     pub catalogue: Option<String>,
     /// Why the catalogue cannot be read. Until it is fixed, no upgrade is planned.
     pub catalogue_flaw: Option<String>,
-    /// The number of all nodes, whether they answered or not.
+    /// The total number of nodes, including those whose agents did not answer.
     pub nodes: u32,
     /// Nodes that did not answer, or whose agents are not connected.
     pub silent: Vec<String>,

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use textwrap::core::display_width;
 use textwrap::{Options, WordSeparator, WordSplitter};
 
-/// A space at which no line is broken. [`wrapped`] replaces it by an ordinary one.
+/// A no-break space. [`wrapped`] never breaks a line at it, and replaces it with an ordinary space.
 pub(super) const NO_BREAK: &str = "\u{a0}";
 
 /// Wraps all lines that are wider than the terminal. Continuations are indented by two more spaces.
@@ -29,7 +29,8 @@ pub(crate) fn wrapped(text: &str, columns: usize) -> String {
     wrapped.replace(NO_BREAK, " ")
 }
 
-/// The lines of a text in a column of this width. A word that is wider continues on the next line.
+/// Wraps a text for a column of this width. A word that is wider than the column is split across
+/// lines.
 pub(super) fn in_column(text: &str, width: usize) -> Vec<Cow<'_, str>> {
     textwrap::wrap(text, at_spaces(width))
 }
@@ -55,7 +56,7 @@ mod tests {
     use crate::view::paint::{Paint, Tone};
 
     #[test]
-    fn long_lines_are_wrapped_at_words_and_short_ones_stay() {
+    fn long_lines_are_wrapped_at_words_and_short_lines_are_unchanged() {
         let text = "w1 has no agent: install\n  kube-system: pods are not ready\n\nshort  line \n";
         let expected =
             "w1 has no agent:\n  install\n  kube-system: pods\n    are not ready\n\nshort  line \n";

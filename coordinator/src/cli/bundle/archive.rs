@@ -27,7 +27,7 @@ pub(super) struct Archive {
     at_s: u64,
     bytes: usize,
     contents: Table,
-    /// What is missing in the archive, and why.
+    /// The name of each file that is missing from the archive, with the reason.
     left_out: Vec<(String, String)>,
 }
 
@@ -51,8 +51,8 @@ impl Archive {
         self.add(name, about, &format!("{value:#}\n"))
     }
 
-    /// Adds a text, such as a log, and masks its secrets. `starts` says whether a line is the first
-    /// one of a log message.
+    /// Adds a text file, such as a log, and masks its secrets. The function `starts` says whether a
+    /// line is the first line of a log message.
     pub(super) fn text(
         &mut self,
         name: &str,

@@ -77,7 +77,8 @@ pub(crate) async fn run(desk: &Desk, args: BundleArgs) -> Result<Exit, CliError>
     Ok(Exit::Done)
 }
 
-/// Why the bundle has no log of the coordinator. `is_root` is whether root runs this command.
+/// Explains why the bundle does not contain the coordinator's log. `is_root` is true if root runs
+/// `liftlock bundle`.
 fn why_no_log(is_root: bool) -> &'static str {
     if is_root {
         "the journal of this machine has no log of the service liftlock: if the coordinator runs on another machine, \
@@ -106,7 +107,8 @@ async fn ask_everyone(
     nodes::add(&client, entries, archive).await
 }
 
-/// Adds an answer of the coordinator to the archive, as the JSON that a verb prints with `-o json`.
+/// Adds an answer of the coordinator to the archive, as the JSON that a subcommand prints with
+/// `-o json`.
 fn add<M, V: From<M> + Serialize>(
     name: &str,
     about: &str,
@@ -153,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reason_for_a_missing_log_does_not_advise_root_to_become_root() {
+    fn message_about_a_missing_log_does_not_tell_the_user_root_to_run_the_command_as_root() {
         assert!(why_no_log(false).contains("as root on the coordinator's machine"));
         assert!(why_no_log(true).contains("if the coordinator runs on another machine"));
     }

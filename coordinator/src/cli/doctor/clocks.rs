@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clock_difference_does_not_include_the_duration_of_checks() {
+    fn measured_clock_difference_does_not_include_the_time_that_the_checks_took() {
         let exchange = Exchange { asked_ms: 100_000, answered_ms: 130_000 };
         let ahead_ms = |started_at_ms, ended_at_ms| {
             exchange.ahead_ms(&Checkup { started_at_ms, ended_at_ms, ..Checkup::default() })

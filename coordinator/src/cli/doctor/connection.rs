@@ -18,10 +18,11 @@ use crate::view::time::{clock, moment};
 /// How long a name server or the coordinator's machine may take to answer.
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// A certificate needs attention if it expires within this time: 5 days, in milliseconds.
+/// `liftlock doctor` warns about a certificate that expires within this time: 5 days, in
+/// milliseconds.
 const SOON_MS: u64 = 5 * 24 * 3600 * 1000;
 
-/// Checks the identity that verbs use on this machine.
+/// Checks the identity that subcommands use on this machine.
 pub(super) fn identity(whereabouts: &Whereabouts) -> Check {
     const NAME: &str = "identity";
     let now_ms = SystemClock.unix_ms();
@@ -42,8 +43,9 @@ pub(super) fn identity(whereabouts: &Whereabouts) -> Check {
     }
 }
 
-/// Checks the identity, and the name and the port of the coordinator. `error` says why no
-/// coordinator answered. If all checks pass, adds a failed check with this error.
+/// Finds out why no coordinator answered: checks the user's identity, and the coordinator's host
+/// name and port. `error` is the error of the failed attempt. If all checks pass, the result also
+/// contains a failed check that shows `error`.
 pub(super) async fn explain(whereabouts: &Whereabouts, error: &CliError) -> Vec<CheckView> {
     let mut checks = vec![identity(whereabouts)];
     let address = whereabouts.coordinator.clone();
@@ -57,7 +59,8 @@ pub(super) async fn explain(whereabouts: &Whereabouts, error: &CliError) -> Vec<
     checks.into_iter().map(|check| Place::Here.checked(check)).collect()
 }
 
-/// Checks whether the coordinator's name has an address, and whether its port is open there.
+/// Checks whether the coordinator's host name resolves to an address, and whether the coordinator's
+/// port is open at this address.
 async fn reach(coordinator: &CoordinatorUrl) -> Vec<Check> {
     let host = coordinator.host().trim_matches(['[', ']']);
     let addresses: Vec<SocketAddr> = match timeout(LIMIT, lookup_host((host, coordinator.port()))).await {

@@ -1,4 +1,4 @@
-//! Checks the services and the configuration files of Liftlock on this machine, if it has them.
+//! Checks Liftlock's services and configuration files on this machine, if they are installed here.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -24,8 +24,8 @@ const AGENT_CONFIG: &str = "/etc/liftlock/agent.toml";
 /// How long systemd may take to answer.
 const LIMIT: Duration = Duration::from_secs(20);
 
-/// The agent's settings that `liftlock doctor` checks. The agent itself checks the others when it
-/// starts.
+/// The agent's settings that `liftlock doctor` checks. The agent checks its other settings itself
+/// when it starts.
 #[derive(Debug, Deserialize)]
 struct AgentSettings {
     #[serde(rename = "coordinator")]
@@ -64,7 +64,7 @@ fn check_file(path: &str, service: &str, read: impl Fn(&str) -> Result<(), Strin
     })
 }
 
-/// Puts a TOML error into one line. Leaves out the lines that it quotes from the file.
+/// Shortens a TOML error to one line. Leaves out the lines that the error quotes from the file.
 fn in_one_line(error: &str) -> String {
     let is_quoted = |line: &&str| {
         line.split_once('|')

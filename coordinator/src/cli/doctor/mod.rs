@@ -58,10 +58,11 @@ pub(crate) async fn run(desk: &Desk, args: DoctorArgs) -> Result<Exit, CliError>
 /// The result of all checks.
 pub(super) struct Examination {
     pub(super) view: DoctorView,
-    /// What the coordinator reports about itself. `None` if it does not answer, or is too old.
+    /// What the coordinator reports about itself. `None` if the coordinator does not answer, or if
+    /// its version is too old to make this report.
     pub(super) coordinator: Option<CheckCoordinatorResponse>,
-    /// The exit code if no coordinator answers. Other verbs return the same code. `None` if a
-    /// coordinator answers.
+    /// The exit code of `liftlock doctor` if no coordinator answers. It is the code that other
+    /// subcommands return for the same failure. `None` if a coordinator answers.
     failure: Option<Exit>,
 }
 
@@ -112,8 +113,8 @@ pub(super) async fn examine(
     Ok(Examination { view: DoctorView { checks }, coordinator, failure: None })
 }
 
-/// Connects to the coordinator and lets it check itself. The answer is `None` if the coordinator is
-/// too old for this.
+/// Connects to the coordinator and asks it to check itself. The answer is `None` if the
+/// coordinator's version is too old to support this request.
 async fn reach(
     whereabouts: &Whereabouts,
 ) -> Result<(Client, Exchange, Option<CheckCoordinatorResponse>), CliError> {

@@ -5,7 +5,7 @@ use liftlock_proto::v1::{Check, NodeEntry};
 use crate::core::rollout::absent::enrol_again;
 use crate::view::time::{clock, moment};
 
-/// The name of the check whether a Node has an agent.
+/// The name of the check that reports whether a Node has an agent.
 const AGENT: &str = "agent";
 
 /// Checks whether a control plane has reported the Nodes of the cluster.
@@ -86,7 +86,7 @@ mod tests {
 
     use super::*;
 
-    /// A connected agent with a Node.
+    /// The entry of a node that is in the cluster and whose agent is connected.
     fn node() -> NodeEntry {
         let facts = NodeFacts { agent_version: "1.2.0".to_owned(), ..NodeFacts::default() };
         NodeEntry {

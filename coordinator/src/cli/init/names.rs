@@ -14,10 +14,11 @@ struct File {
     names: Option<Spanned<Names>>,
 }
 
-/// Puts `name` first in the setting `names`. The other names stay, because agents use them.
+/// Puts `name` first in the setting `names`. The other names stay, because agents may still connect
+/// with them.
 ///
 /// # Errors
-/// If the text is not valid TOML, or `names` is no list of texts.
+/// If the text is not valid TOML, or `names` is not a list of strings.
 pub(super) fn with_name(text: &str, name: &str) -> Result<String, toml::de::Error> {
     let File { names } = toml::from_str(text)?;
     let Some(names) = names else {
@@ -71,7 +72,7 @@ mod tests {
     const PACKAGED: &str = include_str!("../../../../deploy/config/coordinator.toml");
 
     #[test]
-    fn coordinator_name_replaces_the_example_in_the_packaged_configuration() {
+    fn setting_the_coordinators_name_replaces_the_example_line_in_the_packaged_configuration() {
         let text = with_name(PACKAGED, "lift.example").unwrap();
         assert!(text.contains("\nnames = [\"lift.example\"]\n"), "{text}");
         assert!(is_set(&text).unwrap() && !is_set(PACKAGED).unwrap());

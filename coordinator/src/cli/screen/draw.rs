@@ -19,13 +19,13 @@ use crate::view::time::{elapsed, time_of_day};
 /// The width of the progress bar, in characters.
 const BAR: usize = 10;
 
-/// The largest number of lines for the reason why the rollout makes no progress. `liftlock status`
-/// shows longer reasons completely.
+/// The maximum number of lines in which the view explains why the rollout makes no progress.
+/// `liftlock status` shows a longer explanation in full.
 const REASON: usize = 5;
 
-/// The number of lines that a long table of nodes leaves free for output and events. On a page with
-/// fewer than 20 lines, the table leaves half of the lines free, and events are shown only if the
-/// output leaves room.
+/// How many lines a long table of nodes leaves free for command output and events. If the page has
+/// fewer than 20 lines, the table leaves half of them free instead. On such a page, events are
+/// shown only if the command output leaves room for them.
 const DETAILS: usize = 10;
 
 /// The line that replaces the rest of a text if there is no room for it.
@@ -59,8 +59,8 @@ fn screen(model: &Model, now: Timestamp, paint: Paint, height: usize) -> Vec<Lin
     screen
 }
 
-/// What the rollout waits for, how far it is, and when it should end. If this needs more than
-/// `most` lines, the last parts are left out.
+/// The top of the screen: what the rollout waits for, its progress, and its expected end. If this
+/// needs more than `most` lines, the last parts are left out.
 fn head(rollout: &RolloutView, now: Timestamp, paint: Paint, most: usize) -> Vec<Line<'static>> {
     let mut head = Vec::new();
     if let Some(mut standstill) = rollout.standstill(now) {
@@ -81,8 +81,8 @@ fn head(rollout: &RolloutView, now: Timestamp, paint: Paint, most: usize) -> Vec
     head
 }
 
-/// Keeps at most this many lines. If lines were removed, `mark` replaces the last line that is
-/// left.
+/// Shortens `lines` to at most `most` lines. If any were removed, `mark` replaces the last
+/// remaining line.
 fn cut(lines: &mut Vec<Line<'static>>, most: usize, mark: &'static str) {
     if lines.len() > most {
         lines.truncate(most);
@@ -92,7 +92,7 @@ fn cut(lines: &mut Vec<Line<'static>>, most: usize, mark: &'static str) {
     }
 }
 
-/// A bar with the finished nodes, and the times of the rollout.
+/// A progress bar that shows how many nodes are finished, and the times of the rollout.
 fn progress(rollout: &RolloutView, now: Timestamp, paint: Paint) -> String {
     let filled = BAR * rollout.raised() / rollout.total().max(1);
     let bar = paint.paint(Tone::Good, &"━".repeat(filled));
@@ -139,8 +139,8 @@ fn fits(text: &str, paint: Paint) -> bool {
     paint.columns().is_none_or(|columns| text.chars().count() <= columns)
 }
 
-/// The keys that can help now. On a narrow terminal, the names of nodes and the first keys are left
-/// out.
+/// The line that lists the keys that the operator can use now. If the line is too wide for the
+/// terminal, the node's name is left out. If it is still too wide, keys are dropped from its start.
 fn keys(model: &Model, paint: Paint) -> String {
     let rollout = &model.rollout;
     let mut keys = Vec::new();
@@ -210,8 +210,9 @@ fn table(model: &Model, now: Timestamp, paint: Paint, height: usize) -> Vec<Line
     shown
 }
 
-/// The numbers of the `count` most important nodes, counted from 1: the selected one, then nodes
-/// that are changing or have failed, then the nodes next to the selected one.
+/// Chooses the `count` most important nodes, and returns their positions, counted from 1. The
+/// selected node is chosen first, then nodes that are changing or have failed, then the neighbours
+/// of the selected node.
 fn most_urgent(rollout: &RolloutView, selected: usize, count: usize) -> BTreeSet<usize> {
     let urgency = |(number, node): &(usize, &RolloutNodeView)| {
         let distance = number.abs_diff(selected);
@@ -258,8 +259,8 @@ fn output(model: &Model, now: Timestamp, paint: Paint, room: usize) -> Vec<Line<
     section(&title, shown, paint, room)
 }
 
-/// The last message of the node's step, such as the pods that a drain waits for. `None` if the top of
-/// the screen shows it.
+/// The last message of the node's step, such as the pods that a drain waits for. `None` if the top
+/// of the screen already shows this message.
 fn news<'a>(rollout: &RolloutView, node: &'a RolloutNodeView, now: Timestamp) -> Option<&'a str> {
     let standstill = rollout.standstill(now);
     let shown = |last: &&str| standstill.as_ref().is_some_and(|standstill| standstill.why.contains(*last));

@@ -18,7 +18,7 @@ const HALTED: SignedDuration = SignedDuration::from_mins(1);
 /// How long the view shows the result of a key press.
 const ANSWER: SignedDuration = SignedDuration::from_secs(15);
 
-/// The phases of nodes that an operator wants to see first.
+/// A node in one of these phases is urgent: an operator wants to see it before other nodes.
 const URGENT: [NodePhase; 8] = [
     NodePhase::Leased,
     NodePhase::Failed,
@@ -30,7 +30,7 @@ const URGENT: [NodePhase; 8] = [
     NodePhase::Prepared,
 ];
 
-/// The keys on the page with the nodes.
+/// The help text that explains the keys for the page with the nodes.
 pub(super) const HELP: &str = "\
 Up, Down   select a node
 Esc        select the node that is being upgraded
@@ -56,7 +56,8 @@ pub(super) struct Model {
     pub(super) output: Output,
     /// What fills the middle of the screen.
     pub(super) page: Page,
-    /// When the view closes, because the rollout has halted and nobody has pressed a key.
+    /// The time at which the view closes by itself. It is set if the rollout has halted and nobody
+    /// has pressed a key.
     pub(super) closes_at: Option<Timestamp>,
     /// The result of the last key press, or a message about the connection.
     notice: Option<Notice>,
@@ -78,7 +79,8 @@ pub(super) enum Page {
     Nodes,
     /// The whole output of the selected node's newest command.
     Log {
-        /// The number of lines that are hidden below the screen.
+        /// How far the operator has scrolled up: the number of lines that are hidden below the
+        /// screen.
         below: usize,
     },
     /// The preview of a change, which the operator must confirm.
@@ -87,12 +89,14 @@ pub(super) enum Page {
         order: Order,
         /// What will happen if the operator confirms.
         preview: String,
-        /// The number of lines that are hidden above the screen.
+        /// How far the operator has scrolled down: the number of lines that are hidden above the
+        /// screen.
         above: usize,
     },
     /// The keys and their meanings.
     Help {
-        /// The number of lines that are hidden above the screen.
+        /// How far the operator has scrolled down: the number of lines that are hidden above the
+        /// screen.
         above: usize,
     },
 }
@@ -116,7 +120,7 @@ pub(super) struct Piece {
     pub(super) command: Option<CommandView>,
     /// Whole lines, or the reason why the output could not be read.
     pub(super) text: String,
-    /// Whether the output starts with this part.
+    /// Whether this piece is the beginning of the command's output.
     pub(super) is_first: bool,
 }
 
@@ -144,7 +148,7 @@ pub(super) enum Message {
 pub(super) enum Wish {
     /// Close the view.
     Close,
-    /// Send this to the coordinator.
+    /// Send this request to the coordinator.
     Send(Request),
 }
 

@@ -1,5 +1,5 @@
-//! Reads what the messages about a rollout do not contain: the output of commands, and the newest
-//! events.
+//! Reads the output of commands and the newest events for the full-screen view. The coordinator's
+//! messages about a rollout contain neither.
 
 use std::mem::replace;
 use std::time::Duration;
@@ -23,8 +23,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// The number of events to ask for. A screen has room for fewer.
 const EVENTS: u32 = 100;
 
-/// The plan whose events are read, and the time of its last progress. A later time means that there
-/// are new events.
+/// The id of the plan whose events are read, and the time at which its rollout last made progress.
+/// When this time changes, there are new events to read.
 pub(super) type Progress = (String, Option<Timestamp>);
 
 /// Reads the newest events of a plan, oldest first, whenever the plan has made progress.
@@ -49,14 +49,15 @@ pub(super) fn events(
     })
 }
 
-/// Reads the output of the newest command on a node, again and again. If another node is selected,
-/// its output follows at once.
+/// Polls the output of the newest command on the selected node. When the operator selects another
+/// node, that node's output is read at once.
 pub(super) fn output(client: Client, node: watch::Receiver<Option<NodeName>>) -> impl Stream<Item = Piece> {
     let reader = OutputReader { client, node, last: None, pause: Duration::ZERO };
     unfold(reader, |mut reader| async move { Some((reader.next().await?, reader)) })
 }
 
-/// Where the last part of the output ended: the node, its command, and the offset.
+/// The position up to which output was read: the node, the command's name, and the offset in its
+/// output.
 type End = (NodeName, String, u64);
 
 struct OutputReader {
@@ -90,8 +91,9 @@ impl OutputReader {
     }
 }
 
-/// Reads the output of the node's newest command from `last` on. If `last` belongs to another
-/// command, reads the whole output. An error becomes the text of the output.
+/// Reads the output of the node's newest command, starting at the position `last`. If `last`
+/// belongs to another command, reads the whole output. If reading fails, returns the error message
+/// in place of the output.
 async fn newest(mut source: Source, last: Option<End>) -> (Piece, Option<End>) {
     let read = read(&mut source, last).await;
     read.unwrap_or_else(|error| {

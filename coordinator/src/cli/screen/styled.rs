@@ -1,4 +1,4 @@
-//! Converts texts for people to lines of the full screen.
+//! Converts coloured terminal text to the styled lines that the full-screen view draws.
 
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
@@ -8,8 +8,8 @@ use crate::cli::output::for_terminal;
 /// The start of every escape sequence in [`SEQUENCES`](crate::view::paint::SEQUENCES).
 const START: &str = "\u{1b}[";
 
-/// The lines of a text, in its colours. If there is a width, longer lines are wrapped at words.
-/// Control characters from other machines are escaped.
+/// Splits a text into styled lines that keep its colours. If `columns` is set, longer lines are
+/// wrapped at words. Control characters from other machines are escaped.
 pub(super) fn lines(text: &str, columns: Option<usize>) -> Vec<Line<'static>> {
     let text = for_terminal(text, columns);
     let mut style = Style::new();

@@ -1,4 +1,4 @@
-//! Opens the full screen on the terminal, and restores the terminal however the program ends.
+//! Switches the terminal to the full screen, and restores it no matter how the program ends.
 
 use std::{io, thread};
 
@@ -14,7 +14,7 @@ impl Terminal {
         ratatui::try_init().map(Self).inspect_err(|_| restore())
     }
 
-    /// Draws the whole screen. Adapts it to the terminal's size first.
+    /// Resizes the view to fit the terminal, and then draws the whole screen.
     pub(super) fn draw(&mut self, render: impl FnOnce(&mut Frame<'_>)) -> io::Result<()> {
         self.0.draw(render)?;
         Ok(())

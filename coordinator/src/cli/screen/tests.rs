@@ -143,7 +143,7 @@ fn remaining_pods_of_a_drain_are_shown() {
 }
 
 #[test]
-fn last_line_shows_the_keys_at_every_terminal_size() {
+fn bottom_line_lists_the_keyboard_shortcuts_at_every_terminal_size() {
     let names = (1..=30).map(|number| node(&format!("w{number}"), NodePhase::Prepared));
     let mut model = model(RolloutPhase::Paused, names.collect());
     let pages = [
@@ -294,7 +294,7 @@ fn message_about_a_refused_request_disappears_after_some_seconds() {
 }
 
 #[test]
-fn new_output_does_not_move_the_lines_that_the_operator_reads() {
+fn new_output_does_not_scroll_the_log_after_the_operator_has_scrolled_up() {
     let mut model = model(RolloutPhase::Running, vec![at("cp2", "kubeadm-upgrade-node")]);
     let numbered = (1..=50).map(|number| format!("line {number}.")).collect::<Vec<_>>().join("\n") + "\n";
     output(&mut model, &numbered, true);

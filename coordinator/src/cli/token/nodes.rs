@@ -1,5 +1,5 @@
-//! `liftlock token create` for several nodes: one token for each, and the command that connects the
-//! node's agent with it.
+//! `liftlock token create` for several nodes. For each node it creates a token, and prints the
+//! command with which the node's agent enrols.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -25,8 +25,8 @@ use crate::view::counted;
 use crate::view::time::{clock, moment};
 use crate::view::tokens::{JoinCommandView, JoinCommandsView};
 
-/// Creates a token for each node, and prints the command that connects the node's agent with it.
-/// Revokes the tokens that could not be printed, because nobody knows them.
+/// Creates a token for each node, and prints the command with which the node's agent enrols. If a
+/// token cannot be printed, it is revoked, because nobody could use it.
 pub(super) async fn invite(
     desk: &Desk,
     NodeList(nodes): NodeList,
@@ -82,8 +82,8 @@ async fn create(
     Ok(created)
 }
 
-/// Prints for each node the command that connects its agent. After an error, `printed` is the
-/// number of printed commands.
+/// Prints for each node the command that connects its agent. If this fails, `printed` says how many
+/// commands were printed before the error.
 fn print(
     desk: &Desk,
     nodes: &[NodeName],
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn coordinator_without_a_usable_address_is_reported() {
+    fn join_command_cannot_be_made_if_the_coordinator_reports_no_valid_address() {
         for (address, said) in [("", "older version"), ("https://two names:7443", "liftlock init --name")] {
             let error = command(&"cp1".parse().unwrap(), &created(address)).unwrap_err().to_string();
             assert!(error.contains(said), "{error}");

@@ -36,7 +36,8 @@ const REQUEST: Duration = Duration::from_secs(15);
 /// the coordinator does not notice changes of the objects.
 const LEFT_ALONE: Duration = Duration::from_mins(1);
 
-/// The maximum size of an answer. The status of a large cluster's rollout has a few thousand bytes.
+/// The maximum size of an answer from the API server, in bytes. This is plenty: even in a large
+/// cluster, the status of an object has only a few thousand bytes.
 const MAX_BYTES: usize = 16 * 1024 * 1024;
 
 /// How many Nodes the API server sends at a time. A Node has up to 50 KB, mostly names of images.
@@ -62,8 +63,9 @@ pub(super) enum ApiError {
 }
 
 impl ApiError {
-    /// Whether a later request can succeed although nobody changes anything. For example, an API
-    /// server does not answer, or is not ready, while it is being upgraded.
+    /// Whether the error may be temporary, so that a later request can succeed without anybody's
+    /// help. For example, an API server does not answer, or is not ready, while it is being
+    /// upgraded.
     pub(super) fn may_pass(&self) -> bool {
         match self {
             Self::Kubeconfig(_) | Self::Key { .. } => false,
@@ -81,8 +83,8 @@ impl ApiError {
         }
     }
 
-    /// Whether the request failed because the object was changed or deleted. The next list will
-    /// show this.
+    /// Whether the request failed because the object was changed or deleted. The coordinator will
+    /// see this change when it next lists the objects.
     pub(super) fn is_of_another_object(&self) -> bool {
         matches!(self, Self::Refused { code, .. } if *code == StatusCode::CONFLICT || *code == StatusCode::NOT_FOUND)
     }
@@ -100,7 +102,7 @@ struct List {
     items: Vec<Value>,
 }
 
-/// A part of the list of Nodes.
+/// One page of the API server's paginated list of Nodes.
 #[derive(Deserialize)]
 struct NodePage {
     metadata: PageMetadata,
@@ -109,7 +111,8 @@ struct NodePage {
 
 #[derive(Deserialize)]
 struct PageMetadata {
-    /// The position of the next part. Missing or empty in the last part.
+    /// The token with which to request the next page of the list. It is missing or empty on the
+    /// last page.
     #[serde(default, rename = "continue")]
     next: String,
 }

@@ -9,7 +9,7 @@ use super::definition::API_VERSION;
 use super::object::Object;
 use super::status::{News, time};
 
-/// The namespace for events about objects without a namespace
+/// The namespace in which Kubernetes keeps events about cluster-scoped objects
 /// (<https://github.com/kubernetes/kubernetes/blob/v1.30.0/pkg/apis/core/validation/events.go>).
 pub(super) const NAMESPACE: &str = "default";
 
@@ -17,7 +17,8 @@ pub(super) const NAMESPACE: &str = "default";
 /// contains a time, and must not be longer than 253 characters.
 const LONGEST_NAME: usize = 200;
 
-/// The maximum length of a message in characters, which newer API servers enforce.
+/// The maximum length of an event's message in characters. Newer API servers refuse messages that
+/// are too long.
 const LONGEST_MESSAGE: usize = 1000;
 
 pub(super) fn event(object: &Object, news: &News<'_>, now_ms: u64) -> Value {

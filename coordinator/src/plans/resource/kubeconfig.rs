@@ -2,7 +2,8 @@
 //! or a client certificate.
 //!
 //! The file must contain all of this itself, and only its owner may read it. Other fields of
-//! kubeconfigs (login programs, other files, a proxy) are refused and not ignored.
+//! kubeconfigs (login programs, other files, a proxy) cause an error; they are not silently
+//! ignored.
 
 use std::path::{Path, PathBuf};
 
@@ -158,8 +159,8 @@ fn parse(text: &str) -> Result<Kubeconfig, String> {
     })
 }
 
-/// Describes a parse error. Most errors contain the wrong value, which can be a secret. For these,
-/// only the position is reported.
+/// Describes a parse error without revealing secrets. Most errors quote the invalid value, which
+/// can be a secret. For such errors, only the position is reported.
 fn what(error: &Error) -> String {
     let error = error.without_snippet();
     match error {

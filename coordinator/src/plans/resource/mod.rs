@@ -63,8 +63,8 @@ pub struct ResourceFollower {
     api: Option<Api>,
     /// When the API server stopped answering; `None` while it answers.
     away: Option<Instant>,
-    /// When the API server refused a status, and the message that operators see until the
-    /// coordinator tries again.
+    /// The time at which the API server refused to write a status, and the message that operators
+    /// see until the coordinator tries again.
     unwritten: Option<(Instant, String)>,
     /// The last status that was written to each object, and when, by uid.
     written: BTreeMap<String, (Status, Instant)>,
@@ -72,7 +72,7 @@ pub struct ResourceFollower {
     left_alone_until: Option<Instant>,
     /// The last attempt for each object, by uid.
     attempts: BTreeMap<String, Attempts>,
-    /// The last messages for operators.
+    /// The messages for operators that the last check of the objects has produced.
     said: Vec<String>,
 }
 
@@ -157,8 +157,9 @@ impl ResourceFollower {
         Ok(listed)
     }
 
-    /// The messages for operators if the objects could not be listed. If the error may be
-    /// temporary, the previous messages stay for [`PATIENCE`].
+    /// Returns the messages for operators after the objects could not be listed. If the error may
+    /// be temporary, it is reported only after [`PATIENCE`]. Until then the previous messages are
+    /// returned.
     fn unlisted(&mut self, error: &ApiError) -> Vec<String> {
         let since = *self.away.get_or_insert_with(Instant::now);
         if error.may_pass() && since.elapsed() < PATIENCE {
@@ -283,8 +284,8 @@ impl ResourceFollower {
     }
 }
 
-/// The result for an object if gates refuse its upgrade. `None` if something else prevents
-/// the upgrade.
+/// Converts the reason why an object's upgrade did not start to [`Acceptance::Refused`]. `None` if
+/// the reason is not a closed gate.
 fn refused(why: &NotBegun) -> Option<Acceptance> {
     let NotBegun::Refused(refusals) = why else { return None };
     let rule = refusals.first()?.rule.to_owned();

@@ -183,7 +183,8 @@ impl Before {
         self.conditions.iter().find(|condition| condition.kind == kind)
     }
 
-    /// Whether a coordinator has accepted this generation.
+    /// Whether the status says that a coordinator has accepted this generation of the object's
+    /// spec.
     pub(super) fn accepted(&self, generation: i64) -> bool {
         self.observed_generation == generation
             && self.condition(Kind::Accepted).is_some_and(|accepted| {

@@ -128,7 +128,8 @@ fn either(ways: &[Value]) -> Map<String, Value> {
     node
 }
 
-/// The fixed texts that an alternative allows. Empty if it also allows other values.
+/// Lists the fixed strings that one alternative of `oneOf` or `anyOf` allows. Empty if the
+/// alternative is not limited to fixed values.
 fn texts(way: &Value) -> Vec<Value> {
     match (way.get("const"), way.get("enum")) {
         (Some(text), _) => vec![text.clone()],

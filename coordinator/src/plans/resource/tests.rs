@@ -90,7 +90,7 @@ fn custom_resource_definition_in_deploy_matches_the_code() {
 }
 
 // Invariant: PLAN-4
-/// The rules are described at
+/// The rules for a structural schema are described at
 /// <https://kubernetes.io/docs/tasks/extend-kubernetes/custom-resources/custom-resource-definitions/#specifying-a-structural-schema>
 #[test]
 fn custom_resource_definition_has_a_valid_structural_schema() {
@@ -265,8 +265,8 @@ fn status_shows_the_progress_and_whether_an_operator_is_needed() {
     assert_eq!(conditions(&back)[2..4], ["Succeeded False RolledBack", "Degraded True RolledBack"]);
 }
 
-/// Returns one object for each status that a coordinator can write, an edited copy of each, and a
-/// new object.
+/// Returns sample `UpgradePlan` objects: one for each status that a coordinator can write, an
+/// edited copy of each of these, and a new object.
 fn told() -> BTreeMap<String, Value> {
     let refused = Acceptance::Refused { rule: "downgrade".to_owned(), why: "downgrade: no".to_owned() };
     let waiting = Acceptance::Waiting("until another rollout has ended".to_owned());
@@ -367,7 +367,7 @@ fn new_spec_does_not_count_as_successful_while_an_earlier_spec_is_rolled_out() {
 
 // Invariant: PLAN-3
 #[test]
-fn unchanged_condition_keeps_its_time_and_unchanged_status_is_not_written() {
+fn unchanged_condition_keeps_its_timestamp_and_an_unchanged_status_is_not_written_again() {
     let of = |phase, before: &Before, now_ms| {
         Status::of(&Acceptance::Begun, Some(&rollout(phase, "")), 3, before, now_ms)
     };

@@ -38,7 +38,7 @@ fn by_name() -> Target {
 
 // Invariant: HOOK-4
 #[tokio::test]
-async fn hook_command_gets_only_the_environment_variables_of_its_call() {
+async fn hook_command_gets_only_the_environment_variables_that_liftlock_sets_for_it() {
     let folder = tempfile::tempdir().unwrap();
     let seen = folder.path().join("seen");
     let hooks = program(folder.path(), &format!("env > {0}; echo \"$#:$1\" >> {0}", seen.display()));
@@ -86,7 +86,7 @@ async fn failed_command_is_reported_with_its_status_and_last_output() {
 }
 
 #[tokio::test]
-async fn command_over_its_time_limit_is_killed_with_its_children() {
+async fn hook_command_that_exceeds_its_time_limit_is_killed_with_its_child_processes() {
     let folder = tempfile::tempdir().unwrap();
     let hooks = program(folder.path(), "echo begun; sleep 600 & sleep 600; echo never");
     let failed = hooks.call(&order(by_name(), Moment::BeforePlan, 1)).await;
@@ -154,7 +154,7 @@ async fn hooks_that_other_users_can_change_are_refused() {
 }
 
 #[test]
-fn invalid_hooks_are_refused_at_the_start() {
+fn invalid_hooks_in_the_configuration_are_refused_when_the_coordinator_starts() {
     let folder = tempfile::tempdir().unwrap();
     let config = folder.path().join("coordinator.toml");
     files::write(&config, "").unwrap();
@@ -237,7 +237,7 @@ fn hook_is_told_what_the_plan_does_to_its_node() {
 }
 
 #[tokio::test]
-async fn error_shows_status_and_first_line_of_an_answer_other_than_2xx() {
+async fn error_shows_the_status_and_the_first_line_of_the_answer_if_the_status_is_not_2xx() {
     for status in ["302 Found", "409 Conflict", "500 Internal Server Error"] {
         let answer = answer(status, "location: /else\r\n", "not now\nmore");
         let error = call_url(answer).await.unwrap_err().to_string();
@@ -253,7 +253,7 @@ async fn error_shows_status_and_first_line_of_an_answer_other_than_2xx() {
 }
 
 #[tokio::test]
-async fn https_server_needs_a_certificate_from_the_configured_ca() {
+async fn https_hook_succeeds_only_if_the_ca_of_the_servers_certificate_is_trusted() {
     let folder = tempfile::tempdir().unwrap();
     let (url, certificate) = https(|_| answer("200 OK", "", "")).await;
     let ca_file = folder.path().join("ca.pem");

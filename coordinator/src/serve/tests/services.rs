@@ -181,7 +181,7 @@ async fn certificate_of_another_coordinator_is_refused() {
 }
 
 #[tokio::test]
-async fn each_role_may_only_make_its_own_calls() {
+async fn grpc_call_is_denied_unless_the_role_of_the_client_permits_it() {
     let served = Served::start().await;
     let viewer = served.identity(v1::Subject::Viewer, "victor").await;
     let agent = served.identity(v1::Subject::Node, "cp1").await;

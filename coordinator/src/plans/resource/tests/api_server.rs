@@ -18,8 +18,8 @@ pub(super) struct State {
     /// Older versions of the objects, which the server lists instead of `objects`. `None` if its
     /// lists are up to date.
     pub(super) behind: Option<Vec<Value>>,
-    /// Errors that the server will send instead of its normal answers, in this order. Each has the
-    /// method of the request that it answers.
+    /// Errors that the server will send instead of its normal answers, in this order. Each error is
+    /// paired with the HTTP method of the request that gets it.
     pub(super) faults: VecDeque<(&'static str, String)>,
     /// The methods of all requests.
     pub(super) asked: Vec<String>,

@@ -12,7 +12,7 @@ pub(super) fn autumn() -> Value {
     listed(&json!({"toVersion": "v1.20.2"}))
 }
 
-/// The status from a coordinator with an active rollout.
+/// The status that a coordinator writes to an object while its rollout is running.
 fn running() -> Value {
     status(&Acceptance::Begun, Some(&rollout(v1::RolloutPhase::Running, "")), &Before::default(), NOW_MS)
 }
@@ -29,7 +29,7 @@ fn accepted(server: &ApiServer) -> Value {
 
 // Invariant: PLAN-7
 #[tokio::test]
-async fn status_write_is_repeated_after_a_conflict_and_keeps_changes_by_others() {
+async fn status_is_written_again_after_a_conflict_and_the_changes_of_other_clients_are_kept() {
     let server = ApiServer::start(vec![autumn()]).await;
     server.state().faults.push_back(("PUT", refusal("409 Conflict", "", "the object has been modified")));
     let mut follower = follower(&server);
@@ -44,7 +44,7 @@ async fn status_write_is_repeated_after_a_conflict_and_keeps_changes_by_others()
 }
 
 #[tokio::test]
-async fn object_deleted_during_a_write_is_no_error() {
+async fn no_error_is_reported_if_an_object_is_deleted_while_its_status_is_written() {
     let server = ApiServer::start(vec![autumn()]).await;
     server.state().faults.push_back(("PUT", refusal("404 Not Found", "", "not found")));
     let mut follower = follower(&server);
@@ -57,7 +57,7 @@ async fn object_deleted_during_a_write_is_no_error() {
 
 // Invariant: PLAN-7
 #[tokio::test]
-async fn overloaded_api_server_gets_no_requests_during_the_requested_pause() {
+async fn no_requests_are_sent_while_an_overloaded_api_server_has_asked_for_a_pause() {
     for (method, status) in [("PUT", "429 Too Many Requests"), ("GET", "503 Service Unavailable")] {
         let server = ApiServer::start(vec![autumn()]).await;
         server.state().faults.push_back((method, refusal(status, "retry-after: 30\r\n", "later")));
