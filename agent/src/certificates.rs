@@ -10,8 +10,8 @@ use crate::host::{Host, HostResult};
 use crate::kubeconfig::{ClientCertificate, client_certificate};
 use crate::places;
 
-/// The file names of a control plane's CAs and, for each CA, of the certificates that kubeadm
-/// issues with it. All names are without extensions.
+/// The CAs of a control plane, each with the certificates that kubeadm issues with it. Each entry
+/// is a file name without its extension.
 const AUTHORITIES: [(&str, &[&str]); 3] = [
     ("ca", &["apiserver", "apiserver-kubelet-client"]),
     ("etcd/ca", &["apiserver-etcd-client", "etcd/server", "etcd/peer", "etcd/healthcheck-client"]),
@@ -33,7 +33,8 @@ pub struct Certificate {
     pub path: Utf8PathBuf,
     /// When the certificate expires.
     pub ends: ASN1Time,
-    /// The path at which the key of the certificate's CA is missing. `None` if the key exists.
+    /// The path where the key of the certificate's CA should be, if that key is missing. `None` if
+    /// the key exists.
     pub missing_key: Option<Utf8PathBuf>,
 }
 

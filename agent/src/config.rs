@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn agent_can_be_told_not_to_stop_old_api_servers_early_or_delete_mirror_pods() {
+    fn configuration_can_disable_the_early_stop_of_api_servers_and_the_deletion_of_mirror_pods() {
         let allowed = |text| {
             let shortcuts = load(text, Settings::default()).unwrap().host("cp1".parse().unwrap()).shortcuts;
             (shortcuts.end_useless_api_server, shortcuts.delete_outdated_mirror_pods)

@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn key_of_an_unanswered_enrolment_is_used_again() {
+    fn enrolment_reuses_the_key_of_an_earlier_attempt_that_got_no_answer() {
         let (disk, store, _, _) = stored();
         let first = store.next_key().unwrap();
         let restarted = IdentityStore::new(Arc::new(disk.clone()), store.folder.clone());

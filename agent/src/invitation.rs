@@ -51,16 +51,17 @@ pub struct Invitation {
     pub certificates_dir: Option<Utf8PathBuf>,
 }
 
-/// Requests invitations for a machine that joins the cluster.
+/// Requests the data with which this machine joins the cluster, such as a bootstrap token.
 #[async_trait]
 pub trait Invitations: Send + Sync {
-    /// Asks for an invitation and waits for it. The request names the lease that needs the
-    /// invitation.
+    /// Asks for the data with which this machine joins the cluster, and waits for the answer. The
+    /// request names the lease under which the machine joins.
     async fn ask(&self, permit: &Permit, plan: &PlanId) -> HostResult<Invitation>;
 }
 
-/// Refuses every request for an invitation. This is the default without a connected coordinator,
-/// because only the coordinator can forward a request to a control plane.
+/// Refuses every request for the data with which a machine joins the cluster. This is the default
+/// while no coordinator is connected, because only the coordinator can forward a request to a
+/// control plane.
 #[derive(Debug)]
 pub struct NoInvitations;
 
@@ -76,13 +77,13 @@ impl Invitations for NoInvitations {
     }
 }
 
-/// Why no invitation was created.
+/// Why a control plane did not create the data with which a machine joins the cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum NotInvited {
     /// The machine may not join now. The text says why, and what to do.
     #[error("{0}")]
     Refused(String),
-    /// An error on the control plane that should create the invitation.
+    /// An error on the control plane that was asked to create the data for the join.
     #[error(transparent)]
     Host(#[from] HostError),
 }
@@ -135,8 +136,9 @@ impl TryFrom<v1::Invitation> for Invitation {
     }
 }
 
-/// Creates an invitation for a node. Only a control plane can do this. Everything it creates
-/// expires automatically: the token after [`TOKEN_TTL`], the certificates after two hours.
+/// Creates the data with which a node joins the cluster. Only a control plane can do this.
+/// Everything it creates expires automatically: the token after [`TOKEN_TTL`], the certificates
+/// after two hours.
 ///
 /// # Errors
 /// Refuses a control plane if etcd still has a member with its name, because the quorum would then

@@ -21,9 +21,12 @@ const WITNESSES: [(&str, &str, &str); 2] = [
     ("kube-controller-manager", "root-ca-file", "ca.crt"),
 ];
 
-/// The folder of this node's certificates. The path is absolute, as on a real node. On a worker
-/// this is always kubeadm's default folder. `kubeadm reset` empties the returned folder, so it must
-/// not be the folder with the kubelet's CA, which may contain files that must stay.
+/// The folder of this node's certificates. The path is absolute and does not include the root
+/// folder of a simulated node.
+///
+/// On a worker this is always kubeadm's default folder, even if the kubelet's CA is in another
+/// folder. The reason is that `kubeadm reset` empties the returned folder, and the other folder may
+/// contain files that must stay.
 pub async fn certificates(files: &dyn Files, layout: &Layout) -> HostResult<Utf8PathBuf> {
     for (pod, flag, name) in WITNESSES {
         let pod = manifest(files, layout, pod).await?;
@@ -37,8 +40,8 @@ pub async fn certificates(files: &dyn Files, layout: &Layout) -> HostResult<Utf8
     Ok(CERTIFICATES.into())
 }
 
-/// The folder of this node's etcd data. The path is absolute, as on a real node, and may be a
-/// symbolic link.
+/// The folder of this node's etcd data, which may be a symbolic link. The path is absolute and does
+/// not include the root folder of a simulated node.
 pub async fn etcd_data(files: &dyn Files, layout: &Layout) -> HostResult<Utf8PathBuf> {
     let etcd = manifest(files, layout, "etcd").await?;
     let folder = etcd.as_ref().and_then(|etcd| etcd.flag("data-dir")).map(Utf8Path::new);

@@ -23,7 +23,8 @@ pub struct Record {
     pub plan: PlanId,
     /// The fencing token of the lease under which the system was replaced.
     pub token: FencingToken,
-    /// The paths that were restored from the saved files, absolute as on a real node.
+    /// The absolute paths that were restored from the saved files, without the root folder of a
+    /// simulated node.
     pub paths: Vec<Utf8PathBuf>,
 }
 

@@ -6,8 +6,8 @@ use serde_saphyr::{DuplicateKeyPolicy, Error};
 
 use crate::host::{HostError, HostResult};
 
-/// Parses a file, or an object of the cluster. `what` names it in errors: the path on a real node,
-/// or `the ConfigMap kubelet-config`.
+/// Parses a file, or an object of the cluster. `what` names it in errors: the file's absolute path
+/// on the node, or `the ConfigMap kubelet-config`.
 ///
 /// # Errors
 /// If the content is not text in UTF-8, is not valid YAML, or does not have the form of `T`.

@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn crd_belongs_to_an_object_only_if_group_version_and_kind_match() {
+    fn crd_defines_a_kind_only_if_its_group_version_and_kind_all_match() {
         let definition = json!({
             "kind": "CustomResourceDefinition",
             "spec": {"group": "example.com", "names": {"kind": "Widget"}, "versions": [{"name": "v1"}, {"name": "v2"}]},

@@ -1,5 +1,5 @@
-//! `addons.json` in the node's backup folder. It contains all objects that add-ons may change, as
-//! they were before the plan applied its first add-on.
+//! Reads and writes `addons.json` in the node's backup folder. The file contains all objects that
+//! add-ons may change, as they were before the plan applied its first add-on.
 //!
 //! The objects are not in the journal, because a `CustomResourceDefinition` can be larger than the
 //! largest journal record.

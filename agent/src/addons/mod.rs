@@ -28,8 +28,8 @@ pub mod set;
 /// The label of all objects that Liftlock has applied. Objects without it are never deleted.
 pub const LABEL: &str = "liftlock.dev/addons";
 
-/// Kinds whose deletion would also delete other things: the content of a namespace, all objects of
-/// a kind, or data. Liftlock applies such objects but never deletes them.
+/// Kinds of objects that Liftlock applies but never deletes. Deleting such an object would also
+/// delete other things: the content of a namespace, all objects of a kind, or data.
 const LEFT: [&str; 4] =
     ["Namespace", "CustomResourceDefinition", "PersistentVolume", "PersistentVolumeClaim"];
 
@@ -56,7 +56,8 @@ fn directory<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Utf8PathBuf, 
     clean(&path).map_err(|why| D::Error::custom(format!("the directory {path:?} {why}")))
 }
 
-/// Whether objects of this kind stay even if no manifest contains them any more.
+/// Whether Liftlock keeps objects of this kind in the cluster even if no manifest contains them any
+/// more.
 pub fn is_left(kind: &str) -> bool {
     LEFT.contains(&kind)
 }
@@ -84,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn invalid_add_on_settings_are_refused() {
+    fn invalid_addon_settings_are_refused() {
         let read = |text: &str| toml::from_str::<Addons>(text).map_err(|error| error.to_string());
         assert_eq!(read(""), Ok(Addons::default()));
         let moved = Addons { directory: "/srv/addons".into(), take_over: true };

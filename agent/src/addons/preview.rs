@@ -120,9 +120,10 @@ async fn of_one(
     Ok((change, live.map(|live| uid(&live).to_owned())))
 }
 
-/// Returns whether an object that was applied earlier would be deleted or stay. `None` if the
-/// object no longer exists, or if a manifest still contains it, even with another API version.
-/// `applied` contains the uids of the manifests' objects.
+/// Previews what happens to an object that an earlier plan applied: Liftlock deletes it, or leaves
+/// it in the cluster. Returns `None` if the object no longer exists or no longer has Liftlock's
+/// label. Also returns `None` if a manifest still contains the object, even with another API
+/// version. `applied` contains the uids of the objects in the manifests.
 async fn of_pruned(
     host: &Host,
     set: &Set,

@@ -90,7 +90,7 @@ impl Record {
     }
 }
 
-/// The names of both lists, without duplicates.
+/// Combines two lists of object names, and removes duplicates.
 pub fn union(mut names: Vec<ObjectName>, others: impl IntoIterator<Item = ObjectName>) -> Vec<ObjectName> {
     for name in others {
         if !names.contains(&name) {

@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn agent_does_not_wait_for_an_on_delete_daemon_set() {
+    fn agent_does_not_wait_for_a_daemon_set_with_the_update_strategy_on_delete() {
         let set = |strategy: &str, updated: u8| {
             missing(&json!({
                 "kind": "DaemonSet", "metadata": {"generation": 1}, "spec": {"updateStrategy": {"type": strategy}},

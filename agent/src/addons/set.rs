@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn add_on_folder_name_is_a_release_or_a_minor_version() {
+    fn addon_folder_must_be_named_after_a_release_or_a_minor_version() {
         for name in ["v1.20.2", "v1.20"] {
             assert!(is_name(name), "{name}");
         }
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn add_on_digest_depends_on_file_names_contents_and_the_take_over_setting() {
+    fn addon_digest_depends_on_file_names_and_file_contents_and_the_take_over_setting() {
         let digest = |files: &[(&str, &str)], take_over| set(files, take_over).unwrap().digest;
         let one = digest(&[("a.yaml", MAP)], false);
         assert_eq!(one, digest(&[("a.yaml", MAP)], false));
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn add_on_folder_with_duplicate_or_no_objects_is_refused() {
+    fn addon_folder_is_refused_if_it_has_duplicate_objects_or_no_objects() {
         let twice = set(&[("a.yaml", MAP), ("b.yaml", MAP)], false).unwrap_err();
         assert!(twice.contains("ConfigMap x/a is also in a.yaml"), "{twice}");
         let none = set(&[("a.yaml", "# nothing\n")], false).unwrap_err();

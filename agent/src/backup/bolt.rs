@@ -103,8 +103,9 @@ impl Store {
         Ok(())
     }
 
-    /// Reads the revision of a compaction. This revision can be the highest one that the database
-    /// still contains, because the compaction may have removed the last change.
+    /// Reads the revision of a compaction from an entry of etcd's bucket `meta`. A compaction may
+    /// remove the last change of a key from the database. In that case only this entry shows the
+    /// database's highest revision.
     fn meta(&mut self, key: &[u8], value: &[u8]) -> Result<(), String> {
         if key == b"scheduledCompactRev" || key == b"finishedCompactRev" {
             self.last = self.last.max(u64::from_be_bytes(array(value, 0)?));

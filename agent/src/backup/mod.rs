@@ -66,8 +66,9 @@ const CLOSED: &str = "closed";
 /// The name of the file with the objects that add-ons change. It is written after the index.
 pub const ADDONS: &str = "addons.json";
 
-/// How the names of the folders begin that contain changed files of sealed paths. These folders are
-/// written after the index.
+/// The prefix of the folders in a backup that keep the changed versions of protected files. The
+/// agent creates such a folder when it restores these files, after it has written the backup's
+/// index.
 pub const FOUND: &str = "found-";
 
 /// A backup folder. It may be incomplete.

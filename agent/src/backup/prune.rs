@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn complete_backup_stays_if_only_unfinished_ones_are_newer() {
+    fn complete_backup_is_not_pruned_if_all_newer_backups_are_unfinished() {
         assert_eq!(left(&[(9, true), (5, false), (1, false)], limits(Some(1), Some(2), Some(0)), false), [9]);
         assert_eq!(left(&[(9, false), (5, true), (1, true)], limits(Some(2), None, None), false), [5, 1]);
         assert_eq!(left(&[(9, false), (5, false)], limits(Some(1), Some(2), Some(0)), false), [9, 5]);

@@ -39,8 +39,8 @@ pub struct Rehearsal {
 
 /// Restores the etcd snapshot in a backup folder as a trial. `etcd` is the version of the member
 /// that sent the snapshot, if it is known; tools older than this version are not used. `unit` is
-/// the name of the tool's systemd unit. `clear` returns the proof that the temporary folder may be
-/// removed.
+/// the name of the tool's systemd unit. `clear` returns the [`Clearance`] that is needed to remove
+/// the temporary folder of the trial.
 pub async fn rehearse<C: Clearance>(
     host: &Host,
     folder: &Folder,
@@ -146,7 +146,7 @@ impl Tool {
     }
 }
 
-/// The minor of an etcd version with the major 3, such as 5 for `3.5.15`.
+/// The minor number of an etcd version 3.x, such as 5 for `3.5.15`.
 fn minor_of_3(version: &str) -> Option<u32> {
     let mut parts = version.split('.');
     (parts.next()? == "3").then(|| parts.next()?.parse().ok())?

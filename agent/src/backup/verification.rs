@@ -63,8 +63,8 @@ impl Verdict {
         Ok(())
     }
 
-    /// Finds files in the backup folder that are neither in the backup's index nor written by
-    /// Liftlock later.
+    /// Finds unknown files in the backup folder. A file is unknown if the backup's index does not
+    /// list it, and if it is not one of the files that Liftlock writes after the index.
     async fn foreign(&mut self, host: &Host, folder: &Folder, index: &Index) -> HostResult<()> {
         let ours = [index::NAME, CLOSED, ADDONS, SNAPSHOT, snapshot::FACTS].map(Utf8PathBuf::from);
         let files = host.files.files_below(folder.path()).await?;
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn flipped_byte_in_snapshot_or_index_is_found() {
+    fn verification_finds_a_flipped_byte_in_the_snapshot_or_in_the_index() {
         let flip = |name: &'static str| {
             findings(move |disk, folder| {
                 let path = folder.join(name);

@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn replaced_file_leaves_no_temporary_file_and_can_be_appended_to() {
+    fn replacing_a_file_leaves_no_temporary_file_and_allows_later_appends() {
         let folder = NodeFolder::new();
         let path = folder.at("journal");
         LocalDisk.replace(&path, b"1").unwrap();

@@ -10,8 +10,9 @@ use super::{Compared, Patch, PatchType, edit, pod};
 /// The first minor whose kubeadm can patch the Deployment of `CoreDNS`.
 const PATCHED: u16 = 32;
 
-/// The compared fields of the pod template. They are ignored if kubeadm is too old to patch the
-/// Deployment, because such a kubeadm writes other values into them.
+/// The fields of the pod template that are compared with kubeadm's values. If kubeadm is too old to
+/// patch the Deployment, these fields are not compared, because such a kubeadm writes other values
+/// into them.
 const FIELDS: [&str; 4] = ["affinity", "nodeSelector", "tolerations", "topologySpreadConstraints"];
 
 /// The values that kubeadm writes into the Deployment of `CoreDNS`

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn kubeadm_must_have_the_minor_of_the_api_server_to_compare_manifests() {
+    fn manifests_are_compared_only_if_kubeadm_and_the_api_server_have_the_same_minor() {
         let [older, newer] = ["v1.30.4", "v1.31.2"].map(|version| version.parse().unwrap());
         let why = unseen(newer, older).unwrap();
         for part in ["its kubeadm is v1.31.2", "runs v1.30.4", "install kubeadm of v1.30 again"] {

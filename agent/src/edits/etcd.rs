@@ -12,8 +12,8 @@ use crate::kubeadm_config::ClusterConfiguration;
 pub(super) const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
 
 /// The flags that at least one release of kubeadm sets for etcd
-/// (cmd/kubeadm/app/phases/etcd/local.go, `getEtcdCommand`). The value is given if it is the same
-/// on every node.
+/// (cmd/kubeadm/app/phases/etcd/local.go, `getEtcdCommand`). Each flag has its value if kubeadm
+/// sets the same value on every node, and `None` otherwise.
 const FLAGS: [(&str, Option<&str>); 22] = [
     ("--advertise-client-urls", None),
     ("--cert-file", None),

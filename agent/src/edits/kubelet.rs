@@ -69,7 +69,8 @@ fn own(cluster: &Value, node: &Value, above: &str, edits: &mut Vec<Edit>) -> Map
     own
 }
 
-/// Whether kubeadm writes this value for an unset field.
+/// Whether this is an empty value, such as null, 0 or `0s`. kubeadm writes such values for fields
+/// that nobody has set.
 fn is_unset(value: &Value) -> bool {
     match value {
         Value::Null => true,
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn kubelet_settings_of_a_node_are_kept_unless_the_kubelet_config_map_sets_them() {
+    fn upgrade_keeps_the_kubelet_settings_of_a_node_unless_the_kubelet_config_map_sets_them_too() {
         let (cluster, mut node) = real();
         node["maxPods"] = json!(250);
         node["evictionHard"]["memory.available"] = json!("500Mi");

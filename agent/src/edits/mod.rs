@@ -34,8 +34,8 @@ pub const FIRST_WITH_PATCHES: u16 = 25;
 /// The file to which kubeadm writes the kubelet's configuration.
 pub const KUBELET_CONFIGURATION: &str = "/var/lib/kubelet/config.yaml";
 
-/// The files that `kubeadm upgrade` overwrites, with their paths on a real node. Workers have only
-/// the first one.
+/// The files that `kubeadm upgrade` overwrites, without the root folder of a simulated node.
+/// Workers have only the first file.
 pub const REWRITTEN: [&str; 5] = [
     KUBELET_CONFIGURATION,
     "/etc/kubernetes/manifests/etcd.yaml",
@@ -50,11 +50,12 @@ const OF_CONTROL_PLANES: &str = "/etc/kubernetes/controller-manager.conf";
 /// The number of characters after which the reported value of a setting is cut.
 const LENGTH: usize = 2000;
 
-/// An operator's changes to what kubeadm overwrites, and the patches that keep these changes.
+/// An operator's changes to files and objects that kubeadm overwrites, and the patches that keep
+/// these changes.
 #[derive(Debug, Default)]
 pub struct Edits {
-    /// The changed files with their paths on a real node. Objects of the cluster have their kind
-    /// and name instead of a path.
+    /// The changed files, each with its absolute path on the node. For a changed object of the
+    /// cluster, the path is the object's kind and name.
     pub files: Vec<EditedFile>,
     /// The patches for kubeadm.
     pub patches: Vec<Patch>,
@@ -138,9 +139,9 @@ impl Edits {
     }
 
     /// Finds what an operator has changed in a file since `copy` was made. `path` is one of
-    /// [`REWRITTEN`], and `kubeadm` is the version that is about to overwrite the file.
-    /// [`late_patches`] returns the names of the patches. Returns `None` if the file is missing or
-    /// damaged, for example after a power cut.
+    /// [`REWRITTEN`], and `kubeadm` is the version that is about to overwrite the file. The result
+    /// includes patches that keep the changes, and [`late_patches`] returns their file names.
+    /// Returns `None` if the file is missing or damaged, for example after a power cut.
     pub async fn since(
         host: &Host,
         kubeadm: KubernetesVersion,
@@ -180,8 +181,8 @@ impl Edits {
     }
 }
 
-/// [`Edits::since`] adds this text to the target in the names of its patches. kubeadm ignores the
-/// text, and applies these patches after the others.
+/// A suffix in the file names of the patches that [`Edits::since`] makes. It follows the name of
+/// the patched component. kubeadm ignores the suffix, and applies these patches after the others.
 const LATE: &str = "-late";
 
 /// The names of all patches that [`Edits::since`] can make for a file.
@@ -196,8 +197,8 @@ fn component(path: &str) -> &str {
     Utf8Path::new(path).file_stem().unwrap_or_default()
 }
 
-/// The changed settings that kubeadm does not keep in a file, with their current values:
-/// `clusterDomain=a`.
+/// The operator's changed settings in a file that kubeadm will overwrite, each with its current
+/// value: `clusterDomain=a`.
 pub fn not_kept(file: &EditedFile) -> impl Iterator<Item = String> {
     let now = |Edit { setting, value, .. }: &Edit| {
         if value.is_empty() { format!("{setting} (removed)") } else { format!("{setting}={value}") }

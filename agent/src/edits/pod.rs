@@ -40,7 +40,7 @@ const LISTS: [&str; 9] = [
 
 /// Finds the operator's changes in a component's manifest `found`, and makes patches that keep as
 /// many of them as possible. `made` is the manifest that kubeadm would write. `configured` contains
-/// the flags that kubeadm-config sets, which override the manifest.
+/// the flags that kubeadm-config sets. These flags override the flags in the manifest.
 pub(super) fn compare(
     component: &str,
     made: &Value,
@@ -341,7 +341,7 @@ mod tests {
     proptest::proptest! {
         // Invariant: NODE-6
         #[test]
-        fn patch_turns_kubeadms_manifest_into_the_edited_manifest(made in fields(), found in fields()) {
+        fn patch_turns_the_generated_manifest_into_the_edited_one(made in fields(), found in fields()) {
             let patch = difference(&made, &found, "", &mut Vec::new());
             let mut patched = made;
             if let Some(patch) = patch {

@@ -8,10 +8,10 @@ use super::{KUBELET_CONFIGURATION, REWRITTEN, not_kept};
 use crate::backup::digest::FileDigest;
 use crate::host::{Host, HostResult};
 
-/// The files and objects that kubeadm overwrites, each with the operators' settings that would be
-/// lost. `edits` is `None` if this kubeadm cannot keep any setting. `manifests` contains the
-/// differences that `kubeadm upgrade diff` found. `unread` says why these differences are unknown;
-/// it is empty if they are known.
+/// Lists the files and objects that kubeadm overwrites, each with the operator's settings that an
+/// upgrade would lose. `edits` is `None` if the installed kubeadm cannot keep any setting.
+/// `manifests` contains the differences that `kubeadm upgrade diff` found. If these differences
+/// could not be read, `unread` contains the reason. Otherwise `unread` is empty.
 pub async fn rewritten(
     host: &Host,
     edits: Option<&EditFacts>,
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn kubeadm_that_supports_no_patches_keeps_no_change_of_a_manifest() {
+    fn all_manifest_changes_are_lost_if_kubeadm_supports_no_patches() {
         let lines = ["-    - --v=4", "+    - --leader-elect=true"].map(str::to_owned).to_vec();
         let manifest = Difference { path: SCHEDULER.to_owned(), lines, made: String::new() };
         assert_eq!(reported(SCHEDULER, None, &[manifest]).lost, ["--v=4", "--leader-elect=true (removed)"]);

@@ -44,10 +44,10 @@ pub enum TimeSpent {
     Snapshot,
 }
 
-/// The state that each step captured before it ran, by step name. If a failed node gets another
-/// lease for the same plan, the new lease uses the states that the first lease captured, because
-/// the node may be half changed by then. A step that was complete before the engine ran it is
-/// missing here.
+/// The state of the node that each step captured before it ran, by step name. A step that was
+/// already complete, and so never ran, has no entry. If a failed node gets another lease for the
+/// same plan, the new lease uses the states that the first lease captured, because the node may be
+/// half changed by then.
 pub type Captured = BTreeMap<String, PreState>;
 
 /// What the engine passes to a step.
@@ -63,7 +63,7 @@ pub struct Context {
     pub step: &'static str,
     /// The lease under which the step runs.
     pub lease: Arc<Lease>,
-    /// What the steps of this plan have captured on this node so far.
+    /// The states of this node that the plan's steps have captured so far, each before it ran.
     pub captured: Arc<Captured>,
     /// Receives the step's output, and how long its commands and waits took.
     pub reporter: Arc<dyn Reporter>,

@@ -44,8 +44,8 @@ pub struct Header {
     pub step_list: u32,
     /// The lease's steps, in order.
     pub steps: Vec<Step>,
-    /// The states that earlier leases of this plan captured on this node. States of steps that were
-    /// rolled back are missing.
+    /// The states of this node that steps captured before they ran under earlier leases of this
+    /// plan. A step that was rolled back has no entry.
     pub inherited: Captured,
     /// When the agent received the lease, in milliseconds since the Unix epoch.
     pub granted_at_ms: u64,
@@ -75,7 +75,7 @@ impl Header {
         }
     }
 
-    /// Whether both headers describe the same lease with the same steps.
+    /// Whether `self` and `other` describe the same lease with the same steps.
     pub fn same_lease(&self, other: &Self) -> bool {
         let key = |header: &Self| (header.plan.clone(), header.plan_hash.clone(), header.token);
         key(self) == key(other) && self.purpose == other.purpose && self.steps == other.steps

@@ -96,7 +96,8 @@ impl Journals {
         Ok(self.entries()?.iter().any(|entry| entry.plan == *plan))
     }
 
-    /// Starts or continues a lease. Call this only after the fence has accepted the lease's token.
+    /// Starts or continues a lease. Call this only after the agent has accepted and stored the
+    /// lease's fencing token.
     pub fn begin(&self, lease: Header) -> Result<Begun, JournalError> {
         let entries = self.entries()?;
         let token = lease.token;
@@ -253,9 +254,9 @@ impl Journals {
     }
 }
 
-/// Whether the journal of the plan's first lease is lost: the backup was already complete when this
-/// lease started, but no journal says that the agent has made it. Then the lost journal may contain
-/// more steps that have to be undone.
+/// Whether the journal of the plan's first lease is lost. This is the case if the node's backup was
+/// already complete when the given lease started, although no journal records that the agent made
+/// the backup. The lost journal may contain more steps that have to be undone.
 fn lacks_first_lease(Reading { header, state, .. }: &Reading) -> bool {
     header.steps.iter().enumerate().any(|(index, step)| {
         matches!(step, Step::BackUpNode { .. })
@@ -326,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn new_lease_keeps_the_saved_node_state_from_before_the_failed_lease() {
+    fn new_lease_inherits_the_node_state_that_a_failed_lease_captured() {
         let disk = MemoryDisk::default();
         let mut journal = begin(&disk, 7);
         journal.append(1, &started()).unwrap();
@@ -379,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn journal_with_another_node_or_other_steps_or_a_revoked_lease_is_refused() {
+    fn journal_is_refused_if_its_node_or_steps_differ_or_its_lease_was_revoked() {
         let disk = MemoryDisk::default();
         begin(&disk, 7);
         let on_another_node = journals_of("cp2", &disk).held().err().unwrap();
@@ -407,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_journal_blocks_its_lease_and_the_next_lease() {
+    fn damaged_journal_prevents_its_own_lease_and_the_next_lease_from_starting() {
         let disk = MemoryDisk::default();
         begin(&disk, 7);
         let path = Utf8Path::new("/journal/p-0123456789ab-7.journal");
@@ -437,7 +438,7 @@ mod tests {
 
     // Invariant: BACKUP-4
     #[test]
-    fn prune_keeps_the_newest_journals_and_those_of_plans_with_a_backup() {
+    fn pruning_keeps_the_newest_journals_and_the_journals_of_plans_with_a_backup() {
         let disk = MemoryDisk::default();
         let (backed_up, other) = ("p-bbbbbbbbbbbb", "p-cccccccccccc");
         over(&disk, backed_up, 1);
@@ -454,7 +455,7 @@ mod tests {
 
     // Invariant: BACKUP-4
     #[test]
-    fn prune_keeps_all_journals_of_a_plan_that_has_an_unfinished_lease() {
+    fn pruning_keeps_all_journals_of_a_plan_that_has_an_unfinished_lease() {
         let disk = MemoryDisk::default();
         let other = "p-cccccccccccc";
         over(&disk, other, 1);

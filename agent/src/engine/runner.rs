@@ -100,8 +100,8 @@ pub(crate) struct Engine {
     journal: Box<Journal>,
     gear: Gear,
     meter: Arc<Meter>,
-    /// The reading of the monotonic clock when this engine was created, and how long the lease had
-    /// run by then.
+    /// Two times from the moment when this engine was created: the reading of the monotonic clock,
+    /// and how long the lease had already run.
     began: (Duration, Duration),
 }
 

@@ -35,10 +35,12 @@ pub struct StepPolicy {
 }
 
 impl StepPolicy {
-    /// How long the engine waits after the nth failure before it retries. `None` if it does not
-    /// retry: all attempts are used, or the step was refused and only an operator can clear the
-    /// cause. If the first failure is a killed command, the engine retries at once. After a second
-    /// kill it waits, because the machine may be short of memory.
+    /// How long the engine waits before it retries a step that has failed `failed` times. Returns
+    /// `None` if the engine does not retry: all attempts are used, or the step was refused and only
+    /// an operator can remove the cause.
+    ///
+    /// If the first failure is a killed command, the engine retries at once. If a command is killed
+    /// again, the engine waits, because the machine may be short of memory.
     pub fn pause_after(&self, failed: u32, failure: &StepFailure) -> Option<Duration> {
         if failed >= self.attempts || matches!(failure, StepFailure::Refused(_)) {
             return None;

@@ -152,9 +152,9 @@ pub enum StepState {
 /// How often a step ran under this lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Runs {
-    /// Runs that started.
+    /// The number of runs that started.
     pub started: u32,
-    /// Runs that failed. A run that neither failed nor succeeded was interrupted.
+    /// The number of runs that failed. A run that neither failed nor succeeded was interrupted.
     pub failed: u32,
 }
 
@@ -300,8 +300,8 @@ impl State {
         self.purpose
     }
 
-    /// The states that steps captured under this lease and under earlier leases of its plan. Steps
-    /// that were undone are missing.
+    /// The states of the node that steps captured before they ran, under this lease or an earlier
+    /// lease of the same plan. A step that was undone has no entry.
     pub fn captured(&self) -> &Captured {
         &self.captured
     }

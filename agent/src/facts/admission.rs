@@ -23,9 +23,9 @@ pub(crate) async fn admission(host: &Host, nodes: &[NodeState]) -> AdmissionFact
 }
 
 /// True if kubeadm creates the Job with which it checks the cluster, but no node can run this Job.
-/// The Job tolerates only the taint of control planes. If every node is cordoned, the result is
-/// false, because kubeadm then creates no Job (cmd/kubeadm/app/phases/upgrade/health.go,
-/// `createJob`).
+/// The Job needs a Ready node, and tolerates only the taint of control planes. If every node is
+/// cordoned, the result is false, because kubeadm then creates no Job
+/// (cmd/kubeadm/app/phases/upgrade/health.go, `createJob`).
 fn has_no_node(nodes: &[NodeState]) -> bool {
     let mut open = nodes.iter().filter(|node| !node.unschedulable).peekable();
     open.peek().is_some() && open.all(|node| !node.ready || node.dedicated)

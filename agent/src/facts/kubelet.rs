@@ -23,7 +23,8 @@ const FLAG_FILES: [&str; 3] =
 /// /usr/lib is used.
 const UNIT_FOLDERS: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 
-/// The reported source of settings that apply to all kubelets of the cluster.
+/// The name that the agent reports as the source of a setting if the setting applies to all
+/// kubelets of the cluster.
 const CLUSTERS: &str = "the ConfigMap kubelet-config";
 
 /// How this node's kubelet is started.

@@ -1,4 +1,5 @@
-//! The labels of Nodes, limited to what fits into a report.
+//! Selects the labels of Nodes for the agent's report to the coordinator. The size of this report
+//! is limited.
 
 use liftlock_proto::v1::Label;
 

@@ -45,7 +45,8 @@ fn guards_pods(webhook: &Value) -> bool {
         && items(&webhook["rules"]).any(is_for_new_pods)
 }
 
-/// The node with all pods of a webhook, if the webhook also applies to these pods.
+/// Finds the node that runs all ready pods of a webhook. Returns `None` if these pods do not all
+/// run on one node, or if the webhook does not apply to its own pods.
 async fn only_node(host: &Host, webhook: &Value) -> HostResult<Option<LoneWebhook>> {
     let service = ["/clientConfig/service/namespace", "/clientConfig/service/name"];
     let [Some(namespace), Some(name)] = service.map(|path| text(webhook, path)) else { return Ok(None) };

@@ -22,8 +22,8 @@ impl Permit {
         self.token
     }
 
-    /// Checks the lease again. The work between the first check and the change, such as a call to
-    /// systemd, may have taken longer than the lease lasts.
+    /// Checks that the agent still holds the lease. The lease may have expired since this permit
+    /// was made, for example during a slow call to systemd.
     pub fn still_holds(&self, clock: &dyn Clock) -> Result<(), LeaseLost> {
         held(self.token, &self.state, clock)
     }
@@ -88,7 +88,8 @@ impl Lease {
         }
     }
 
-    /// Ends the lease at once, because the coordinator refused it or a higher token was seen.
+    /// Ends the lease at once, because the coordinator refused it or the agent has seen a higher
+    /// fencing token.
     pub fn lose(&self, why: &str) {
         *lock(&self.state) = State::Lost { why: why.to_owned() };
     }

@@ -110,7 +110,8 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// Puts the root before `path`, which is absolute as on a real node.
+    /// Puts the node's root folder before the absolute path `path`. This matters only in tests,
+    /// where the root of a simulated node is not `/`.
     pub fn at(&self, path: &str) -> Utf8PathBuf {
         self.root.join(path.trim_start_matches('/'))
     }
@@ -145,7 +146,8 @@ impl Layout {
 /// Before a folder is removed, it is renamed to `.` + its name + this suffix.
 pub const HALF_REMOVED: &str = ".liftlock-removed";
 
-/// Proof that the caller may remove Liftlock's own files: the lease's [`Permit`], or [`Idle`].
+/// Proof that the caller may remove Liftlock's own files. It is either the [`Permit`] of a lease,
+/// or [`Idle`], which proves that no lease runs.
 pub trait Clearance: Send + Sync {}
 
 impl Clearance for Permit {}
@@ -487,9 +489,9 @@ pub trait Kube: Send + Sync {
     /// Waits until a component of the control plane (`kube-scheduler`) has a leader. The leader is
     /// the instance that renews the component's Lease. Needs admin.conf.
     async fn wait_for_leader(&self, component: &str, limit: Duration) -> HostResult<()>;
-    /// Waits until every node runs the kube-proxy of the current `DaemonSet`. Returns whether this
-    /// happened within the limit. Returns true at once if the `DaemonSet` does not exist or runs on
-    /// more than `few` nodes. Needs admin.conf.
+    /// Waits until every node runs a kube-proxy pod with the current template of the `DaemonSet`.
+    /// Returns whether this happened within the limit. Returns true at once if the `DaemonSet` does
+    /// not exist or runs on more than `few` nodes. Needs admin.conf.
     async fn wait_for_kube_proxies(&self, few: u32, limit: Duration) -> HostResult<bool>;
     /// Waits until this node no longer has the taint of a cordon. Returns false if the limit passes
     /// first. The node controller removes the taint some time after the node was uncordoned
@@ -531,11 +533,12 @@ pub trait Kube: Send + Sync {
     /// Deletes the Node of a machine that has left the cluster; succeeds if the Node does not
     /// exist. From 1.11 on a kubelet is not allowed to do this. Needs admin.conf.
     async fn delete_node(&self, permit: &Permit, node: &NodeName) -> HostResult<()>;
-    /// Sets the taint [`not_raised`] on exactly these Nodes and removes it from all others. This
-    /// needs no lease, because it changes nothing else. If another client has set a taint with the
-    /// same key and effect, the agent adds no second taint, and never removes the other client's
-    /// taint. If a Node changed after the agent read it, the agent reads it again. If one Node
-    /// cannot be changed, the others are still changed. Needs admin.conf.
+    /// Sets the taint [`not_raised`] on exactly these Nodes and removes it from all others. The
+    /// taint marks Nodes that are not upgraded yet. This method needs no lease, because it changes
+    /// nothing but this taint. If another client has set a taint with the same key and effect, the
+    /// agent adds no second taint, and never removes the other client's taint. If a Node changed
+    /// after the agent read it, the agent reads it again. If one Node cannot be changed, the others
+    /// are still changed. Needs admin.conf.
     ///
     /// [`not_raised`]: liftlock_proto::not_raised
     async fn mark_not_raised(&self, nodes: &BTreeSet<NodeName>) -> HostResult<Marked>;

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::host::{Files, HostError, HostResult, Layout, inspected};
 
-/// The extension of a record. The text file beside the record ends in `.log`.
+/// The extension of the file that describes a command that a step ran. The command's output is in a
+/// file beside it that ends in `.log`.
 const RECORD: &str = ".json";
 
 /// How much of a command's output the agent sends in one message at most, in bytes. The coordinator
@@ -69,7 +70,7 @@ pub struct End {
 }
 
 impl Record {
-    /// The common name of the record and the text file, without extensions.
+    /// The file name, without extension, that the command's record and its output file share.
     pub fn name(&self) -> String {
         format!("{}.{}.{}", self.plan, self.step, self.number)
     }
@@ -94,7 +95,8 @@ pub fn folder(layout: &Layout) -> Utf8PathBuf {
     layout.state_dir.join("output")
 }
 
-/// The names of the records among these files, without their extension.
+/// Selects the records of commands among these file names, and returns their names without the
+/// extension.
 pub fn names(files: &[String]) -> impl Iterator<Item = &str> {
     files.iter().filter_map(|file| file.strip_suffix(RECORD))
 }

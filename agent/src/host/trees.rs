@@ -43,12 +43,12 @@ pub trait Trees: Send + Sync {
 /// The content of a file that is restored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Content {
-    /// The current content. Only the metadata are restored.
+    /// The file keeps its current content. Only its metadata are restored.
     Present,
     /// The file gets these bytes as its content.
     Bytes(Vec<u8>),
-    /// A part of another file. The part may be too large for memory. If it is damaged, the restore
-    /// fails.
+    /// The content is a range of bytes in another file, and may be too large for memory. If these
+    /// bytes are damaged, the restore fails.
     Part {
         /// The file that contains the part.
         file: Utf8PathBuf,
@@ -75,7 +75,8 @@ pub struct Survey {
 }
 
 impl Survey {
-    /// A survey of the path itself. It reads no file and no folder.
+    /// A survey that describes only the file or folder at `path`. It reads no file content and
+    /// lists no folder.
     pub fn at(path: impl Into<Utf8PathBuf>) -> Self {
         Self { path: path.into(), depth: Depth::Root, leave_out: Vec::new(), known: None }
     }
@@ -422,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn path_is_within_itself_and_its_parents_only() {
+    fn path_is_within_only_itself_and_its_parent_folders() {
         let path = Name::from("pki/etcd/ca.crt");
         for above in ["", "pki", "pki/etcd", "pki/etcd/ca.crt"] {
             assert!(path.is_within(&above.into()), "{above}");

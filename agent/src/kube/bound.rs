@@ -64,7 +64,7 @@ impl Bounds {
         Self { only_on: Some(nodes), otherwise: false }
     }
 
-    /// The nodes that both bounds allow.
+    /// The nodes that both `self` and `other` allow.
     pub(super) fn and(self, other: Self) -> Self {
         let only_on = match (self.only_on, other.only_on) {
             (Some(one), Some(two)) => Some(&one & &two),

@@ -205,8 +205,9 @@ impl PodSpec {
         })
     }
 
-    /// Returns two values: whether pods with these labels must run on different nodes, and whether
-    /// other rules restrict where the pod may run.
+    /// Evaluates the pod's scheduling rules. `labels` are the pod's own labels. The first result is
+    /// true if an anti-affinity rule keeps pods with these labels on different nodes. The second
+    /// result is true if any other rule, such as a host port, restricts where the pod may run.
     fn bounds(&self, labels: &BTreeMap<String, String>) -> (bool, bool) {
         let Affinity { to_pods, against_pods, .. } = &self.affinity;
         let own = |term: &&AffinityTerm| {
@@ -224,7 +225,7 @@ impl PodSpec {
     }
 }
 
-/// The properties by which pods are grouped.
+/// The properties that pods must share to be counted as one group in the forecast of drains.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Alike {
     namespace: String,
@@ -399,8 +400,7 @@ impl Evictable {
         }
     }
 
-    /// Subtracts a pod's resources from the free resources of its node. This is for pods that no
-    /// drain moves.
+    /// Subtracts the resources of a pod that no drain moves from the free resources of its node.
     fn take(&mut self, node: &str, asked: Asked) {
         if let Some((v1::NodeRoom { free: Some(free), unmoved: Some(unmoved), .. }, _)) =
             self.nodes.get_mut(node)

@@ -36,9 +36,9 @@ pub(super) fn knows_no_such_eviction(status: &Status) -> bool {
     status.code == 400 && status.message.contains("no kind \"Eviction\" is registered")
 }
 
-/// Whether the eviction was refused because several budgets select the pod. A retry can succeed
-/// after every other refusal with the code 500. This refusal has no reason and no cause, so its
-/// message is checked.
+/// Whether the eviction was refused because several budgets select the pod. This is the only
+/// refusal with the code 500 that a retry cannot overcome. The API server gives it no reason and no
+/// cause, so this function checks the message.
 fn has_two_budgets(status: &Status) -> bool {
     status.code == 500 && status.message.contains("more than one PodDisruptionBudget")
 }

@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn cordon_and_uncordon_of_a_worker_are_read_from_the_field_unschedulable() {
+    fn cordon_state_of_a_worker_is_read_from_the_field_unschedulable() {
         let read = node(recorded!("api/cordon-self"));
         assert!(read.unschedulable && !read.tainted && !read.control_plane && read.ready);
         let back = node(recorded!("api/uncordon-self"));

@@ -227,7 +227,7 @@ async fn refused_eviction_names_the_budget_and_is_not_repeated() {
 }
 
 #[tokio::test]
-async fn deleted_or_replaced_pod_counts_as_evicted() {
+async fn pod_that_was_deleted_or_replaced_counts_as_evicted() {
     let conflict = "the UID in the precondition (u1) does not match the UID in record (u2)";
     for answer in [replay(recorded!("api/eviction-no-such-pod")), refusal(409, conflict)] {
         assert_eq!(evict([answer]).await.0.unwrap(), Eviction::Accepted);
@@ -235,7 +235,7 @@ async fn deleted_or_replaced_pod_counts_as_evicted() {
 }
 
 #[tokio::test]
-async fn deletion_spares_a_later_pod_of_the_same_name() {
+async fn deleting_a_pod_does_not_delete_a_later_pod_with_the_same_name() {
     for (grace, seconds) in [(None, Value::Null), (Some(Duration::ZERO), json!(0))] {
         let server = Server::start([refusal(409, "the UID in the precondition does not match")]).await;
         server.kube().delete_pod(&permit(), &app(), grace).await.unwrap();
@@ -269,7 +269,7 @@ async fn cordon_and_uncordon_need_one_patch_each() {
 }
 
 #[tokio::test]
-async fn missing_node_object_is_reported_without_an_error() {
+async fn has_node_returns_false_instead_of_an_error_if_the_node_is_missing() {
     let server = Server::start([refusal(404, ""), replay(recorded!("api/cordon-self"))]).await;
     let kube = server.kube();
     assert!(!kube.has_node().await.unwrap());
@@ -277,7 +277,7 @@ async fn missing_node_object_is_reported_without_an_error() {
 }
 
 #[tokio::test]
-async fn kubeconfig_is_read_again_once_after_refused_credentials() {
+async fn kubeconfig_is_read_again_once_if_the_api_server_refuses_the_credentials() {
     let unauthorized = || refusal(401, "");
     let node = || replay(recorded!("api/cordon-self"));
     let server = Server::start([node(), unauthorized(), node(), unauthorized(), unauthorized()]).await;
@@ -298,7 +298,7 @@ fn node(version: &str, ready: &str) -> Value {
 const CONDITION: NodeCondition = NodeCondition { kubelet_version: Some(KubernetesVersion::new(1, 20, 2)) };
 
 #[tokio::test]
-async fn wait_for_a_node_continues_if_a_watch_ends_expires_or_breaks() {
+async fn waiting_for_a_node_continues_if_the_watch_ends_or_expires_or_breaks() {
     let expired = json!({"kind": "Status", "status": "Failure", "code": 410, "reason": "Expired", "message": "too old resource version"});
     let server = Server::start([
         list(&[node("v1.19.7", "True")]),
@@ -331,7 +331,7 @@ fn pod(uid: &str) -> Value {
 }
 
 #[tokio::test]
-async fn wait_for_pod_deletions_ends_after_the_first_and_returns_the_remaining_pods() {
+async fn waiting_for_pod_deletions_ends_after_the_first_one_and_returns_the_remaining_pods() {
     let uids = ["a".to_owned(), "b".to_owned()];
     let changes = [("MODIFIED", pod("a")), ("DELETED", pod("c")), ("DELETED", pod("b"))];
     let server = Server::start([list(&["a", "b", "c"].map(pod)), events(&changes)]).await;
@@ -342,7 +342,7 @@ async fn wait_for_pod_deletions_ends_after_the_first_and_returns_the_remaining_p
 }
 
 #[tokio::test]
-async fn wait_for_pod_deletions_fails_only_if_the_api_is_unavailable() {
+async fn waiting_for_pod_deletions_fails_only_if_the_api_is_unavailable() {
     let uids = ["a".to_owned()];
     let server = Server::start([list(&[pod("a")])]).await;
     assert_eq!(server.kube().wait_for_pods_gone(&uids, SHORT).await.unwrap(), ["a"]);
@@ -373,7 +373,7 @@ async fn config_map_is_returned_without_fields_that_the_api_server_sets() {
 }
 
 #[test]
-fn strings_that_are_special_in_older_yaml_are_quoted() {
+fn strings_that_yaml_1_1_would_read_as_another_type_are_quoted() {
     let values = ["yes", "0o17", "012", "1_000", "12:30", "~", "on"];
     let map = as_manifest(json!({"data": values})).unwrap();
     for value in values {
@@ -444,7 +444,7 @@ fn kube_proxies([generation, observed, desired, updated, available]: [i64; 5]) -
 
 // Invariant: DRAIN-4
 #[tokio::test]
-async fn wait_for_kube_proxies_ends_when_all_have_the_new_template() {
+async fn waiting_for_kube_proxy_ends_when_all_its_pods_have_the_new_template() {
     let changes = [[2, 2, 2, 1, 2], [2, 2, 2, 2, 1], [2, 2, 2, 2, 2]]
         .map(|numbers| ("MODIFIED", kube_proxies(numbers)));
     let server = Server::of_admin([list(&[kube_proxies([2, 1, 2, 2, 2])]), events(&changes)]).await;
@@ -454,7 +454,7 @@ async fn wait_for_kube_proxies_ends_when_all_have_the_new_template() {
 
 // Invariant: DRAIN-5
 #[tokio::test]
-async fn node_accepts_pods_when_its_cordon_taint_is_removed() {
+async fn waiting_for_an_uncordoned_node_ends_when_its_cordon_taint_is_removed() {
     let node = |taints: &[Value]| json!({"metadata": {"name": "w1"}, "spec": {"taints": taints}});
     let [other, cordon] =
         ["a", "node.kubernetes.io/unschedulable"].map(|key| json!({"key": key, "effect": "NoSchedule"}));
@@ -654,7 +654,7 @@ async fn budget_is_reported_with_its_rule_and_current_numbers() {
 }
 
 #[tokio::test]
-async fn empty_selector_matches_all_pods_only_in_policy_v1() {
+async fn budget_with_an_empty_selector_covers_all_pods_only_in_policy_v1() {
     let pod = bound_pod("lone", &json!({}));
     assert_eq!(groups(std::slice::from_ref(&pod)).await[0].budgets, [0]);
     let node = json!({"metadata": {"name": "w1"}});
@@ -758,7 +758,7 @@ async fn local_volumes_and_hostnames_bind_pods_to_nodes() {
 }
 
 #[tokio::test]
-async fn taint_is_changed_only_where_needed_and_retried_after_a_conflict() {
+async fn only_nodes_whose_taint_must_change_are_patched_and_a_conflict_is_retried() {
     let node = |name: &str, version: &str, taints: &[&Value]| json!({"metadata": {"name": name, "resourceVersion": version}, "spec": {"taints": taints}});
     let ours = json!({"key": "liftlock.dev/not-raised", "effect": "PreferNoSchedule"});
     let shop = json!({"key": "shop", "effect": "NoSchedule"});

@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn unready_workload_is_reported_except_the_cluster_dns() {
+    fn unready_workload_is_reported_unless_it_is_the_cluster_dns() {
         let replicas = |wanted, ready| Some(("Kind x".to_owned(), Replicas { wanted, ready }));
         let metadata = json!({"name": "x"});
         let deployment = |ready| json!({"metadata": metadata, "spec": {"replicas": 2}, "status": {"readyReplicas": ready, "updatedReplicas": 2}});

@@ -1,5 +1,5 @@
-//! Reads apt's repositories of later minors while the node's own source files still name an earlier
-//! minor.
+//! Lets apt read the repositories of later Kubernetes minors while the node's own apt source files
+//! still name an earlier minor.
 //!
 //! Without a lease nothing on the node may change. So apt uses separate source files and package
 //! lists in the agent's state folder. Downloaded packages go to apt's normal archive folder. apt
@@ -57,7 +57,7 @@ impl Ahead {
         self.folder.below("lists")
     }
 
-    /// Package sources for apt that consist of only this source file.
+    /// Package sources for apt that consist only of the source file `list`.
     fn view_of(&self, list: Utf8PathBuf) -> View {
         View { list, parts: NOTHING.into(), lists: self.lists().path().to_owned() }
     }

@@ -132,8 +132,8 @@ impl Directory {
         Ok(in_all(versions, &KUBERNETES_PACKAGES))
     }
 
-    /// Copies the packages that an upgrade to this version needs. With `back` also copies the
-    /// packages for its rollback. Returns the paths of the copies.
+    /// Copies the packages that an upgrade to this version needs. If `back` is true, also copies
+    /// the packages that a rollback needs. Returns the paths of the copies.
     pub(super) async fn prepare(
         &self,
         installed: &BTreeMap<String, String>,
@@ -559,7 +559,7 @@ mod tests {
 
     // Invariant: PKG-3
     #[test]
-    fn agents_own_folder_is_refused_as_a_package_folder() {
+    fn state_folder_of_the_agent_is_refused_as_a_package_folder() {
         let twin = twin();
         put_at(&twin, &format!("{TAKEN_HERE}/{LIST}"), &format!("{}  {KUBEADM}", "0".repeat(64)));
         let own = directory(&twin, TAKEN_HERE, PackageFormat::Deb);

@@ -106,7 +106,8 @@ struct Wait<'a> {
     terms: &'a WaitingForLocks,
     lines: &'a dyn Lines,
     since: Instant,
-    /// The output of earlier attempts, which is not repeated.
+    /// The lines that earlier attempts of the command have printed. A later attempt does not report
+    /// these lines again.
     said: BTreeSet<String>,
     saying: Mutex<BTreeSet<String>>,
 }
@@ -142,7 +143,8 @@ impl<'a> Wait<'a> {
     }
 }
 
-/// Forwards only the lines that no earlier attempt has printed.
+/// Forwards a command's output, except the lines that an earlier attempt of the command has already
+/// printed.
 struct New<'a> {
     lines: &'a dyn Lines,
     said: &'a BTreeSet<String>,
@@ -162,7 +164,8 @@ impl Lines for New<'_> {
     }
 }
 
-/// The line about a lock, if the command failed because of one.
+/// If the command failed because another process has a lock, returns the line of its output that
+/// says so.
 fn held<T>(ended: &HostResult<T>) -> Option<String> {
     let Err(HostError::Command { output, .. }) = ended else { return None };
     let lock = |line: &str| {
@@ -224,7 +227,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn wait_for_a_lock_has_a_limit() {
+    async fn waiting_for_a_package_manager_lock_has_a_time_limit() {
         let why = run(u32::MAX, LISTS).await.0.unwrap_err().to_string();
         assert!(why.contains("2s") && why.contains("/var/lib/apt/lists/lock"), "{why}");
     }

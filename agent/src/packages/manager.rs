@@ -30,8 +30,8 @@ pub(super) const INSTALL: Limits = Limits { time: Duration::from_mins(20), silen
 /// The time limit for queries.
 pub(super) const ASKING: Duration = Duration::from_mins(1);
 
-/// How many minors the agent looks for after the one in the node's source files. Kubernetes
-/// releases about three minors a year.
+/// How many later Kubernetes minors the agent looks for, counted from the minor in the node's
+/// package sources. Kubernetes releases about three minors a year.
 pub(super) const FURTHEST: u16 = 8;
 
 /// The operations that differ between package managers. Methods without a comment do the same as in
@@ -157,14 +157,14 @@ impl Machine {
         Ok(rules.bounds(Program::PackageManager, &self.layout, INSTALL))
     }
 
-    /// The source files that name repositories of one minor.
+    /// The node's package source files that name a repository with only one Kubernetes minor.
     pub(super) async fn split(&self) -> HostResult<Vec<SplitFile>> {
         split_files(self.files.as_ref(), &self.layout).await
     }
 
-    /// Copies a folder with source files as they will be after a switch to another minor. `led`
-    /// contains the files that change. If `all` is true, the copy also has links to the other
-    /// files.
+    /// Copies the folder `from`, which contains package source files, as it will be after a switch
+    /// to another minor. `led` contains the files that the switch changes, with their new content.
+    /// If `all` is true, the copy also has links to the unchanged files.
     pub(super) async fn copy_sources(
         &self,
         from: &str,

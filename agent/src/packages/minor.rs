@@ -11,7 +11,8 @@ use camino::{Utf8Path, Utf8PathBuf};
 
 use crate::host::{Files, HostResult, Layout};
 
-/// All repositories of this host are split by minor, whatever their paths are.
+/// A server that has a separate repository for each Kubernetes minor. Every URL on this server
+/// counts as such a repository, whatever its path is.
 const HOST: &str = "pkgs.k8s.io";
 
 /// apt's own source file, in addition to the files in [`FOLDERS`].
@@ -25,7 +26,7 @@ const FOLDERS: [(&str, &[&str]); 3] = [
     ("/etc/zypp/repos.d", &["repo"]),
 ];
 
-/// A source file that names a repository of one minor.
+/// A package source file that names a repository with only one Kubernetes minor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SplitFile {
     /// The file's path on this machine.
@@ -34,8 +35,8 @@ pub struct SplitFile {
     pub content: String,
 }
 
-/// The node's source files that name repositories of one minor. Empty if all minors are in one
-/// repository.
+/// Finds the node's package source files that name a repository with only one Kubernetes minor.
+/// Empty if all minors are in one repository.
 pub async fn split_files(files: &dyn Files, layout: &Layout) -> HostResult<Vec<SplitFile>> {
     let mut paths = vec![layout.at(APT_LIST)];
     for (folder, endings) in FOLDERS {
@@ -63,9 +64,9 @@ pub fn minors_of(files: &[SplitFile]) -> BTreeSet<u16> {
     files.iter().flat_map(|file| minors(&file.content)).collect()
 }
 
-/// The files that must change so that packages of this minor can be installed, with their new
-/// content. In the new content, this minor replaces the newest minor that the files name. Empty if
-/// a file already names this minor.
+/// The package source files that must change so that packages of `minor` can be installed, with
+/// their new content. In the new content, `minor` replaces the newest minor that the files name.
+/// Empty if a file already names `minor`.
 pub fn led_to(files: &[SplitFile], minor: u16) -> Vec<SplitFile> {
     let there = minors_of(files);
     let Some(newest) = there.last().copied().filter(|_| !there.contains(&minor)) else { return Vec::new() };
@@ -80,7 +81,7 @@ fn minors(content: &str) -> BTreeSet<u16> {
     words(content).filter(|(_, counts)| *counts).filter_map(|(word, _)| Some(in_url(word)?.1)).collect()
 }
 
-/// The content with one minor replaced by another.
+/// Replaces the minor `from` with the minor `to` in the repository URLs of a package source file.
 fn led(content: &str, from: u16, to: u16) -> String {
     let lead = |(word, counts): (&str, bool)| match in_url(word) {
         Some((digits, minor)) if counts && minor == from => {
@@ -93,7 +94,8 @@ fn led(content: &str, from: u16, to: u16) -> String {
     words(content).map(lead).collect()
 }
 
-/// Each word with the separator that follows it, and whether its line is active.
+/// Splits a package source file into words. Returns each word with the separator that follows it,
+/// and whether its line is active: not commented out and not disabled.
 fn words(content: &str) -> impl Iterator<Item = (&str, bool)> {
     lines(content)
         .into_iter()
@@ -212,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn repositories_of_one_minor_are_recognized_by_path_or_host() {
+    fn repository_that_has_only_one_minor_is_recognized_by_its_path_or_host() {
         for url in [
             "https://pkgs.k8s.io/isv:/kubernetes:/core:/stable:/v1.30/deb/",
             "https://pkgs.k8s.io/anything/v1.30/deb/",

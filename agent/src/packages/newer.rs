@@ -38,9 +38,9 @@ fn dpkgs_part(mut one: &str, mut other: &str) -> Ordering {
     Ordering::Equal
 }
 
-/// Splits a text into the ranks of the characters before its first number, this number, and the
-/// rest. A tilde has the lowest rank, followed by the end of the text, letters, and all other
-/// characters.
+/// Splits the text of a Debian version into three parts: the characters before its first number,
+/// this number, and the rest. The characters are returned as their ranks in dpkg's order. A tilde
+/// has the lowest rank, followed by the end of the text, letters, and all other characters.
 fn dpkgs_next(text: &str) -> ((Vec<i64>, Number<'_>), &str) {
     let weight = |letter| match letter {
         '~' => -1,

@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn only_versions_that_all_packages_have_are_offered() {
+    fn version_is_offered_only_if_every_package_is_available_in_it() {
         let by_dnf = |text: &str| offered_by_all(&dnf::rows(Ok(text.to_owned())).unwrap(), &PACKAGES);
         let text = " kubeadm | 1.30.4-1.1 | https://x Packages\n kubeadm | 1.31.2-1.1 | https://x Packages\n\
                     kubelet | 1.31.2-1.1 | https://x Packages\n kubectl | 1.31.2-1.1 | https://x Packages\n\
@@ -218,7 +218,7 @@ mod tests {
 
     // Invariant: PKG-7
     #[test]
-    fn older_version_is_found_if_a_package_is_installed_in_two_versions() {
+    fn older_version_of_a_package_is_found_if_two_versions_are_installed() {
         let real = recorded!("rpm/query");
         assert_eq!(installed_once(real).get("kubeadm").map(String::as_str), Some("1.30.4-150500.1.1"));
         assert_eq!((installed_once(real).len(), older_of_two(real)), (3, Vec::new()));

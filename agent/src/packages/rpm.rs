@@ -30,8 +30,9 @@ pub(super) struct Installer {
     pub(super) commands: &'static dyn RpmCommands,
     /// The folder with the package manager's repository files.
     pub(super) repositories: &'static str,
-    /// Whether the package manager uses all repositories when it downloads a package of a later
-    /// minor. False if it would have to download the metadata of all repositories again.
+    /// Whether the package manager also uses the node's other repositories when it downloads a
+    /// package of a later Kubernetes minor. False for a package manager that would then download
+    /// the metadata of all these repositories again.
     pub(super) looks_at_all: bool,
     /// Refuses a version of the package manager that Liftlock does not support.
     pub(super) admit: fn(version: &str) -> HostResult<()>,

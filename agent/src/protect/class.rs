@@ -10,10 +10,12 @@ use serde::{Deserialize, Serialize};
 pub enum Class {
     /// Identity, configuration or data that must stay exactly the same.
     Sealed,
-    /// /etc/kubernetes. kubeadm may change its own files; all others are sealed.
+    /// The class of /etc/kubernetes. kubeadm may change its own files there. All other files must
+    /// stay exactly the same.
     Managed,
-    /// A path in use. A folder must still be the same folder on the same mount. A log must still
-    /// begin with its earlier content. The content of folders is never read.
+    /// A path whose content changes during normal work. After an upgrade, a folder must still be
+    /// the same folder on the same mount, and a log must still begin with its earlier content. The
+    /// content of folders is never read.
     Live,
     /// A path inside a protected path. Its changes are ignored.
     Except,
@@ -22,12 +24,14 @@ pub enum Class {
 /// The folder with kubeadm's files.
 pub const KUBERNETES: &str = "/etc/kubernetes";
 
-/// A file of the class `live` below this folder is a log.
+/// The folder for logs. The agent treats a file of the class `live` as a log if the file is below
+/// this folder.
 pub const LOGS: &str = "/var/log";
 
-/// The default paths. They are the paths that Jelastic's Kubernetes keeps when it replaces a node,
-/// with the equivalents for containerd and for Debian's kubelet package. Missing paths are ignored.
-/// The exceptions in /root are files that a login as root changes.
+/// The paths that are protected by default. They are the paths that Jelastic's Kubernetes keeps
+/// when it replaces a node, with the equivalents for containerd and for Debian's kubelet package.
+/// Missing paths are ignored. Some files in /root are excepted, because a login as root changes
+/// them.
 pub const DEFAULTS: [(&str, Class); 27] = [
     ("/data", Class::Live),
     ("/etc/cni", Class::Sealed),

@@ -139,8 +139,8 @@ fn of_entries(was: &Entry, is: &Entry) -> BTreeSet<Difference> {
     found
 }
 
-/// Maps each path of a file with several hard links in the tree to the first of its paths in
-/// alphabetical order.
+/// Finds the files that have several hard links in the tree. Maps each path of such a file to the
+/// file's alphabetically first path.
 pub fn first_names(tree: &Tree) -> BTreeMap<Name, Name> {
     let mut groups: HashMap<(u64, u64), Vec<Name>> = HashMap::new();
     for (path, entry) in tree.entries() {
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn protected_folder_of_class_live_must_stay_the_same_folder_on_the_same_mount() {
+    fn live_protected_path_must_stay_the_same_folder_on_the_same_mount() {
         let mount = |source: &str| Mount {
             point: "/var/lib/etcd".to_owned(),
             kind: "ext4".to_owned(),
@@ -319,7 +319,7 @@ mod tests {
         }
 
         #[test]
-        fn reversed_comparison_finds_the_same_paths(one in any_tree(), other in any_tree()) {
+        fn comparison_finds_the_same_paths_in_both_directions(one in any_tree(), other in any_tree()) {
             let there = sealed(&one, &other, |_| false);
             let back = sealed(&other, &one, |_| false);
             let keys = |differences: &Differences| differences.keys().cloned().collect::<Vec<_>>();

@@ -19,7 +19,8 @@ use crate::replaced_system::Record;
 /// A protected file or folder that changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// The absolute path, as on a real node. It is for messages; use `place` to open the file.
+    /// The absolute path, without the root folder of a simulated node. It is for messages; use
+    /// `place` to open the file.
     pub path: Utf8PathBuf,
     /// The position in the protected tree.
     pub place: Place,
@@ -41,7 +42,8 @@ pub enum Cure {
     Link(Name),
     /// Move the file or folder to the backup folder.
     Aside,
-    /// Do nothing. The file is correct after the other hard links to it are restored.
+    /// Do nothing. The file will be correct as soon as the agent has restored the other hard links
+    /// to it.
     Follows,
     /// The file or folder cannot be restored, for this reason.
     None(&'static str),
@@ -70,7 +72,8 @@ impl Finding {
         !matches!(self.cure, Cure::Follows | Cure::None(_) | Cure::Left)
     }
 
-    /// Whether the current file is kept in the backup folder when the earlier one is restored.
+    /// Whether the agent saves the changed file in the backup folder when it restores the earlier
+    /// state.
     pub fn is_kept_aside(&self) -> bool {
         let replaced = [Difference::Content, Difference::Type];
         self.cure == Cure::Aside || replaced.iter().any(|difference| self.differences.contains(difference))
@@ -84,8 +87,9 @@ impl Finding {
 
 /// Compares every protected path with its earlier state in `manifest`. Ignores changes that the
 /// current rules allow, because the operator may have added a rule since then. `plan` is the plan
-/// of the backup that contains `manifest`. If the whole system was replaced under that plan,
-/// restored paths are allowed to be other folders on other mounts.
+/// of the backup that contains `manifest`. If that plan has replaced the node's whole system, the
+/// agent has created the saved folders again. Such a folder does not count as changed just because
+/// it is new or on another mount.
 pub async fn find(
     host: &Host,
     plan: &PlanId,

@@ -21,18 +21,18 @@ use crate::host::{HostError, HostResult};
 /// The file in the backup folder that contains the copies of sealed files.
 pub const NAME: &str = "protected.pack";
 
-/// The largest size of a copied tree, in bytes.
+/// The largest size of a protected path whose files the agent copies, in bytes.
 pub const TREE_LIMIT: u64 = 16 << 20;
 
-/// The largest size of all copies, in bytes. They are read into memory when something must be
-/// restored.
+/// The largest total size of the copies of protected files, in bytes. The agent reads all copies
+/// into memory when it must restore a file.
 pub const LIMIT: u64 = 64 << 20;
 
 /// The space that must remain free after the copy, in bytes, because etcd uses the same disk.
 const MARGIN: u64 = 64 << 20;
 
-/// Copies the trees that are small enough, and stores the positions of the copies in `manifest`.
-/// Fails if a file changes at the same time.
+/// Copies the files of each protected path that is small enough into `protected.pack`. Stores the
+/// positions of the copies in `manifest`. Fails if a file changes while it is copied.
 pub async fn pack(cx: &Context, folder: &Folder, manifest: &mut Manifest) -> Result<FileDigest, StepFailure> {
     choose(manifest);
     require_space(cx, folder, manifest).await?;
@@ -93,7 +93,7 @@ impl Contents {
     }
 }
 
-/// Chooses the trees that are copied.
+/// Chooses the protected paths whose files the agent copies.
 fn choose(manifest: &mut Manifest) {
     let mut all = 0;
     for tree in manifest.trees.iter_mut().filter(|tree| tree.class.is_compared()) {

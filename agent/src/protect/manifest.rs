@@ -33,7 +33,7 @@ pub struct Manifest {
     /// kubeadm's default folder is used.
     #[serde(default = "usual", skip_serializing_if = "is_usual")]
     pub certificates: Utf8PathBuf,
-    /// The position of each copied content in `protected.pack`.
+    /// The position of each copied file content in `protected.pack`, by the hash of the content.
     pub contents: BTreeMap<Hash, Slice>,
 }
 
@@ -49,7 +49,7 @@ fn is_usual(certificates: &Utf8Path) -> bool {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Protected {
-    /// The absolute path, as on a real node.
+    /// The absolute path, without the root folder of a simulated node.
     pub path: Utf8PathBuf,
     /// The class of the path.
     pub class: Class,
@@ -92,8 +92,9 @@ impl Manifest {
         Self::read(host, &backup.folder, &backup.index).await
     }
 
-    /// The newest manifest of the protected paths in any earlier backup of this node. With it,
-    /// unchanged files need not be read again. Damaged manifests are skipped.
+    /// The most recent state of the protected paths that an earlier backup of this node has
+    /// recorded. With this state, the agent need not read unchanged files again. Damaged records
+    /// are skipped.
     pub async fn earlier(cx: &Context) -> HostResult<Option<Self>> {
         for folder in Folder::all(cx).await? {
             if let Ok(Some(index)) = Index::read(&cx.host, &folder).await

@@ -22,15 +22,16 @@ use crate::engine::step::StepFailure;
 use crate::host::trees::{Content, Kind, Place};
 use crate::host::{ChunkSink, HostResult, NewFile};
 
-/// The largest number of rounds. Each round compares all paths and restores the changed ones. After
-/// a hard link is restored, the next round may find other names that must be linked to it.
+/// How often the agent at most compares all protected paths and restores the changed ones. One
+/// round may not be enough: after a file with hard links is restored, the next round may find other
+/// names that must be linked to it.
 const ROUNDS: usize = 3;
 
 /// The largest number of paths in an error message. The log contains all of them.
 const NAMED: usize = 20;
 
 /// Restores all changed paths that can be restored. Fails if other changed paths remain, and names
-/// them. Does nothing if the backup contains no manifest of the protected paths.
+/// them. Does nothing if the backup contains no record of the protected paths' state.
 pub async fn restore(cx: &Context) -> Result<(), StepFailure> {
     let Some(backup) = Backup::find(cx).await? else { return Ok(()) };
     let Some(manifest) = Manifest::of(&cx.host, &backup).await? else { return Ok(()) };

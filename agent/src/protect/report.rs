@@ -13,16 +13,17 @@ use crate::backup::name::BackupName;
 use crate::host::trees::Kind;
 use crate::host::{Host, HostResult};
 
-/// The newest manifest of the protected paths on this node, and its backup.
+/// The most recently recorded state of this node's protected paths, and the backup that contains
+/// it.
 struct Seal {
     backup: BackupName,
     manifest: Manifest,
 }
 
 impl Seal {
-    /// The newest manifest of the protected paths and its backup; `None` if the node has none. A
-    /// damaged manifest is an error. An older manifest is not used instead, because it would report
-    /// changes that were already there at the start of a later lease.
+    /// Finds the most recently recorded state of the protected paths, and its backup. `None` if the
+    /// node has no such record. A damaged record is an error. An older record is not used instead,
+    /// because a comparison with it would also report changes from before the last upgrade.
     async fn newest(host: &Host, node: &NodeName) -> HostResult<Option<Self>> {
         for Stored { name, folder, index, .. } in Inventory::take(host, node).await?.backups.into_iter().rev()
         {
@@ -75,7 +76,8 @@ fn path(rule: &Rule, exists: bool, sealed: Option<&Protected>) -> v1::ProtectedP
     }
 }
 
-/// Compares the protected paths with their newest manifest; `None` if the node has none.
+/// Compares the protected paths with their most recently recorded state. `None` if the node has no
+/// such record.
 pub async fn verify(host: &Host, node: &NodeName) -> HostResult<Option<v1::ProtectedPathsVerdict>> {
     let Some(seal) = Seal::newest(host, node).await? else {
         return Ok(None);

@@ -32,7 +32,7 @@ const OF_PACKAGES: [&str; 3] = ["/etc/cni", "/etc/default", "/etc/sysconfig"];
 /// A protected path and its class.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rule {
-    /// The absolute path, as on a real node.
+    /// The absolute path, without the root folder of a simulated node.
     pub path: Utf8PathBuf,
     /// The class of the path.
     pub class: Class,
@@ -308,7 +308,7 @@ mod tests {
 
     // Invariant: PROTECT-5
     #[test]
-    fn kubeadm_cannot_change_sealed_paths_but_packages_may_install_files_in_some() {
+    fn kubeadm_cannot_change_sealed_paths_but_the_package_manager_may_write_to_some_of_them() {
         let rules = read(None, &[("a.conf", "/srv\nlive /srv/spool\n")]).unwrap();
         let layout = Layout { root: "/node".into(), state_dir: "/node/var/lib/liftlock".into() };
         let kubeadm = rules.bounds(Program::Kubeadm, &layout, limits());

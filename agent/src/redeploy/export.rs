@@ -22,8 +22,8 @@ use crate::host::trees::{Depth, Kind, Name, Place, Survey, Tree};
 use crate::protect::pack::Pack;
 use crate::protect::rules::{REDEPLOY, Rules};
 
-/// Two paths that every export contains: the agent's configuration, and Jelastic's list of
-/// protected paths.
+/// Two paths that the agent always saves before the node's system is replaced: the agent's
+/// configuration, and Jelastic's list of protected paths.
 const OURS: [&str; 2] = ["/etc/liftlock", REDEPLOY];
 
 /// The space that must remain free for the index, in bytes.

@@ -1,8 +1,11 @@
-//! Imports the data of the replaced system into the new one. The import changes nothing on a system
-//! that has already had the lease under which the data were exported, or a newer one. It writes the
-//! fencing token last, so an interrupted import starts again from the beginning. It writes the
-//! kubelet's kubeconfig second to last. Without this file no kubelet can start, and so no etcd runs
-//! on incomplete data.
+//! Restores the saved files of a replaced system on the new system. This is called an import.
+//!
+//! The files were saved under a lease. If a system has already seen that lease or a newer one, the
+//! system is not new, and the import changes nothing.
+//!
+//! The import writes the fencing token last, so an interrupted import starts again from the
+//! beginning. It writes the kubelet's kubeconfig second to last. No kubelet can start without this
+//! file, so no etcd runs on incomplete data.
 
 use std::mem::discriminant;
 
@@ -25,11 +28,13 @@ const FENCE: &str = "fence";
 /// The folder with the journals in the agent's state folder.
 const JOURNALS: &str = "journal";
 
-/// The suffix of the new system's files that were moved aside.
+/// The suffix that a file of the new system gets when the import moves it aside to make room for a
+/// saved file.
 const FOUND: &str = ".liftlock-found";
 
-/// Proof that this system is new: it has had neither the lease under which the data were exported
-/// nor a newer one. So the import overwrites no newer data.
+/// Proof that this system is new, so that restoring the saved files overwrites no newer data. A
+/// system is new if it has seen neither the lease under which the files were saved nor a newer
+/// lease.
 struct Bare(());
 
 impl Clearance for Bare {}
@@ -56,23 +61,24 @@ pub enum ImportError {
     /// An operation on the machine failed.
     #[error(transparent)]
     Host(#[from] HostError),
-    /// The store is missing, so it is unknown whether an export exists.
+    /// The folder for the saved files of a replaced system is missing, so it is unknown whether any
+    /// files were saved.
     #[error(
         "the folder {0} for the saved files of the replaced system is missing, so it is unknown whether there is \
          anything to restore. Nothing was changed; mount the folder, then run `systemctl start liftlock-agent`, \
          which also restores the files"
     )]
     NoStore(Utf8PathBuf),
-    /// The store belongs to another node.
+    /// The folder for the saved files of a replaced system contains only the files of other nodes.
     #[error(
         "the folder {store} contains saved files of {others} but none of {node}. Nothing was changed; mount \
          {node}'s own folder there. Or, if this machine is another node, run `liftlock-agent redeploy import --node \
          NAME`"
     )]
     OtherNodes {
-        /// The path of the store.
+        /// The folder for the saved files.
         store: Utf8PathBuf,
-        /// The nodes with exports in the store.
+        /// The nodes whose saved files are in the folder.
         others: String,
         /// This node's name.
         node: NodeName,
@@ -91,7 +97,7 @@ pub enum ImportError {
         /// The folder of the export.
         saved: Utf8PathBuf,
     },
-    /// Users other than root can write to the store.
+    /// Users other than root can write to the folder for the saved files.
     #[error(
         "{0}; then run `systemctl start liftlock-agent`, which also restores the files. Nothing was changed"
     )]
@@ -116,8 +122,8 @@ pub enum ImportError {
     },
 }
 
-/// Imports the newest complete export of this node in the store. Imports nothing if this system has
-/// already had the lease under which the data were exported, or a newer one.
+/// Restores this node's newest complete set of saved files from the folder `store`. Does nothing if
+/// this system has already seen the lease under which the files were saved, or a newer lease.
 pub async fn import(host: &Host, node: &NodeName, store: &Utf8Path) -> Result<Imported, ImportError> {
     let fence = host.files.read(&host.layout.state_dir.join(FENCE)).await?;
     if !host.files.exists(store).await? && fence.is_none() {
@@ -166,10 +172,12 @@ pub async fn import(host: &Host, node: &NodeName, store: &Utf8Path) -> Result<Im
     Import { host, export, index: &index, by: Bare(()) }.all().await
 }
 
-/// Finds a lease that proves that this system is not new: the lease under which the data were
-/// exported, or a newer one. `fence` is the content of the file with the fencing token. If this
-/// file is missing or damaged, the journals are searched. If the file is missing, an open journal
-/// of the export's own lease proves nothing: an interrupted import may have restored this journal.
+/// Looks for a lease that proves that this system is not new: the lease under which the files were
+/// saved, or a newer lease. `fence` is the content of the file with the fencing token. If this file
+/// is missing or damaged, the function searches the journals instead.
+///
+/// An interrupted import may have restored the open journal of the lease that saved the files, but
+/// not yet the fencing token. So this journal proves nothing if the file with the token is missing.
 async fn seen_since(
     host: &Host,
     export: &Export,
@@ -296,8 +304,8 @@ impl Import<'_> {
         }
     }
 
-    /// Moves the new system's file or folder at this place aside if its type differs from the type
-    /// of `entry`. Returns whether it did.
+    /// Moves the file or folder at `place` aside if it has another type than `entry`, the saved
+    /// entry that will replace it. Returns whether something was moved.
     async fn gave_way(&self, place: &Place, entry: &Entry) -> HostResult<bool> {
         let path = place.display();
         let there = self.host.trees.survey(Survey::at(&*path)).await?.root;

@@ -49,7 +49,7 @@ pub struct Index {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Exported {
-    /// The absolute path, as on a real node.
+    /// The absolute path, without the root folder of a simulated node.
     pub path: Utf8PathBuf,
     /// The exported files and folders.
     pub tree: Arc<Tree>,

@@ -1,5 +1,6 @@
-//! Paths that the replacement of the system does not change. They must exist again before anything
-//! is imported. Otherwise etcd would start a new cluster in the empty folder of a missing mount.
+//! Checks the paths that must survive the replacement of the node's system, such as a mount with
+//! etcd's data. They must exist on the new system before any saved file is restored. Otherwise etcd
+//! would start a new cluster in the empty folder of a missing mount.
 
 use camino::Utf8Path;
 

@@ -89,9 +89,10 @@ impl Replacement {
         self.keeps.iter().any(|kept| path.starts_with(kept))
     }
 
-    /// Whether a path stays unchanged when the system is replaced. This is true if `keeps` contains
-    /// the path, or if the path belongs to the same mount as the store. `path` is absolute, as on a
-    /// real node.
+    /// Whether a path survives the replacement of the system. It survives if `keeps` contains it,
+    /// or if it is on the same mount as the folder for the saved files and this mount is not the
+    /// root file system. `path` is absolute and does not include the root folder of a simulated
+    /// node.
     pub async fn outlives(&self, host: &Host, path: &Utf8Path) -> HostResult<bool> {
         if self.keeps(path) {
             return Ok(true);
@@ -167,9 +168,10 @@ async fn mount(host: &Host, path: Utf8PathBuf) -> HostResult<Option<Mount>> {
     Ok(host.trees.survey(Survey::at(path)).await?.mount)
 }
 
-/// Whether a mount is a folder inside another mount of the same file system. A node that runs in a
-/// container has many folders of its host's file system mounted, and not all of them survive the
-/// replacement.
+/// Whether the folder that `mount` mounts is inside the folder that `of` mounts. Both mounts must
+/// be of the same file system. Comparing only the file systems is not enough: a node in a container
+/// has many folders of its host's file system mounted, and not all of them survive the replacement
+/// of the node's system.
 fn is_part(mount: &Mount, of: &Mount) -> bool {
     Utf8Path::new(&mount.root).starts_with(&of.root)
 }
@@ -180,7 +182,7 @@ mod tests {
 
     // Invariant: HOST-1
     #[test]
-    fn mount_survives_a_system_replacement_only_inside_the_mount_with_the_saved_files() {
+    fn mount_survives_a_system_replacement_only_if_it_is_part_of_the_mount_with_the_saved_files() {
         let mount = |root: &str| Mount {
             point: "/x".to_owned(),
             kind: "ext4".to_owned(),
@@ -199,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn redeploy_settings_need_only_a_command_and_a_store() {
+    fn redeploy_settings_need_only_a_command_and_a_folder_for_the_saved_files() {
         let text =
             "command = ['/usr/local/sbin/replace-system', '--all']\nstore = '/mnt/persistent/liftlock/'\n";
         let replacement = read(text).unwrap();

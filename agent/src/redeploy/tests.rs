@@ -122,7 +122,7 @@ impl Bench {
 
 // Invariant: HOST-1
 #[tokio::test]
-async fn imported_files_keep_links_holes_attributes_modes_and_times() {
+async fn imported_files_keep_their_links_and_holes_and_attributes_and_modes_and_times() {
     let bench = Bench::new();
     bench.put("data/one", "content");
     fs::hard_link(bench.at("data/one"), bench.at("data/d/two")).unwrap();
@@ -225,7 +225,7 @@ async fn restore_stops_if_a_folder_that_should_survive_the_replacement_is_empty(
 }
 
 #[tokio::test]
-async fn system_replacement_must_also_remove_the_agents_state() {
+async fn system_replacement_is_refused_if_it_would_keep_the_state_folder_of_the_agent() {
     let mut bench = Bench::new();
     assert_eq!(bench.replacement.refusal(&bench.host).await.unwrap(), None);
     bench.keep("/var");
@@ -235,7 +235,7 @@ async fn system_replacement_must_also_remove_the_agents_state() {
 
 // Invariant: HOST-4
 #[tokio::test]
-async fn redeploy_store_is_refused_if_other_users_can_write_to_it() {
+async fn folder_for_saved_files_is_refused_if_other_users_can_write_to_it() {
     let bench = Bench::new();
     bench.export().await;
     bench.replace();

@@ -20,9 +20,10 @@ impl Backoff {
         ceiling.mul_f64(f64::from(random) / f64::from(u32::MAX))
     }
 
-    /// Resets the waits after a connection that lasted at least as long as `ceiling`. If
-    /// connections end sooner, for example because a second agent has the same certificate, the
-    /// waits become longer.
+    /// Records how long a connection lasted. If it lasted at least as long as `ceiling`, the waits
+    /// between attempts start from the shortest one again. After a shorter connection the waits
+    /// keep growing. Connections are short, for example, if a second agent has the same
+    /// certificate.
     pub(crate) fn was_connected(&mut self, lasted: Duration) {
         if lasted >= self.ceiling() {
             self.failures = 0;
@@ -53,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn wait_before_a_reconnect_is_a_random_part_of_the_longest_wait() {
+    fn wait_before_a_reconnect_is_a_random_fraction_of_the_longest_wait() {
         assert_eq!(Backoff::default().next(0), Duration::ZERO);
         assert_eq!(Backoff::default().next(u32::MAX / 2).as_millis(), 100);
     }

@@ -25,8 +25,9 @@ use crate::session::{Agent, StartError};
 /// How long to wait for the coordinator's `Welcome`.
 const WELCOME: Duration = Duration::from_secs(15);
 
-/// The largest number of messages between the outbox and the network. It is small, because these
-/// messages can no longer be dropped, and a lease renewal must wait for them.
+/// The capacity of the channel between the agent's queue of outgoing messages and the network. It
+/// is small, because messages in the channel can no longer be dropped, and a lease renewal must
+/// wait behind them.
 const IN_FLIGHT: usize = 4;
 
 /// How long to wait for a new certificate before requesting it again.

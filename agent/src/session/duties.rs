@@ -82,7 +82,8 @@ pub(crate) struct Duties {
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) marking: Marking,
     turn: Turn,
-    /// Why the current lease is unknown; set if its journal cannot be read.
+    /// Why the agent does not know its current lease. This is set if the lease's journal cannot be
+    /// read.
     unreadable: Option<String>,
 }
 
@@ -144,7 +145,7 @@ pub(crate) enum Outcome {
 /// What to do after some work has ended.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Done {
-    /// Nothing: the result is in the outbox.
+    /// There is nothing to do, because the result is already queued for the coordinator.
     Told,
     /// Connect again. The lease expired before the coordinator renewed it, and the coordinator
     /// grants it again only after a new `Hello`.
@@ -264,9 +265,9 @@ impl Duties {
         }
     }
 
-    /// Starts a new session. Facts that were requested in the last session do not answer a request
-    /// of the new one. Reports about steps are sent again, because the coordinator may have missed
-    /// them.
+    /// Starts a new session with the coordinator. Facts that the coordinator requested in the last
+    /// session do not count as an answer to a request of the new session. Reports about steps are
+    /// sent again, because the coordinator may have missed them.
     pub(crate) fn of_another_session(&mut self) {
         self.inquiry.of_another_session();
         self.outbox.forget_what_facts_answer();
@@ -598,8 +599,8 @@ async fn carry_out(fence: &Mutex<Fence>, journals: &Journals, mut header: Header
     }
 }
 
-/// The end of a lease whose journal does not contain this end. `failure` is `None` if there was
-/// nothing to undo.
+/// Creates the result of a lease whose end is not recorded in a journal. `failure` says why the
+/// lease failed. It is `None` for a rollback that had nothing to undo.
 fn not_run(failure: Option<String>) -> End {
     End { failure, lease_ms: 0, spent: Spent::default(), blocked: false }
 }

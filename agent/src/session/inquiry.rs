@@ -14,10 +14,11 @@ use crate::session::tasks::Task;
 /// The current reading of the node's facts, and the request for the next reading.
 #[derive(Default)]
 pub(crate) struct Inquiry {
-    /// The current reading, with the number of its request.
+    /// The task that is reading the node's facts now, with the number of the coordinator's request
+    /// that it answers.
     under_way: Option<(u64, Task<NodeFacts>)>,
-    /// A request that came during the current reading. The current reading does not answer this
-    /// request, because it started earlier.
+    /// A request for facts that arrived while the agent was already reading them. The agent must
+    /// read the facts again for this request, because the current reading started before it.
     again: Option<FactsRequest>,
 }
 
@@ -38,9 +39,9 @@ impl Inquiry {
         }
     }
 
-    /// Starts a new session. The coordinator may have restarted and may number its requests from a
-    /// lower number, so a reading for the last session must not answer a request of the new
-    /// session.
+    /// Starts a new session with the coordinator. Facts that the agent is reading for the last
+    /// session must not count as an answer in the new session, because a restarted coordinator may
+    /// number its requests from a lower number.
     pub(crate) fn of_another_session(&mut self) {
         if let Some((number, _)) = &mut self.under_way {
             *number = 0;

@@ -73,8 +73,9 @@ impl Observer for LeaseReporter {
     }
 }
 
-/// The report about an event of a step, without the step's name and without times. `None` for the
-/// start of an undo, and for the end of the lease, which has its own message.
+/// Converts an event of a step to a report for the coordinator. The report has no step name and no
+/// times yet. Returns `None` for the start of an undo. Also returns `None` for the end of the
+/// lease, because another message reports that end.
 fn report(plan: &PlanId, token: FencingToken, attempt: u32, event: &Event) -> Option<StepReport> {
     let (index, state, failure) = match event {
         Event::Started { index, .. } => (index, StepState::Started, ""),

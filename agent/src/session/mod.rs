@@ -99,7 +99,7 @@ impl Agent {
         })
     }
 
-    /// The state of the connection, which stays up to date.
+    /// A shared handle that always shows the current state of the connection to the coordinator.
     pub fn contact(&self) -> Arc<Contact> {
         Arc::clone(&self.contact)
     }

@@ -46,9 +46,9 @@ impl Outbox {
         self.more.notify_one();
     }
 
-    /// Puts reports before the waiting messages, to send these reports again if the coordinator has
-    /// missed them. `reports` are all reports of the current lease, oldest first. Reports that
-    /// still wait are not added again.
+    /// Queues step reports again, in case the coordinator has missed them. They go before all
+    /// waiting messages. `reports` are all reports of the current lease, oldest first. A report
+    /// that is still in the queue is not added a second time.
     pub(crate) fn repeat(&self, reports: Vec<StepReport>) {
         let key = |report: &StepReport| (report.fencing_token, report.index, report.attempt, report.state);
         let mut waiting = self.lock();
@@ -65,8 +65,9 @@ impl Outbox {
         self.more.notify_one();
     }
 
-    /// Removes the request's number from all facts in the queue. These facts were requested in the
-    /// last session. They are still sent, but they do not answer a request of the new session.
+    /// Removes the request number from each queued message with facts. The coordinator requested
+    /// these facts in the last session. They are still sent, but must not count as an answer to a
+    /// request of the new session.
     pub(crate) fn forget_what_facts_answer(&self) {
         for message in &mut self.lock().messages {
             if let Message::Facts(facts) = message {
@@ -170,7 +171,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn empty_outbox_waits_for_a_message() {
+    async fn reading_from_an_empty_outbox_waits_for_a_message() {
         let outbox = Outbox::default();
         let report = Message::PrepareReport(PrepareReport::default());
         let (got, ()) = tokio::join!(outbox.next(), async {

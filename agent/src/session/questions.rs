@@ -42,7 +42,8 @@ const AT_ONCE: usize = 4;
 /// from agents.
 const LARGEST_DESCRIPTION: usize = 1000 * 1024;
 
-/// The numbers of the questions, and the answers in progress.
+/// The tasks that are computing answers to operators' questions, each with the number of its
+/// question.
 #[derive(Default)]
 pub(crate) struct Questions(Vec<(u64, Task<Result<ReplyKind, NoReply>>)>);
 

@@ -114,8 +114,8 @@ impl Stream {
         hear!(self, Said::Facts(facts) => facts.errors.clone())
     }
 
-    /// Receives facts until they answer the request `last`. Returns which request each message
-    /// answered.
+    /// Receives messages with facts until one answers the request with the number `last`. Returns
+    /// the request number of each received message.
     async fn answered(&mut self, last: u64) -> Vec<u64> {
         let mut answered = Vec::new();
         while answered.last() != Some(&last) {
@@ -402,7 +402,7 @@ async fn restarted() -> (Bench, Running, Stream, v1::Hello, OwnedMutexGuard<()>)
 }
 
 #[tokio::test]
-async fn new_order_to_taint_nodes_replaces_the_order_that_waits() {
+async fn new_request_to_taint_nodes_replaces_an_earlier_request_that_still_waits() {
     let (_bench, agent, mut stream, held) = leased().await;
     let order = |id, nodes: &[&str], pause_ms| {
         let nodes = nodes.iter().map(|&node| node.to_owned()).collect();
@@ -710,7 +710,7 @@ fn facts_request(number: u64, pause_ms: u32) -> Told {
 
 // Invariant: PATH-1
 #[tokio::test]
-async fn request_during_a_reading_of_facts_is_answered_by_the_next_reading() {
+async fn facts_are_read_again_for_a_request_that_arrives_while_they_are_being_read() {
     let (_bench, agent, mut stream) = connected().await;
     for (number, pause_ms) in [(1, 50), (2, 0), (3, 0)] {
         stream.tell(facts_request(number, pause_ms)).await;
@@ -721,7 +721,7 @@ async fn request_during_a_reading_of_facts_is_answered_by_the_next_reading() {
 
 // Invariant: PATH-1
 #[tokio::test]
-async fn facts_of_an_earlier_session_do_not_answer_a_new_request() {
+async fn facts_requested_in_an_earlier_session_do_not_answer_a_request_of_the_new_session() {
     let (mut bench, agent, mut stream) = connected().await;
     stream.tell(facts_request(1_000_001, 1000)).await;
     stream.tell(facts_request(1_000_002, 0)).await;

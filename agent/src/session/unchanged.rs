@@ -24,8 +24,9 @@ pub(super) async fn is_unchanged(host: &Host, journals: &Journals, lease: &Heade
     })
 }
 
-/// Whether the node has no backup of the plan, and only older programs than those that the plan
-/// installs. False if the plan installs no programs, because then their versions prove nothing.
+/// Whether the node has no backup from this plan, and its kubeadm and kubelet are older than the
+/// versions that the plan installs. False if the plan installs neither program, because then their
+/// versions do not show whether the plan has changed the node.
 async fn is_as_before(host: &Host, lease: &Header) -> HostResult<bool> {
     // The name of a backup contains the plan's ID, even if the removal of the backup has started.
     let names = host.files.list(&host.layout.backups()).await?;
@@ -98,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn node_is_unchanged_if_it_had_no_room_for_its_journal() {
+    fn node_counts_as_unchanged_if_its_disk_was_too_full_for_a_journal() {
         assert!(Node::new().is_unchanged());
     }
 
@@ -125,7 +126,7 @@ mod tests {
 
     // Invariant: BACK-2
     #[test]
-    fn rollback_needs_a_journal_if_one_exists_or_if_versions_prove_nothing() {
+    fn node_may_have_changed_if_it_has_a_journal_or_the_plan_installs_no_programs() {
         let node = Node::new();
         assert!(node.journals.begin(node.lease.clone()).is_ok());
         assert!(!node.is_unchanged());

@@ -21,8 +21,8 @@ use crate::engine::step::{Observed, PreState, StepFailure, StepRunner};
 use crate::host::{HostError, HostResult};
 use crate::places;
 
-/// The `ConfigMap`s that kubeadm writes. The name of the `ConfigMap` for kubelets starts with
-/// `kubelet-config`. Before 1.24 a minor version follows.
+/// The `ConfigMap`s that kubeadm writes, except the one for kubelets. The name of that `ConfigMap`
+/// is `kubelet-config`, and before Kubernetes 1.24 it also ends in the minor version.
 const CONFIG_MAPS: [&str; 3] = ["kubeadm-config", "kube-proxy", "coredns"];
 const KUBELET_CONFIG_MAPS: &str = "kubelet-config";
 

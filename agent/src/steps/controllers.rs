@@ -57,18 +57,18 @@ async fn led_within(cx: &Context, limit: Duration) -> HostResult<()> {
     cx.timed(TimeSpent::Wait, try_join_all(leaders)).await.map(drop)
 }
 
-/// In a cluster with at most this many nodes, a drain that evicts only pods of kube-system waits
-/// for the new kube-proxies. Most drains of control planes are like this. All other drains have the
-/// higher limit [`FEW_NODES`]. Pods of kube-system need this wait less: the important ones have a
-/// second replica, and clients of the cluster's DNS retry.
+/// The largest cluster, in nodes, in which a drain waits for the new kube-proxy pods if it evicts
+/// only pods of kube-system. Most drains of control planes evict only such pods. For all other
+/// drains the higher limit [`FEW_NODES`] applies. The wait matters less for pods of kube-system:
+/// the important ones have a second replica, and clients of the cluster's DNS retry.
 const FEW_NODES_WITHOUT_APPS: u32 = 3;
 
 /// How long the new kube-proxy of one node may take to start. A kubelet of 1.20 may need a minute,
 /// until its next garbage collection of sandboxes.
 const KUBE_PROXY: Duration = Duration::from_mins(1);
 
-/// How long a drain of these pods waits for new kube-proxies. In a cluster with more nodes than the
-/// returned number, the drain does not wait.
+/// Returns two limits for a drain that evicts these pods: the largest cluster, in nodes, in which
+/// the drain waits for the new kube-proxy pods, and how long it waits at most.
 fn patience(going: &[PodState]) -> (u32, Duration) {
     let apps = going.iter().any(|pod| pod.namespace != "kube-system");
     let few = if apps { FEW_NODES } else { FEW_NODES_WITHOUT_APPS };
@@ -76,12 +76,15 @@ fn patience(going: &[PodState]) -> (u32, Duration) {
 }
 
 /// Waits until Services can send traffic to the pods that replace evicted ones: the controllers
-/// have leaders, and every node runs the new kube-proxy. kubeadm replaces kube-proxy when it
-/// upgrades the last control plane, and before 1.28 when it upgrades the first. A node without a
-/// running kube-proxy keeps sending traffic to pods that no longer exist. Only a control plane may
-/// check this. A worker does not have to: no worker is upgraded before the new kube-proxies run
-/// (gate `kube-proxy-rolling`). If the cluster uses another program instead of kube-proxy, this
-/// waits until that program has reconnected to the API server.
+/// have leaders, and every node runs the new kube-proxy. If the cluster uses another program
+/// instead of kube-proxy, waits until that program has reconnected to the API server.
+///
+/// kubeadm replaces kube-proxy when it upgrades the last control plane, and before 1.28 when it
+/// upgrades the first. A node without a running kube-proxy keeps sending traffic to pods that no
+/// longer exist.
+///
+/// Only a control plane has the permissions for this check. A worker does not need the check,
+/// because the gate `kube-proxy-rolling` delays its upgrade until the new kube-proxy pods run.
 pub(super) async fn wait_until_services_follow(cx: &Context, going: &[PodState]) -> Result<(), StepFailure> {
     wait_until_led(cx).await?;
     if static_pods::are_here(cx).await? {

@@ -66,9 +66,10 @@ pub(super) async fn as_they_are(
     Ok(Command { argv: without_addons(command.argv, version, &absent), ..command })
 }
 
-/// Prevents kubeadm from replacing kube-proxy in a rollback, because [`put_back`] has already
-/// restored it with the operator's changes. If an earlier release of Liftlock made the backup, the
-/// backup does not contain kube-proxy, and kubeadm replaces it.
+/// Changes a kubeadm command of a rollback so that it does not replace kube-proxy. [`put_back`] has
+/// already restored kube-proxy, with the operator's changes. A backup from an earlier release of
+/// Liftlock does not contain kube-proxy. With such a backup the command stays unchanged, and
+/// kubeadm replaces kube-proxy.
 pub(super) async fn without_restored(
     cx: &Context,
     backup: &Backup,

@@ -20,14 +20,15 @@ pub(super) struct KubeadmUpgradeApply {
 }
 
 impl KubeadmUpgradeApply {
-    /// The command of the first run of kubeadm in this plan.
+    /// The command for the first attempt to run `kubeadm upgrade apply` under this plan.
     fn plain(&self) -> Command {
         let argv = argv::kubeadm_upgrade_apply(self.version, &self.ignore_preflight_errors);
         Command { unit: "kubeadm-apply", argv }
     }
 
-    /// The command after an interrupted run. `--force` skips the checks that refuse a half-upgraded
-    /// cluster. The first run has already checked the versions.
+    /// The command that repeats an interrupted `kubeadm upgrade apply`. It has `--force`, which
+    /// skips the checks that refuse a half-upgraded cluster. The first run has already checked the
+    /// versions.
     fn again(&self) -> Command {
         let argv = argv::kubeadm_upgrade_apply_force(self.version, &self.ignore_preflight_errors);
         Command { unit: "kubeadm-apply-again", argv }
@@ -89,9 +90,9 @@ impl StepRunner for KubeadmUpgradeApply {
     }
 
     /// Restores this node's containers and the add-ons from the backup. If kubeadm-config already
-    /// has the new version, the earlier kubeadm then rewrites kubeadm-config and the kubelet's
-    /// configuration with `--force`. For this, `undo` installs the earlier kubeadm itself: the step
-    /// that installed the new one is undone only later.
+    /// has the new version, also runs the earlier kubeadm with `--force`, which rewrites
+    /// kubeadm-config and the kubelet's configuration. This method installs the earlier kubeadm
+    /// itself, because the rollback undoes the installation of the new kubeadm only later.
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         let backup = Backup::original(cx).await?;
         self.plain().settle(cx).await?;

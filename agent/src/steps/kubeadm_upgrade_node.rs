@@ -36,8 +36,8 @@ struct UpgradeNode {
 }
 
 impl UpgradeNode {
-    /// Requires that kubeadm-config has the target version. kubeadm reads the version there, so if
-    /// it ran too early, it would upgrade to another version.
+    /// Fails unless kubeadm-config has the target version. `kubeadm upgrade node` takes its version
+    /// from kubeadm-config, so it would otherwise upgrade the node to another version.
     async fn require_raised_cluster(&self, cx: &Context) -> Result<(), StepFailure> {
         let cluster = patiently(cx, || cx.host.kube.kubeadm_config_version()).await?;
         if cluster == self.version {

@@ -60,8 +60,8 @@ pub(super) async fn wait_until_ready(cx: &Context, version: Option<KubernetesVer
     cx.timed(TimeSpent::Wait, ready).await.map(drop)
 }
 
-/// The container runtime's socket from this node's Node, as stored in a backup. kubeadm may remove
-/// it from the Node.
+/// The socket of the container runtime, copied from this node's Node object into a backup. kubeadm
+/// may remove the socket from the Node.
 #[derive(Serialize, Deserialize)]
 struct KeptNode {
     cri_socket: Option<String>,

@@ -66,7 +66,8 @@ pub(super) async fn patches(cx: &Context, backup: &Backup) -> Result<Option<Utf8
 }
 
 /// Fails if kubeadm would overwrite a setting that an operator has changed since the coordinator
-/// granted the lease. After a retry the coordinator knows the setting, and the step continues.
+/// granted the lease. If the operator then retries the node, the new lease lists the setting as
+/// known, and kubeadm may overwrite it.
 pub(super) async fn refuse_new_losses(cx: &Context, edited: &[EditedFile]) -> Result<(), StepFailure> {
     let known = cx.lease.known();
     if known.is_empty() {

@@ -53,8 +53,9 @@ pub(super) async fn delete_each(cx: &Context) -> Result<(), StepFailure> {
     Ok(())
 }
 
-/// Finds the static pods that run now. Reads their manifests last. So if kubeadm replaces a
-/// manifest before that, the agent later sees no change and does not delete the mirror pod.
+/// Finds the static pods that run now, and then reads their manifests. If kubeadm replaces a
+/// manifest between these two actions, the agent reads the new manifest. It then never sees this
+/// manifest change, and does not delete the pod's mirror pod.
 async fn find(cx: &Context) -> HostResult<Vec<Old>> {
     let mirrors = cx.host.kube.pods().await?;
     let running = cx.host.runtime.running().await?;

@@ -43,8 +43,9 @@ const PROGRAMS: [&str; 2] = ["kubeadm", "kubelet"];
 /// machine may be about to restart.
 const LEAVES_WITHIN: Duration = Duration::from_mins(10);
 
-/// Keys in the [`Mark`]: the lease and the boot in which the command was started, and whether it
-/// succeeded.
+/// The keys of the values in the step's [`Mark`]. `LEASE` and `BOOT` identify the lease and the
+/// boot in which the agent started the command that replaces the system. `ENDED` records whether
+/// this command succeeded.
 const LEASE: &str = "lease";
 const BOOT: &str = "boot";
 const ENDED: &str = "ended";

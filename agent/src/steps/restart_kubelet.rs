@@ -27,8 +27,8 @@ fn process(state: &UnitState) -> BTreeMap<String, String> {
 
 #[async_trait]
 impl StepRunner for RestartKubelet {
-    /// The step is done if the kubelet's current process was started after the version was
-    /// installed.
+    /// The step is done if the running kubelet process was started after the new kubelet version
+    /// was installed.
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         let state = kubelet::state(cx).await?;
         let mark = Mark::read(cx).await?;

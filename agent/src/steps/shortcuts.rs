@@ -1,5 +1,6 @@
 //! Makes kubeadm upgrade a control plane faster. During most of the upgrade the kubelet only waits,
-//! and the agent can end some of these waits early. Each of these ways to save time is a shortcut.
+//! and the agent can end some of these waits early. The code calls each way to end such a wait a
+//! shortcut.
 
 use std::pin::pin;
 

@@ -24,8 +24,8 @@ const KUBERNETES: [&str; 3] = ["kube-apiserver", "kube-controller-manager", "kub
 /// The static pod of a local etcd.
 const ETCD: &str = "etcd";
 
-/// The beginning of the names of kubeadm's own backups in /etc/kubernetes/tmp. The time of the
-/// backup follows (kubeadm 1.20 `pathManager`, unchanged since).
+/// The prefix of the folders in /etc/kubernetes/tmp in which kubeadm backs up manifests. The rest
+/// of the name is the time of the backup (kubeadm 1.20 `pathManager`, unchanged since).
 const KUBEADM_BACKUP: &str = "kubeadm-backup-manifests-";
 
 /// How long static pods may take to restart after a change of their manifests. kubeadm itself gives
@@ -39,8 +39,9 @@ const AT_ONCE: Duration = Duration::from_secs(5);
 /// waits for a container.
 const ASK_EVERY: Duration = Duration::from_millis(250);
 
-/// Whether the previous container may still exist. An API server that was told to stop keeps its
-/// open watches for up to 30 s, while the new one already serves.
+/// Whether a check of the static pods accepts that an old container still runs beside the new one.
+/// An API server that was told to stop keeps its open watches for up to 30 s, while the new one
+/// already serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Earlier {
     /// A container with an earlier image may still be stopping.

@@ -80,7 +80,8 @@ impl StepRunner for SwitchRepository {
 
 /// Switches the node's repositories to a version's minor, if each minor has its own repository and
 /// they are not switched yet. The undo of an installation calls this too, because it runs before
-/// the undo of this step and needs the earlier packages. `purpose` is that of the lease.
+/// the undo of this step and needs the earlier packages. `purpose` says whether the lease upgrades
+/// the node or rolls it back, so that an error can name the right command.
 pub(super) async fn lead_to(
     cx: &Context,
     version: KubernetesVersion,

@@ -106,8 +106,9 @@ pub(super) async fn end_each_time(cx: &Context, backup: &Backup) -> Result<(), S
     }
 }
 
-/// The time by which the kubelet has certainly asked the API server to delete the old etcd's mirror
-/// pod. The kubelet asks at its first check after the old etcd has stopped.
+/// The latest time at which the kubelet asks the API server to delete the old etcd's mirror pod.
+/// The kubelet checks from time to time whether the old etcd has stopped, and sends the request as
+/// soon as it has.
 fn asked_by(etcd_replaced: Duration, etcd_gone: Duration) -> Duration {
     let (earliest, latest) = LOOKS_AGAIN;
     let from = if etcd_gone < etcd_replaced + earliest { etcd_replaced } else { etcd_gone };
@@ -177,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn api_server_runs_until_the_kubelet_has_asked_it_to_delete_the_mirror_pod() {
+    fn api_server_is_not_stopped_before_the_kubelet_has_asked_it_to_delete_the_etcd_mirror_pod() {
         let at = Duration::from_secs;
         assert_eq!(asked_by(at(100), at(108)), at(115));
         assert_eq!(asked_by(at(100), at(112)), at(127), "the kubelet may have checked at 110");

@@ -87,7 +87,7 @@ fn zeros_at_the_end_of_a_journal_are_cut_off() {
 }
 
 #[test]
-fn opened_journal_continues_after_the_last_complete_record() {
+fn reopened_journal_appends_after_its_last_complete_record() {
     let (bytes, ends) = written(&MemoryDisk::default(), &events());
     let (disk, mut journal) = open(&bytes[..ends[1] + 5]).unwrap();
     for event in &events()[1..] {

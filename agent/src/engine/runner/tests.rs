@@ -32,21 +32,22 @@ struct Bench {
 /// How often the fake steps have each kind of fault.
 #[derive(Default)]
 struct Behaviour {
-    /// How many runs fail halfway.
+    /// How many runs of a fake step fail halfway.
     fail: AtomicU32,
-    /// How many runs lose their child process halfway, because it is killed.
+    /// In how many runs of a fake step the child process is killed halfway.
     killed: AtomicU32,
-    /// How many runs report success without their second effect.
+    /// How many runs of a fake step report success although they make only the first of their two
+    /// changes.
     deceive: AtomicU32,
-    /// During how many runs the agent dies.
+    /// In how many runs of a fake step the agent dies.
     die: AtomicU32,
-    /// During how many runs the lease expires.
+    /// In how many runs of a fake step the lease expires.
     outlast: AtomicU32,
-    /// How many checks fail.
+    /// How many checks of a fake step fail.
     blind: AtomicU32,
-    /// How many runs are refused.
+    /// How many runs of a fake step are refused.
     refuse: AtomicU32,
-    /// How many undos fail.
+    /// How many undos of a fake step fail.
     cling: AtomicU32,
     attempts: AtomicU32,
 }
@@ -225,8 +226,9 @@ impl Bench {
         self.run(lease).done().expect("the engine is stuck").expect("the lease has ended")
     }
 
-    /// Runs the lease until append number `at` to its journal fails. Checks that the steps have had
-    /// this number of `effects` by then, and runs the lease again.
+    /// Runs the lease, and makes the journal append with the number `at` fail. Checks that the
+    /// steps have made exactly `effects` changes by then. Then continues the lease, and returns how
+    /// it ended.
     fn ended_after_a_crash(&self, lease: &Header, at: usize, fault: AppendFault, effects: usize) -> End {
         let mut engine = self.engine(lease.clone());
         self.disk.fail_append(at, fault);
@@ -379,7 +381,7 @@ fn no_step_runs_while_the_disk_is_full() {
 }
 
 #[test]
-fn second_lease_keeps_the_saved_node_state_from_before_the_first_lease() {
+fn second_lease_uses_the_node_state_that_the_first_lease_captured() {
     let bench = Bench::new(Behaviour { fail: all(1), ..Behaviour::default() });
     assert!(bench.ended(header(7)).failure.is_some());
     bench.journals().close(&header(7).plan, FencingToken(7)).unwrap();

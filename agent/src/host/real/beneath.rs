@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn path_into_another_mount_is_opened_only_if_this_is_allowed() {
+    fn path_that_crosses_a_mount_is_opened_only_if_the_caller_allows_it() {
         let root = fs::open("/", OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).unwrap();
         for open in WAYS {
             let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW;

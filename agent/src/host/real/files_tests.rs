@@ -95,7 +95,7 @@ async fn every_file_operation_refuses_paths_outside_the_configured_root() {
 }
 
 #[tokio::test]
-async fn copied_tree_keeps_content_modes_times_and_links() {
+async fn copy_of_a_folder_keeps_contents_and_modes_and_times_and_links() {
     let place = NodeFolder::new();
     let key = place.put("pki/etcd/ca.key", "secret", 0o600);
     place.put("pki/ca.crt", "public", 0o644);
@@ -172,7 +172,7 @@ async fn copying_a_folder_into_itself_is_refused() {
 }
 
 #[tokio::test]
-async fn restored_file_keeps_its_mode_and_restored_link_stays_a_link() {
+async fn restoring_keeps_the_mode_of_a_file_and_restores_a_link_as_a_link() {
     let place = NodeFolder::new();
     let backup = place.put("backup/ca.key", "secret", 0o600);
     let target = place.put("pki/ca.key", "changed, and longer", 0o644);

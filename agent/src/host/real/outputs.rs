@@ -111,9 +111,9 @@ impl Outputs {
         Ok(records)
     }
 
-    /// Removes the oldest outputs until the rest is within the limits. The outputs of the newest
-    /// lease stay because that lease may still be active, and the outputs of running commands stay
-    /// too.
+    /// Removes the oldest stored outputs of commands until the rest is within the limits. Keeps the
+    /// outputs of running commands. Also keeps the outputs of the newest lease, because that lease
+    /// may still be active.
     fn make_room(&self, records: Vec<Record>, token: FencingToken) -> HostResult<()> {
         let newest = records.iter().map(|record| record.token).fold(token, Ord::max);
         let size = |record: &Record| record.text(&self.folder).metadata().map_or(0, |file| file.len());
@@ -176,11 +176,12 @@ pub(super) struct Kept {
     /// The file with the stored output. `None` after a failed write, because the text would have a
     /// gap.
     text: Option<File>,
-    /// How many bytes of the log are stored as the beginning of the output. `full` is true when no
-    /// more bytes fit.
+    /// How many bytes from the beginning of the command's output are stored. `full` is true when
+    /// this stored beginning has reached its size limit.
     beginning: usize,
     full: bool,
-    /// The last lines of the output, if the output is longer than its stored beginning.
+    /// The last lines of the command's output. They are collected only after the stored beginning
+    /// of the output has reached its size limit.
     ending: VecDeque<String>,
     ending_bytes: usize,
     left_out: usize,

@@ -97,7 +97,7 @@ async fn restarted_agent_stores_the_whole_output_of_a_command_once() {
 }
 
 #[tokio::test]
-async fn output_survives_a_restart_of_the_machine() {
+async fn stored_output_of_a_command_survives_a_restart_of_the_machine() {
     let node = Node::new();
     node.prints("one\n");
     drop(node.begin("install-kubeadm", 7, false));

@@ -1,4 +1,4 @@
-//! Surveys a whole tree: lists everything in it and computes BLAKE3 of each file.
+//! Surveys a folder: lists everything below it and computes the BLAKE3 digest of each file.
 //!
 //! If a file changed less than two seconds before a survey, the next survey always reads it again.
 //! The file system's clock may be so coarse that a later change leaves the file's times the same.
@@ -88,7 +88,8 @@ pub(super) fn survey(top: &Utf8Path, survey: &Survey) -> HostResult<Tree> {
 
 struct Walk<'a> {
     survey: &'a Survey,
-    /// Entries that changed at this moment or later are always read again.
+    /// If a file changed at this moment or later, the survey reads it again even if its metadata
+    /// look unchanged.
     settled: Moment,
     queue: Mutex<Queue>,
     changed: Condvar,
@@ -112,8 +113,8 @@ struct Yield {
 
 /// What a job found in a folder. The first field is the path of this folder.
 enum Found {
-    /// The first list of a folder's entries, made without reading a file or a subfolder. Later jobs
-    /// add the missing entries, and replace those that have changed.
+    /// A preliminary list of a folder's entries, made without reading any file or subfolder. Later
+    /// jobs add the missing entries, and replace the entries that have changed.
     Listing(Name, Arc<Listing>),
     /// Entries of the folder. `None` if an entry was removed after the folder was listed.
     Entries(Name, Vec<(Name, Option<Entry>)>),

@@ -1,5 +1,5 @@
-//! Surveys whole folders on many threads, and restores files and folders in them. Uses open
-//! descriptors instead of paths.
+//! Surveys folders, which means that it lists and hashes everything below them, on many threads.
+//! Also restores files and folders. Uses open descriptors instead of paths.
 
 use async_trait::async_trait;
 use camino::{Utf8Component, Utf8Path};

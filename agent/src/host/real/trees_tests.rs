@@ -93,7 +93,7 @@ fn acl() -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn survey_of_a_folder_describes_files_links_and_pipes_and_follows_no_link() {
+async fn folder_survey_describes_files_and_links_and_pipes_without_following_links() {
     let bench = Bench::new();
     bench.put("d/file", "content");
     symlink("/etc", bench.at("away")).unwrap();
@@ -151,7 +151,7 @@ async fn symbolic_link_above_a_protected_path_is_refused() {
 
 // Invariant: PROTECT-4
 #[tokio::test]
-async fn only_files_that_may_have_changed_are_read_again() {
+async fn survey_reads_a_file_again_only_if_it_may_have_changed() {
     let bench = Bench::new();
     let path = bench.put("d/file", "content");
     let was = bench.look(None).await;
@@ -233,7 +233,7 @@ async fn survey_that_reuses_an_earlier_survey_finds_every_change() {
 }
 
 #[tokio::test]
-async fn file_is_restored_with_its_attributes_acl_times_and_holes() {
+async fn file_is_restored_with_its_attributes_and_acl_and_times_and_holes() {
     let bench = Bench::new();
     let mut content = vec![0; 1 << 20];
     content[600_000..600_003].copy_from_slice(b"end");
@@ -276,7 +276,7 @@ async fn file_is_restored_with_its_attributes_acl_times_and_holes() {
 }
 
 #[tokio::test]
-async fn hard_links_symlinks_pipes_and_folders_are_restored() {
+async fn hard_links_and_symlinks_and_pipes_and_folders_are_restored() {
     let bench = Bench::new();
     bench.put("a", "one");
     fs::hard_link(bench.at("a"), bench.at("d/b")).unwrap();

@@ -58,8 +58,8 @@ pub(super) enum Allowed<'a> {
     ByLease(&'a Permit),
     /// The command upgrades the agent while no lease runs on the node.
     ToReplaceTheAgent,
-    /// The command disturbs nothing. If the agent is restarted, the new agent process stops the
-    /// command.
+    /// The command may run without a lease, because it does not disturb the node. If the agent is
+    /// restarted, the new agent process stops the command.
     AsHarmless,
 }
 
@@ -94,11 +94,12 @@ impl Units {
         Self { programs, logs, outputs }
     }
 
-    /// Stops units that run without a lease and were started by an earlier agent process. If their
-    /// work is still needed, the agent starts them again. Removes logs that have no unit: the
-    /// machine was restarted, or the agent died after it created the log and before it started the
-    /// unit. Call this only before the first command, because the log of a new unit is created
-    /// before the unit.
+    /// Cleans up the systemd units of an earlier agent process. Stops the units that run without a
+    /// lease. If their work is still needed, the agent starts them again later.
+    ///
+    /// Also removes each log that has no unit. Such a log remains if the machine was restarted, or
+    /// if the agent died between creating the log and starting the unit. Call this only before the
+    /// first command, because the log of a new unit is created before the unit.
     pub(super) async fn forget_lost(&self) -> HostResult<()> {
         let logs = self.logs.clone();
         let names = on_a_thread(move || tree::names_in(&logs)).await?;
@@ -246,8 +247,9 @@ impl Units {
         }
     }
 
-    /// Stores the output of a step's command on the node. `there` is the state of the unit before
-    /// the agent started it or began to wait for it. If storing fails, the command still runs.
+    /// Stores the output of a step's command on the node. `there` is what systemd reported about
+    /// the command's unit before the agent started the unit or began to wait for it. If the output
+    /// cannot be stored, the command still runs.
     async fn keep_output(
         &self,
         log: &mut UnitLog,

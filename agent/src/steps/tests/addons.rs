@@ -164,7 +164,7 @@ fn fields_of_other_managers_change_only_if_take_over_is_set() {
 
 // Invariant: ADDON-2
 #[test]
-fn addons_are_not_applied_if_changed_after_the_plan_or_writable_by_others() {
+fn addons_are_not_applied_if_they_changed_after_planning_or_others_can_write_to_them() {
     let mut leased = ready();
     let file = format!("{FOLDER}/all.yaml");
     leased.meddle(|machine| machine.disk.put(&file, format!("{MANIFESTS}# more\n"), 0o644));

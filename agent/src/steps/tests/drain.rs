@@ -95,7 +95,7 @@ fn no_pod_is_evicted_until_controller_manager_and_scheduler_have_leaders() {
 
 // Invariant: DRAIN-4
 #[test]
-fn every_control_plane_waits_for_new_kube_proxies_before_it_evicts_pods() {
+fn every_control_plane_waits_for_the_new_kube_proxy_pods_before_it_evicts_pods() {
     for (node, role) in [("cp1", Role::FirstControlPlane), ("cp3", Role::ControlPlane)] {
         let twin = Twin::new(shape(3, 2));
         let replaced = twin.world().now() + Duration::from_secs(40);
@@ -133,7 +133,7 @@ fn steps_before_evictions() -> [Step; 2] {
 
 // Invariant: DRAIN-4
 #[test]
-fn without_kube_proxy_no_pod_is_evicted_in_the_minute_after_an_api_server_restart() {
+fn cluster_without_kube_proxy_delays_evictions_for_a_minute_after_an_api_server_restart() {
     for step in steps_before_evictions() {
         let ended = ended_after_restart(&step, 1, false);
         assert!(ended >= Duration::from_mins(1), "{}: {ended:?}", step.name());
@@ -141,7 +141,7 @@ fn without_kube_proxy_no_pod_is_evicted_in_the_minute_after_an_api_server_restar
 }
 
 #[test]
-fn restarted_api_server_delays_no_step_if_kube_proxy_runs_or_only_one_node_exists() {
+fn api_server_restart_delays_no_step_if_the_cluster_has_kube_proxy_or_only_one_node() {
     for step in steps_before_evictions() {
         for (workers, has_kube_proxy) in [(1, true), (0, false)] {
             let ended = ended_after_restart(&step, workers, has_kube_proxy);
@@ -162,7 +162,7 @@ fn drain_does_not_wait_for_a_leader_if_leader_election_is_off() {
 }
 
 #[test]
-fn finished_pods_are_evicted_without_any_option() {
+fn finished_pods_are_evicted_even_without_the_drain_options_that_running_pods_need() {
     let mut leased = worker(&[("job", |pod| {
         pod.controller = None;
         pod.empty_dir = true;
@@ -299,7 +299,7 @@ fn drain_survives_a_short_api_outage() {
 }
 
 #[test]
-fn drained_node_with_a_new_pod_does_not_count_as_drained() {
+fn drained_node_no_longer_counts_as_drained_after_a_new_pod_arrives() {
     let mut leased = worker(&[("app", |_| {})]);
     assert_eq!(leased.check(&drain_step()).unwrap(), Observed::Absent);
     assert_eq!(leased.carry(&drain_step()), End::Done);

@@ -1,5 +1,5 @@
-//! Runs complete leases with the real engine and its journal. For each change that a step makes, a
-//! fault interrupts one run of the lease right before this change.
+//! Runs complete leases with the real engine and its journal. The tests repeat a lease once for
+//! each change that its steps make, and inject a fault right before that change.
 
 use std::sync::Arc;
 

@@ -114,7 +114,7 @@ fn etcd_image_is_pulled_before_the_lease() {
 }
 
 #[test]
-fn kubeadm_of_another_minor_than_the_cluster_does_not_upgrade_etcd() {
+fn etcd_upgrade_is_refused_if_kubeadm_has_another_minor_than_the_cluster() {
     let mut leased = leased(3, "cp2");
     leased.carry_until("upgrade-etcd");
     leased.meddle(|machine| {

@@ -12,8 +12,8 @@ use crate::host::HostError;
 use crate::host::lease::Lease;
 use crate::twin::{Fault, Meanwhile, Picture};
 
-/// The faults that a lease must survive, and what running commands do until the agent has
-/// restarted.
+/// The faults that a lease must survive. Each fault is paired with what happens to running commands
+/// before the agent has restarted.
 pub(super) const FAULTS: [(Fault, Meanwhile); 4] = [
     (Fault::Fails, Meanwhile::StillRunning),
     (Fault::AgentDies, Meanwhile::StillRunning),
@@ -176,8 +176,8 @@ fn node_is_upgraded_even_if_a_fault_interrupts_one_of_the_changes() {
     }
 }
 
-/// After each fault, grants another lease without captured state, and checks that it upgrades the
-/// node.
+/// Interrupts the lease with each fault. After each interruption, grants a new lease that inherits
+/// no captured state, and checks that the new lease upgrades the node.
 pub(super) fn retry_after_faults(kind: &str, leased: &Leased, faults: &[(Fault, Meanwhile)]) {
     let mut undisturbed = leased.fork();
     undisturbed.carry_all();
@@ -247,7 +247,7 @@ fn next_undo_completes_an_interrupted_undo() {
 
 // Invariant: BACKUP-1
 #[test]
-fn nothing_changes_before_the_backup_is_complete() {
+fn nothing_outside_the_backup_folder_changes_before_the_backup_is_complete() {
     for (kind, mut leased) in one_of_each() {
         leased.carry_all();
         let changes = leased.changes();

@@ -17,7 +17,7 @@ fn first_of(control_planes: usize) -> Leased {
 
 // Invariant: ETCD-1
 #[test]
-fn api_outage_must_be_accepted_in_a_cluster_with_one_or_two_etcd_members() {
+fn quorum_gate_requires_an_accepted_api_outage_if_etcd_has_one_or_two_members() {
     for (members, needed) in [(1, true), (2, true), (3, false), (5, false)] {
         let mut leased = first_of(members);
         match leased.carry(&Step::EtcdQuorumGate { allow_api_outage: false }) {
@@ -37,7 +37,7 @@ fn quorum_gate_waits_for_a_restarting_etcd_member() {
 }
 
 #[test]
-fn error_names_an_unavailable_etcd_member_after_ten_minutes() {
+fn quorum_gate_fails_after_ten_minutes_and_names_the_unavailable_etcd_member() {
     let mut leased = first_of(3);
     leased.twin.world().change("cp2", |machine| {
         machine.containers.remove("etcd");
@@ -61,7 +61,7 @@ fn etcd_alarm_closes_the_quorum_gate_at_once() {
 }
 
 #[test]
-fn no_node_is_upgraded_before_the_first_control_plane() {
+fn no_other_node_is_upgraded_before_the_first_control_plane() {
     for role in [Role::ControlPlane, Role::Worker] {
         let node = if role == Role::Worker { "w1" } else { "cp2" };
         let mut leased = Leased::new(&Twin::new(shape(3, 2)), node, role);
@@ -122,7 +122,7 @@ fn verification_of_a_control_plane_fails_while_its_old_api_server_runs() {
 }
 
 #[test]
-fn slowly_stopping_api_server_delays_only_the_end_of_the_lease() {
+fn api_server_that_stops_slowly_delays_the_end_of_the_lease_but_not_the_drain() {
     let mut leased = first_of(3);
     leased.carry_until("verify-control-plane");
     let (started, old) = (leased.twin.world().now(), format!("registry.k8s.io/kube-apiserver:{FROM}"));
@@ -172,7 +172,7 @@ fn etcd_data_is_never_downgraded_to_an_earlier_minor() {
 }
 
 #[test]
-fn package_missing_before_the_upgrade_is_not_installed() {
+fn upgrade_does_not_install_a_package_that_was_missing_before() {
     let (_, mut leased) = one_of_each().remove(2);
     leased.meddle(|machine| machine.packages.remove("kubectl"));
     leased.carry_all();
@@ -197,7 +197,7 @@ fn error_about_missing_packages_says_how_to_continue_the_upgrade_or_rollback() {
 
 // Invariant: PKG-10
 #[test]
-fn package_that_was_not_on_hold_is_not_set_on_hold() {
+fn upgrade_does_not_put_a_package_on_hold_that_was_not_on_hold_before() {
     let (_, mut leased) = one_of_each().remove(2);
     leased.meddle(|machine| machine.packages.get_mut("kubelet").unwrap().held = false);
     leased.carry_all();

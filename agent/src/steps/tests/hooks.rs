@@ -57,7 +57,7 @@ fn hook_gets_the_node_and_versions_in_a_clean_environment() {
 
 // Invariant: HOOK-1
 #[test]
-fn hook_continues_after_an_agent_crash_but_runs_again_after_a_power_cut() {
+fn hook_is_not_restarted_after_an_agent_crash_but_is_after_a_power_cut() {
     for (fault, meanwhile, calls) in [
         (Fault::AgentDies, Meanwhile::StillRunning, 1),
         (Fault::AgentDies, Meanwhile::Ended, 1),

@@ -101,7 +101,7 @@ fn new_machine_joins_and_the_old_one_leaves_completely() {
 }
 
 #[test]
-fn verify_node_waits_until_the_kubelet_has_created_its_node() {
+fn verify_node_step_is_not_done_until_the_kubelet_has_created_its_node() {
     let mut new = lease(&with_machine(), "n1", joining(Role::Worker));
     new.carry_until("verify-node");
     let node = new.twin.world().cluster.nodes.remove("n1").unwrap();

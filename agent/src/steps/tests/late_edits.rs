@@ -45,7 +45,7 @@ fn upgrade_keeps_a_flag_that_an_operator_adds_to_a_manifest_after_the_backup() {
 }
 
 #[test]
-fn agent_crash_during_kubeadm_does_not_harm_an_edited_manifest() {
+fn upgrade_keeps_a_manifest_edit_even_if_the_agent_crashes_while_kubeadm_runs() {
     let mut leased = before_kubeadm();
     leased.edit_manifest("kube-scheduler", COMMAND, &format!("{COMMAND}    - --profiling=false\n"));
     leased.steps = vec![leased.step("kubeadm-upgrade-apply")];

@@ -108,7 +108,7 @@ fn external_etcd_on_the_same_machine_needs_no_space_for_backups() {
 }
 
 #[test]
-fn kubeadm_backups_must_be_on_the_file_system_of_the_manifests() {
+fn control_plane_is_refused_if_its_backups_and_manifests_are_on_different_file_systems() {
     let leased = control_plane();
     leased.mount("/etc/kubernetes/tmp", 1 << 40);
     says(&refused(&leased, &Step::MeasureSpace { role: Role::ControlPlane }), &["EXDEV"]);

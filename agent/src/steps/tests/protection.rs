@@ -90,7 +90,7 @@ fn changes_that_the_upgrade_cannot_have_made_are_reported_but_not_undone() {
 
 // Invariant: PROTECT-1
 #[test]
-fn unrestorable_change_of_a_protected_file_fails_the_step_until_a_rule_allows_it() {
+fn protected_file_that_cannot_be_restored_fails_the_step_until_a_rule_allows_its_change() {
     let mut leased = sealed();
     put(&leased, "/etc/default/shop/small", "of another shop", 0o640);
     put(&leased, "/etc/default/shop/new", "", 0o640);

@@ -201,7 +201,7 @@ fn missing_manifest_is_not_restored_while_kubeadm_runs() {
 }
 
 #[test]
-fn only_an_interrupted_kubeadm_apply_is_repeated_with_force() {
+fn kubeadm_apply_runs_with_force_only_after_an_interrupted_run() {
     let mut leased = first();
     leased.carry_until("kubeadm-upgrade-apply");
     let apply = leased.step("kubeadm-upgrade-apply");
@@ -345,7 +345,7 @@ fn damaged_backup_stops_the_lease_and_the_error_names_the_file() {
 }
 
 #[test]
-fn retry_keeps_the_backup_and_a_new_upgrade_makes_another() {
+fn retry_reuses_the_backup_but_an_upgrade_after_a_rollback_makes_a_new_one() {
     let mut leased = first();
     leased.carry_until("verify-control-plane");
     let taken = leased.backups();
@@ -420,7 +420,7 @@ fn worker_runs_kubeadm_even_if_its_files_would_not_change() {
 }
 
 #[test]
-fn kubelet_that_another_program_restarted_is_restarted_again() {
+fn restart_kubelet_step_is_no_longer_done_if_another_program_restarts_the_kubelet() {
     let (_, mut leased) = one_of_each().remove(2);
     leased.carry_until("verify-node");
     let restart = leased.step("restart-kubelet");

@@ -102,7 +102,7 @@ fn system_of_a_host_is_not_replaced_twice() {
 
 // Invariant: HOST-2
 #[test]
-fn interrupted_redeploy_continues_or_asks_for_a_retry() {
+fn interrupted_system_replacement_continues_or_tells_the_operator_to_retry() {
     for (kind, mut leased) in kinds() {
         leased.carry_until("redeploy");
         let (step, index) = (leased.step("redeploy"), leased.position("redeploy"));
@@ -158,7 +158,7 @@ fn node_still_works_after_the_replacement_of_its_system_has_failed() {
 }
 
 #[test]
-fn replacement_command_without_effect_is_repeated_only_by_a_retry() {
+fn command_that_did_not_replace_the_system_runs_again_only_if_the_operator_retries() {
     let mut leased = worker();
     leased.twin.world().replacing = Replacing::DoesNothing;
     let why = fails(&mut leased);
@@ -317,7 +317,7 @@ fn saved_files_are_not_restored_if_a_journal_shows_that_the_system_is_not_new() 
 
 // Invariant: HOST-3
 #[test]
-fn saved_files_that_are_damaged_or_of_another_node_are_not_restored() {
+fn saved_files_are_not_restored_if_they_are_damaged_or_belong_to_another_node() {
     let leased = bare();
     let (host, node) = (leased.twin.host("w1"), "w1".parse().unwrap());
     let elsewhere = leased.twin.drive(import(&host, &node, "/mnt/elsewhere".into())).done().unwrap();

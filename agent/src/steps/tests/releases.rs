@@ -66,7 +66,7 @@ fn new_kubelet_of_the_same_minor_does_not_restart_static_pods() {
 }
 
 #[test]
-fn earlier_kubeadm_rolls_back_a_cluster_with_a_newer_coredns() {
+fn rollback_with_the_earlier_kubeadm_succeeds_after_coredns_was_upgraded() {
     for (from, to, skips) in [(30, 31, false), (35, 36, true)] {
         let mut leased = leased(&cluster(minor(from), minor(to)), "cp1", Role::FirstControlPlane, minor(to));
         let before = leased.picture();
@@ -106,7 +106,7 @@ fn lacked_kube_proxy(leased: &Leased) -> bool {
 }
 
 #[test]
-fn cluster_without_kube_proxy_never_gets_one() {
+fn upgrade_does_not_add_kube_proxy_to_a_cluster_without_it() {
     const PATHS: [&str; 2] = [
         "/apis/apps/v1/namespaces/kube-system/daemonsets/kube-proxy",
         "/api/v1/namespaces/kube-system/configmaps/kube-proxy",
