@@ -1,4 +1,5 @@
-//! The checks of `liftlock doctor`. The coordinator, the agents and the command line make them.
+//! The results of the checks of `liftlock doctor`. The coordinator, the agents and the command line
+//! each run some of these checks.
 
 use crate::v1::{Check, CheckResult};
 
@@ -8,7 +9,7 @@ impl Check {
         Self::new(name, CheckResult::Passed, finding.into(), String::new())
     }
 
-    /// A check that found a problem with which Liftlock still works.
+    /// A check that found a problem, but the problem does not stop Liftlock from working.
     pub fn warning(name: &str, finding: impl Into<String>, fix: impl Into<String>) -> Self {
         Self::new(name, CheckResult::Warning, finding.into(), fix.into())
     }
@@ -22,10 +23,10 @@ impl Check {
         Self { name: name.to_owned(), result: result.into(), finding, fix }
     }
 
-    /// Checks a systemd service: whether it runs, and whether it starts at boot. `shown` is the
-    /// output of [`systemctl_show_service`](crate::argv::systemctl_show_service). `machine` says
-    /// where to run the command that solves a problem: `on w1`. `None` if the machine does not have
-    /// the service.
+    /// Checks whether a systemd service runs, and whether it starts at boot. Returns `None` if the
+    /// machine does not have the service. `shown` is the output of
+    /// [`systemctl_show_service`](crate::argv::systemctl_show_service). `machine` is a phrase such
+    /// as `on w1`, which tells the operator where to run the suggested fix.
     pub fn of_service(service: &str, shown: &str, machine: &str) -> Option<Self> {
         let property = |name: &str| {
             shown.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('=')).unwrap_or_default()

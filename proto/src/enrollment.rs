@@ -66,8 +66,8 @@ impl CertificateRequest {
         Self::for_key(&new_key()?, subject)
     }
 
-    /// Creates a request to certify this key. The certificate does not get the name `subject`, but
-    /// the name for which the join token was created.
+    /// Creates a request to certify this key. `subject` is only the name in the request. The
+    /// coordinator issues the certificate to the name for which the join token was created.
     pub fn for_key(key_pem: &str, subject: &str) -> Result<Self, rcgen::Error> {
         let key = KeyPair::from_pem(key_pem)?;
         let mut params = CertificateParams::default();
@@ -142,7 +142,7 @@ pub enum EnrollmentError {
         /// The error that the coordinator returned, or why the call was interrupted.
         status: Box<tonic::Status>,
     },
-    /// The CA that the token names did not sign the server's certificate.
+    /// The server's certificate was not signed by the CA whose hash is in the join token.
     #[error("could not enrol with the coordinator at {coordinator}: {cause}")]
     ForeignCa {
         /// The coordinator's address.

@@ -1,5 +1,5 @@
-//! Reads lists in configuration files. serde calls them sequences, so its own errors do not help
-//! people who write the files.
+//! Reads lists in configuration files, with clear error messages. serde's own messages say
+//! "sequence" for a list, which does not help the people who write these files.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn error_says_how_to_write_a_list() {
+    fn error_for_a_setting_that_is_not_a_list_says_how_to_write_a_list() {
         let read = |text| toml::from_str::<File>(text).map(|file| file.command);
         assert_eq!(read("command = ['run', 'it']"), Ok(Some(vec!["run".to_owned(), "it".to_owned()])));
         assert_eq!(read(""), Ok(None));

@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn plan_id_is_p_and_12_hexadecimal_digits() {
+    fn plan_id_consists_of_the_letter_p_a_dash_and_12_hexadecimal_digits() {
         assert!("p-0123456789ab".parse::<PlanId>().is_ok());
         for text in ["", "p-", "p-0123", "p-0123456789aB", "../0123456789ab", "p-0123456789abc"] {
             assert!(text.parse::<PlanId>().is_err(), "{text:?} parsed");

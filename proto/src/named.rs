@@ -1,7 +1,8 @@
 //! Enumerations whose values have names.
 
-/// Defines an enumeration. Options, documents, stored JSON and messages to people use the names of
-/// its values: `pub enum Strategy { InPlace = "in-place", Surge = "surge" }`.
+/// Defines an enumeration in which each value has a name: `pub enum Strategy { InPlace =
+/// "in-place", Surge = "surge" }`. These names appear in options, documents, stored JSON and
+/// messages to people.
 #[macro_export]
 macro_rules! named {
     ($(#[$about:meta])* $visible:vis enum $Type:ident { $($(#[$of_value:meta])* $Value:ident = $name:literal,)+ }) => {

@@ -22,7 +22,7 @@ pub fn certificate_sha256(der: &[u8]) -> String {
     })
 }
 
-/// The CA that the join token names did not sign the coordinator's certificate.
+/// The coordinator's certificate was not signed by the CA whose hash is in the join token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the coordinator's CA is not the CA that the join token names (SHA-256 {expected}): check the address, because another coordinator may answer there, or something may intercept the connection"

@@ -72,8 +72,8 @@ pub struct Policy {
     /// installing packages of kubelet and kubectl.
     #[serde(skip_serializing_if = "is_default")]
     pub redeploy: bool,
-    /// Upgrade workers at the last stop of a path, or earlier if their kubelets would become too
-    /// old.
+    /// On a path, upgrade workers only at the last stop. Workers are also upgraded at an earlier
+    /// stop if their kubelets would otherwise become too old for the control plane.
     #[serde(skip_serializing_if = "is_default")]
     pub workers_skip_stops: bool,
     /// How workers are upgraded.
@@ -111,7 +111,8 @@ pub struct PlannedNode {
     pub name: NodeName,
     /// The role of the node.
     pub role: Role,
-    /// Steps that all nodes run at the same time before any lease. They disturb nothing.
+    /// The steps that prepare the node, such as downloads. All nodes run these steps at the same
+    /// time, before the first lease. The steps do not disturb the node.
     pub prepare: Vec<Step>,
     /// Steps that run in this order under the node's lease.
     pub steps: Vec<Step>,

@@ -14,8 +14,7 @@ pub const MASK: &str = "***";
 const SECRETS: [&str; 8] =
     ["password", "passwd", "passphrase", "secret", "token", "credential", "private", "cookie"];
 
-/// If the name of a setting ends with one of these words, its value is only a path, which is no
-/// secret.
+/// If the name of a setting ends with one of these words, its value is a path and not a secret.
 const PATHS: [&str; 4] = ["file", "path", "dir", "folder"];
 
 /// Names of fields that can contain the value of any setting of an operator. The value can be a
@@ -63,8 +62,9 @@ pub fn cleaned(name: &str, value: Value) -> Value {
     }
 }
 
-/// Whether `words`, the value of the field `name`, is a command with arguments from an operator's
-/// configuration. Liftlock's own commands start with the name of a program, not with its path.
+/// Whether `words`, the value of the field `name`, is a command from an operator's configuration
+/// and has arguments. The field `commands` can also contain Liftlock's own commands. An operator's
+/// command starts with the path of a program, and Liftlock's commands start with only its name.
 fn is_own_command(name: &str, words: &[Value]) -> bool {
     let Some(program) = words.first().and_then(Value::as_str) else { return false };
     words.len() > 1 && (name == "command" || (name == "commands" && is_operators_own(program)))
@@ -139,8 +139,8 @@ fn without_quoted_lines(message: &str) -> String {
     format!("{before}{QUOTES}{position} {MASK}")
 }
 
-/// Masks the arguments and the output of operators' own commands. In messages of Liftlock these
-/// commands are in backquotes and start with the path of their program.
+/// Masks the arguments and the output of commands that an operator has configured. Liftlock's
+/// messages show such a command in backquotes, and the command starts with the path of its program.
 fn without_own_commands(message: &str) -> String {
     let mut parts = message.split('`');
     let mut shown = parts.next().unwrap_or_default().to_owned();
@@ -186,8 +186,8 @@ fn secret_begins(line: &str) -> Option<usize> {
     found.map(|(at, separator)| at + separator.len())
 }
 
-/// Whether a secret follows the last word of `before`: `--token x`, `Bearer x`, `-p x`, `passwd x`,
-/// `token "x"`, `-u name:x`.
+/// Whether the last word of `before` shows that the next word is a secret. In these examples the
+/// secret is `x`: `--token x`, `Bearer x`, `-p x`, `passwd x`, `token "x"`, `-u name:x`.
 fn announces_next_word(before: &str, after: &str) -> bool {
     let word = before.rsplit(' ').next().unwrap_or_default();
     let is_quoted = after.starts_with(['"', '\'']);
@@ -199,7 +199,8 @@ fn announces_next_word(before: &str, after: &str) -> bool {
     }
 }
 
-/// Whether a secret follows the name at the end of `before`. `after` starts with `=` or `:`.
+/// Whether `before` ends with the name of a setting whose value is a secret. `after` is the rest of
+/// the text, and starts with `=` or `:`.
 fn announces_value(before: &str, after: &str) -> bool {
     let before = before.trim_end_matches(['"', '\'', '\\', ' ']);
     let is_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.' | '[' | ']');
@@ -275,8 +276,8 @@ fn without_random_words(text: &str) -> String {
     shown
 }
 
-/// Whether a word is a long hexadecimal number or the start of a JSON Web Token, or changes often
-/// between upper case, lower case and digits.
+/// Whether a word looks random: it is a long hexadecimal number, or it is the start of a JSON Web
+/// Token, or it switches often between upper case, lower case and digits.
 fn is_random(word: &str) -> bool {
     let kind = |byte: u8| match byte {
         b'a'..=b'z' => Some('a'),

@@ -37,7 +37,8 @@ pub enum Step {
     },
     /// Pulls an image of etcd from the registry in kubeadm-config. Disturbs nothing.
     PullEtcdImage {
-        /// The Kubernetes version that the cluster runs. The names of image archives contain it.
+        /// The Kubernetes version that the cluster runs. The file names of image archives contain
+        /// this version.
         version: KubernetesVersion,
         /// The release of etcd, which determines the image's tag.
         release: EtcdRelease,
@@ -65,8 +66,8 @@ pub enum Step {
     /// Saves a list of the protected paths, and copies of the small files in them, in the node's
     /// backup folder.
     SealProtectedPaths {},
-    /// Switches the node's package repositories to the minor of the target version. Only
-    /// repositories that each offer a single minor need this.
+    /// Switches the node's package repositories to the minor of the target version. This step is
+    /// needed only if each minor version has its own repository.
     SwitchRepository {
         /// The target version.
         version: KubernetesVersion,
@@ -92,8 +93,9 @@ pub enum Step {
         /// The role of the node. On a control plane, the step also checks and restores static pods.
         role: Role,
     },
-    /// Lets kubeadm upgrade only this node's etcd, to a release of the same minor. The step writes
-    /// this release to kubeadm-config, and restores kubeadm-config afterwards.
+    /// Lets kubeadm upgrade only this node's etcd, to another patch release of the same etcd minor
+    /// version. The step writes this release to kubeadm-config, and restores kubeadm-config
+    /// afterwards.
     UpgradeEtcd {
         /// The Kubernetes version of the cluster, which this step does not change.
         version: KubernetesVersion,
@@ -188,8 +190,8 @@ pub enum Step {
     ApplyAddons {
         /// The target version.
         version: KubernetesVersion,
-        /// SHA-256 of the manifests. Every control plane reported this value, and an agent with
-        /// other manifests refuses the step.
+        /// SHA-256 of the add-on manifests, as every control plane reported it for the plan. An
+        /// agent refuses the step if its manifests have another hash.
         digest: String,
     },
     /// Calls hooks of the node's own configuration one after the other. An interrupted hook is
@@ -215,7 +217,7 @@ pub enum Reversal {
     /// The agent restores the state that it captured before the step.
     Automatic,
     /// The agent runs `kubeadm upgrade apply --force` with the earlier version. This works only if
-    /// the minor of etcd is the same.
+    /// the upgrade did not change etcd's minor version.
     KubeadmForce,
     /// Only an operator can undo the step, because the earlier state is lost.
     Never,

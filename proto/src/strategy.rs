@@ -30,8 +30,8 @@ impl Strategy {
 }
 
 named! {
-    /// What a node does in a plan. The node's steps determine this. The coordinator's hooks get the
-    /// value's name in `LIFTLOCK_PART`.
+    /// What a node does in a plan, for example join or leave the cluster. The value follows from
+    /// the node's steps. The coordinator passes the value's name to its hooks in `LIFTLOCK_PART`.
     #[derive(PartialOrd, Ord, Default)]
     pub enum Part {
         /// The node is upgraded in place.
@@ -43,8 +43,9 @@ named! {
         Empty = "empty",
         /// The node leaves the cluster.
         Leave = "leave",
-        /// A control plane that stays in the cluster. It removes the etcd members and Nodes of
-        /// machines that have left, or takes a snapshot before machines join.
+        /// The node is a control plane that stays in the cluster while other nodes are replaced. It
+        /// removes the etcd members and Nodes of machines that have left, or it takes a snapshot of
+        /// etcd before machines join.
         End = "end",
         /// A control plane of which only etcd is upgraded.
         UpgradeEtcd = "upgrade-etcd",

@@ -23,12 +23,12 @@ pub const SOAK_SECONDS: u32 = 600;
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Workers {
     /// How many workers of a pool may be unavailable at once. Workers that failed, that are not
-    /// Ready or that are cordoned count as unavailable too. `None`: one worker is upgraded at a
-    /// time, however many others are unavailable.
+    /// Ready or that are cordoned count as unavailable too. If this is `None`, workers are upgraded
+    /// one at a time, no matter how many other workers are unavailable.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_unavailable: Option<Share>,
-    /// The number of workers that may fail while the rollout continues. After one more failure, no
-    /// other node is upgraded.
+    /// The number of workers that may fail while the rollout continues. If more workers fail, no
+    /// further node is upgraded.
     pub failure_budget: u32,
     /// The canaries of each pool that does not set [`Pool::canary`].
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -46,9 +46,9 @@ pub struct Workers {
     /// `None`: one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_surge: Option<Share>,
-    /// With a strategy that replaces workers: the names of the machines that join, in this order,
-    /// as the operator wrote them. Empty: machines that are not in the cluster yet, in the order of
-    /// their names.
+    /// The names of the machines that join the cluster if the strategy replaces workers, as the
+    /// operator wrote them. The machines join in this order. If the list is empty, Liftlock chooses
+    /// machines that are not in the cluster yet, in the order of their names.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub with: Vec<String>,
     /// With [`Strategy::BlueGreen`]: how long the new nodes run before the old ones leave, in
@@ -106,8 +106,8 @@ pub struct Pool {
 pub struct PlannedPool {
     /// The pool's name, which the operator chose.
     pub name: String,
-    /// How many workers of the pool may be unavailable at once. `None`: one worker is upgraded at a
-    /// time, however many others are unavailable.
+    /// How many workers of the pool may be unavailable at once. If this is `None`, workers are
+    /// upgraded one at a time, no matter how many other workers are unavailable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_unavailable: Option<u32>,
     /// The canaries of the pool.

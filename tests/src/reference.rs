@@ -118,7 +118,8 @@ fn verbs(page: &mut String, command: &Command) {
     }
 }
 
-/// Returns the verb `plan` if `verb` is another verb that has all options of `plan`.
+/// If the subcommand `verb` has all options of `liftlock plan`, returns the subcommand `plan`.
+/// Returns `None` for `plan` itself.
 fn extended<'a>(verb: &Command, command: &'a Command) -> Option<&'a Command> {
     let plan = command.find_subcommand("plan").filter(|plan| plan.get_name() != verb.get_name())?;
     plan.get_arguments().all(|argument| has(verb, argument)).then_some(plan)

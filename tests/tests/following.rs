@@ -58,7 +58,7 @@ impl Followed {
 }
 
 #[tokio::test]
-async fn apply_waits_for_a_restarted_coordinator_and_continues() {
+async fn liftlock_apply_keeps_following_the_rollout_after_a_coordinator_restart() {
     let mut followed = Followed::until_the_first_lease().await.unwrap();
     followed.fleet.kill_coordinator().unwrap();
     followed.until_it_says("lost the connection to the coordinator").await.unwrap();
@@ -73,7 +73,7 @@ async fn apply_waits_for_a_restarted_coordinator_and_continues() {
 }
 
 #[tokio::test]
-async fn ctrl_c_stops_apply_but_not_the_rollout() {
+async fn ctrl_c_stops_liftlock_apply_but_not_the_rollout() {
     let mut followed = Followed::until_the_first_lease().await.unwrap();
     followed.apply.signal(Signal::SIGINT).unwrap();
     let code = followed.apply.ended(LIMIT).await.unwrap();

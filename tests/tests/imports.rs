@@ -12,8 +12,8 @@ use camino::{Utf8Path, Utf8PathBuf};
 use syn::visit::{self, Visit};
 use syn::{Attribute, Ident, Item, ItemMod, ItemUse, UseTree};
 
-/// For each module, the modules in the same folder that it uses. Each of these has a text, which
-/// names a file with the import. Modules have paths such as `host/real`.
+/// Maps each module to the sibling modules that it imports. Each imported module has a description
+/// that names a file with the import. A module is written as a path, such as `host/real`.
 type Imports = BTreeMap<Utf8PathBuf, BTreeMap<Utf8PathBuf, String>>;
 
 /// What a file declares and uses. Leaves out the code of tests, and the arguments of macros.
@@ -94,9 +94,9 @@ fn follow(path: Utf8PathBuf, name: &Ident) -> Utf8PathBuf {
     }
 }
 
-/// The modules that contain `user` and `target` and are in the same folder. For `a/x` and `b/y`,
-/// these are `a` and `b`. `None` if one of the two paths contains the other, because the file
-/// `a.rs` belongs to the folder `a`.
+/// The two sibling modules that contain the modules `user` and `target`. For `a/x` and `b/y`, the
+/// siblings are `a` and `b`. Returns `None` if one path contains the other, because the file `a.rs`
+/// counts as part of the folder `a`.
 fn neighbours<'a>(user: &'a Utf8Path, target: &'a Utf8Path) -> Option<(&'a Utf8Path, &'a Utf8Path)> {
     let folder = user.ancestors().find(|folder| target.starts_with(folder))?;
     let inside = |path: &'a Utf8Path| path.ancestors().find(|part| part.parent() == Some(folder));
@@ -196,7 +196,7 @@ fn circle_of_imports_between_files_of_one_folder_is_allowed() {
 }
 
 #[test]
-fn file_a_rs_belongs_to_the_folder_a() {
+fn module_file_counts_as_part_of_the_folder_with_the_same_name() {
     let folder = [
         ("lib.rs", "mod a; mod b;"),
         ("a.rs", "mod x; fn f() { crate::b::f(x::X) }"),

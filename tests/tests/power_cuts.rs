@@ -250,8 +250,9 @@ fn write_restarted_store(folder: &Path, acknowledge: &mut dyn FnMut(&str)) {
     }
 }
 
-/// Writes commits that only sled's `flush` brings to the disk. This is not enough for the
-/// coordinator's store.
+/// Writes commits, and calls only sled's `flush` after each of them. This does not make the commits
+/// durable, so the test for power cuts must find a problem. The coordinator's store does more than
+/// `flush`.
 fn write_unsynced_store(folder: &Path, acknowledge: &mut dyn FnMut(&str)) {
     wait_to_be_followed().unwrap();
     let db = sled::Config::new().path(folder).flush_every_ms(None).open().unwrap();
@@ -301,7 +302,7 @@ fn power_cut_loses_no_stored_commit_and_leaves_no_partial_one() {
 }
 
 #[test]
-fn power_cut_while_the_store_opens_loses_no_commit() {
+fn no_commit_is_lost_if_the_power_fails_while_the_store_is_being_opened() {
     let states = recorded("restarted-store").states(3, 600);
     assert!(states.iter().any(|state| state.has_file(".generating")), "no state has an interrupted start");
     let failures: Vec<String> = states
@@ -381,7 +382,8 @@ fn furnish(root: &Path) {
     }
 }
 
-/// The node's root, beside the recorded folder. The recorded folder contains the node's backups.
+/// The root folder of the simulated node. It is next to `folder`, which contains the node's backups
+/// and whose changes the test records.
 fn node_of(folder: &Path) -> Utf8PathBuf {
     utf8(folder).with_file_name("node")
 }

@@ -12,8 +12,9 @@ use liftlock_tests::simulation::run::{Outcome, run};
 use liftlock_tests::simulation::schedule::{Arrives, Commit, End, Misfortune, Moment, Schedule};
 use liftlock_tests::simulation::workload::{PoolTerms, Pools, Standing, Wanted};
 
-/// Runs the rollout with the fault at the first point, at the second, and so on, until a point is
-/// not reached. Returns the number of points. Every rollout must succeed without help.
+/// Runs the rollout repeatedly, first with the fault at point 1, then at point 2, and so on. Stops
+/// when a rollout ends before it reaches the fault. Every rollout must succeed without an operator.
+/// Returns the number of points that were reached.
 fn strike_each(quiet: &Schedule, misfortune: impl Fn(u64) -> Misfortune) -> u64 {
     let authority = authority().unwrap();
     let mut number = 1;

@@ -69,8 +69,9 @@ fn same_seed_gives_the_same_simulation() {
     }
 }
 
-/// Faults that the test puts into the code on purpose. For each fault, the simulation must find a
-/// violation of one of these invariants within this number of simulated rollouts.
+/// Deliberate bugs that the simulation must detect. Each entry has a bug, a list of invariants, and
+/// a number of simulated rollouts. Within that many rollouts, the bug must break one of the listed
+/// invariants.
 const FAULTY: [(Sabotage, &[Law], u64); 15] = [
     // Invariant: LEASE-2
     (Sabotage::NoTokenCheck, &[Law::TokensRise, Law::StaleLease], 400),
@@ -97,7 +98,8 @@ const FAULTY: [(Sabotage, &[Law], u64); 15] = [
     (Sabotage::ManifestLeftMissing, &[Law::ManifestsBack, Law::AsksNobody], 400),
 ];
 
-/// Each simulated rollout in which a fault was found must pass without this fault.
+/// For each deliberate bug, the test also repeats the failing rollout without the bug. That run
+/// must pass.
 #[test]
 fn simulation_detects_every_deliberate_fault_in_the_code() {
     let authority = authority().unwrap();

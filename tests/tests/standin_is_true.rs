@@ -287,7 +287,7 @@ fn left_in_tmp(paths: impl Iterator<Item = String>) -> BTreeSet<String> {
 }
 
 #[tokio::test]
-async fn fake_kubeadm_1_36_refuses_upgrades_and_leaves_folders_behind_like_the_real_one() {
+async fn fake_kubeadm_1_36_makes_the_same_decisions_and_leaves_the_same_folders_as_the_real_one() {
     let real = started(Shape::new(3, 1), [(35, 3), (36, 2)]).await;
     for node in ["cp1", "cp2", "cp3", "w1"] {
         for command in
@@ -371,8 +371,9 @@ async fn fake_apt_holds_installs_and_refuses_packages_like_the_real_one() {
     );
 }
 
-/// The lines of dnf and rpm that a test compares: rows of names and versions, and errors. All other
-/// lines report progress. Leaves out `150500.`, which only the recorded versions contain.
+/// The lines in the output of dnf or rpm that a test compares: rows of names and versions, and
+/// errors. All other lines only report progress. Removes the build number `150500.` from versions,
+/// because only the real packages have it.
 fn said_by_dnf(stdout: &str, stderr: &str) -> Vec<String> {
     let rows = stdout.lines().filter(|line| line.contains('\t'));
     let mut said: Vec<String> = rows
@@ -519,7 +520,7 @@ async fn fake_apt_waits_for_locks_and_gives_up_like_the_real_one() {
 
 // Invariant: TEST-1
 #[tokio::test]
-async fn fake_systemd_keeps_ended_units_and_refuses_used_names_like_the_real_one() {
+async fn fake_systemd_keeps_finished_units_and_refuses_duplicate_unit_names_like_the_real_one() {
     let real = recorded_shape().await;
     let root = real.cluster.machine("cp1").unwrap().tree.root();
     let path = std::env::var("PATH").unwrap();

@@ -15,7 +15,8 @@ const FREE: u16 = 0x10;
 const LEAF: u16 = 0x02;
 const BUCKET: u32 = 1;
 
-/// The database of an etcd at this revision with these keys, at most 60,000.
+/// The database file of an etcd that is at `revision` and contains the keys in `objects`. There may
+/// be at most 60,000 keys.
 pub fn database(revision: u64, objects: &[(String, Vec<u8>)]) -> Vec<u8> {
     of_changes(revision, &changes(revision, objects))
 }
@@ -28,8 +29,8 @@ pub fn with_skipped_revisions(revision: u64, objects: &[(String, Vec<u8>)], on: 
     of_changes(on, &changes)
 }
 
-/// One change for each key. The changes have consecutive revisions, and the last one has this
-/// revision.
+/// The records of etcd's history, one for each key in `objects`. The records have consecutive
+/// revisions that end at `revision`.
 fn changes(revision: u64, objects: &[(String, Vec<u8>)]) -> Vec<Element> {
     let first = (revision + 1).saturating_sub(objects.len() as u64);
     (first..).zip(objects).map(|(at, (key, value))| change(at, key, value)).collect()

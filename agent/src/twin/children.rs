@@ -26,7 +26,7 @@ use crate::host::{Bounds, Clock as _, Commands, HostError, HostResult, Limits, L
 /// How long kubeadm waits for a static pod.
 const STATIC_POD_LIMIT: Duration = Duration::from_mins(5);
 
-/// How long kubeadm checks which images are missing.
+/// How long the simulated kubeadm takes to pull images, even if no image is missing.
 const PULL: Duration = Duration::from_secs(2);
 
 /// One action of a command.
@@ -78,7 +78,8 @@ impl Op {
         })
     }
 
-    /// Carries out the action, which is the first remaining one of this unit.
+    /// Carries out this action, and removes it from the front of the queue of the systemd unit
+    /// `unit`.
     fn apply(&self, world: &mut World, node: &str, unit: &str) {
         if let Some(unit) = world.machine_mut(node).and_then(|machine| machine.units.get_mut(unit)) {
             unit.ops.pop_front();
@@ -125,7 +126,8 @@ impl Op {
 }
 
 impl NodeTwin {
-    /// Runs a command in a unit. If the unit already exists, this waits for it instead.
+    /// Runs a command in the systemd unit `name`. If the unit already exists with the same command,
+    /// this function waits for that command and does not start it again.
     pub(super) async fn child(
         &self,
         name: &str,
@@ -178,7 +180,8 @@ impl NodeTwin {
         }
     }
 
-    /// Carries out the remaining actions of a unit. Returns why it failed, if it did.
+    /// Carries out the remaining actions of the command in the systemd unit `name`. If the command
+    /// fails, returns the reason.
     async fn follow(&self, name: &str, silence: Duration, lines: &dyn Lines) -> HostResult<Option<Failure>> {
         let fails = |failure| self.world(|world| fail(world, &self.name, name, failure));
         loop {
@@ -261,7 +264,8 @@ pub(super) fn finish(world: &mut World, node: &str) {
     }
 }
 
-/// The actions that a command carries out, or its error message if it fails before them.
+/// The actions that a command carries out. Returns the command's error message if the command fails
+/// before its first action.
 fn script(world: &mut World, node: &str, argv: &Argv) -> Result<Vec<Op>, String> {
     let argv: Vec<&str> = argv.iter().map(String::as_str).collect();
     match argv.as_slice() {

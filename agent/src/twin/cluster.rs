@@ -21,7 +21,8 @@ pub struct NodeObject {
     pub kubelet_version: KubernetesVersion,
     /// `spec.unschedulable`
     pub unschedulable: bool,
-    /// The plan in Liftlock's annotation, if Liftlock cordoned the node.
+    /// The ID of the plan for which Liftlock cordoned the node, from Liftlock's annotation. `None`
+    /// if Liftlock has not cordoned the node.
     pub cordoned_by: Option<String>,
     /// Whether a taint keeps ordinary pods away.
     pub tainted: bool,
@@ -33,7 +34,8 @@ pub struct NodeObject {
     pub labels: BTreeMap<String, String>,
     /// The label `topology.kubernetes.io/zone`. Empty if it is missing.
     pub zone: String,
-    /// Liftlock's annotation with the action after a blocked drain. Empty if it is missing.
+    /// The value of the annotation that says what Liftlock does if this node's drain is blocked.
+    /// Empty if the Node has no such annotation.
     pub on_blocked: String,
     /// kubeadm's annotation with the container runtime's socket.
     pub cri_socket: Option<String>,
@@ -63,7 +65,8 @@ pub struct Budget {
     pub min_available: usize,
 }
 
-/// `etcd.local.imageTag` in kubeadm-config, and the tag that Liftlock has set in its place.
+/// The tag of etcd's image in kubeadm-config (`etcd.local.imageTag`): the operator's tag, and the
+/// tag with which Liftlock has replaced it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Pin {
     /// The tag of etcd's image that the operator has set. Empty if kubeadm chooses the tag.

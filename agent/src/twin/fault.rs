@@ -38,7 +38,8 @@ pub enum SnapshotFault {
     Behind,
 }
 
-/// The planned fault, the change that a fault has prevented, and every change on the nodes so far.
+/// The state of fault injection: the planned fault, the change that this fault has prevented, and a
+/// list of all changes on the nodes so far.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Faults {
     armed: Option<Armed>,
@@ -65,7 +66,8 @@ impl Faults {
         self.struck.clone()
     }
 
-    /// Counts a change that is about to be made. Returns the fault that happens instead, if any.
+    /// Counts a change that is about to be made. If a fault is planned for this change, returns the
+    /// fault, which then happens instead of the change.
     pub(super) fn before(&mut self, node: &str, change: &str) -> Option<Fault> {
         if let Some(armed) = &mut self.armed
             && armed.node == node

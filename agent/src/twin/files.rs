@@ -34,7 +34,8 @@ impl NodeTwin {
         .await
     }
 
-    /// Copies a file under its final name. An interrupted copy leaves a part of the file.
+    /// Writes a copy of a file directly to `path`, without a temporary name. If a fault interrupts
+    /// the copy, half of the content stays at `path`.
     async fn copy(&self, path: &Utf8Path, file: File) -> HostResult<()> {
         let dead = self.machine(|machine| machine.agent_is_dead)?;
         let fault = self.strike(&format!("write {path}"));

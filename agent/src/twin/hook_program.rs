@@ -9,8 +9,8 @@ use crate::node_hooks::Hooks;
 /// The program that every hook runs.
 pub const PROGRAM: &str = "/usr/local/sbin/hook";
 
-/// The folder that [`PROGRAM`] creates. It is in the agent's own folder, so an undo does not have
-/// to remove it.
+/// The folder that [`PROGRAM`] creates when it runs. This folder is inside the agent's state
+/// folder, so a rollback does not have to remove it.
 const TRACE: &str = "/var/lib/liftlock/hooked";
 
 /// The argument that makes [`PROGRAM`] fail.

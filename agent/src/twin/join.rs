@@ -1,4 +1,5 @@
-//! Machines that join the simulated cluster, and the control plane that invites them.
+//! Simulates machines that join the cluster, and the control plane that creates the credentials
+//! with which they join.
 
 use async_trait::async_trait;
 use liftlock_proto::name::PlanId;
@@ -31,7 +32,8 @@ QNMGaUumdY0zu7xVu4fNC4O8JEV4atdPJJWR2/54lUWNXj4M\n\
 /// The key for the certificates that kubeadm stores encrypted in the cluster.
 pub(super) const CERTIFICATE_KEY: &str = "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08";
 
-/// Asks a control plane of the same cluster for an invitation, as a coordinator would.
+/// Asks a control plane of the simulated cluster for an invitation, as a coordinator would. An
+/// invitation contains the credentials with which a machine joins the cluster.
 pub(super) struct Inviter {
     pub(super) twin: Twin,
     pub(super) node: String,
@@ -87,7 +89,8 @@ impl World {
     }
 }
 
-/// The actions that `kubeadm join` carries out, or its error message if it fails before them.
+/// The actions that `kubeadm join` carries out. Returns kubeadm's error message if the command
+/// fails before its first action.
 pub(super) fn join(world: &World, node: &str, options: &[&str]) -> Result<Vec<Action>, String> {
     let machine = world.machine(node).ok_or("no such machine")?;
     let path = options.iter().find_map(|option| option.strip_prefix("--config="));

@@ -25,7 +25,8 @@ pub(super) const SEVERAL_RUNTIMES: &str = "found multiple CRI endpoints on the h
 /// How long `kubeadm upgrade apply` waits for the Job that it runs first.
 const JOB: Duration = Duration::from_secs(15);
 
-/// The actions that a kubeadm command carries out, or its error message if it fails before them.
+/// The actions that a kubeadm command carries out. Returns kubeadm's error message if the command
+/// fails before its first action.
 pub(super) fn script(world: &World, node: &str, arguments: &[&str]) -> Result<Vec<Action>, String> {
     let has = |path: &str| world.machine(node).is_some_and(|machine| machine.disk.exists(path.into()));
     let is_member = |node: &str| world.cluster.etcd_members.iter().any(|member| member == node);
@@ -268,7 +269,8 @@ mod tests {
         }
     }
 
-    /// Runs a command, and checks that the real kubeadm printed the same lines in the same order.
+    /// Runs a command of the simulated kubeadm. Checks that its lines appear in the same order in
+    /// `transcript`, the recorded output of the real kubeadm.
     fn as_recorded(twin: &Twin, node: &str, argv: &Argv, transcript: &str) -> Vec<String> {
         let (host, said) = (twin.host(node), Said::default());
         let permit = Lease::new(FencingToken(1), Duration::MAX).permit(host.clock.as_ref()).unwrap();

@@ -100,7 +100,8 @@ pub struct Machine {
     pub packages: BTreeMap<String, Package>,
     /// The folder with packages and images, if the machine has no repository.
     pub offline: Option<Utf8PathBuf>,
-    /// The minors whose package lists are known, if each minor has its own repository.
+    /// The Kubernetes minor versions whose package lists the package manager has downloaded. This
+    /// matters only if each minor version has its own repository.
     pub listed: BTreeSet<u16>,
     /// The running kubelet. `None` if it is stopped.
     pub kubelet: Option<Kubelet>,
@@ -135,8 +136,8 @@ impl Machine {
         version_of_package(&self.packages.get(package)?.version)
     }
 
-    /// Makes the machine use repositories that contain only one minor each, and configures the one
-    /// for the installed minor.
+    /// Gives each Kubernetes minor version its own package repository. The machine's package
+    /// sources then name the repository of the installed minor version.
     pub fn split_repositories(&mut self) {
         let Some(version) = self.unpacked("kubeadm") else { return };
         let source = format!("deb https://pkgs.k8s.io/core:/stable:/v1.{}/deb/ /\n", version.minor);
@@ -157,7 +158,8 @@ impl Machine {
         self.minor_of_sources().is_none_or(|minor| minor == version.minor && self.listed.contains(&minor))
     }
 
-    /// The minor in the node's package sources, if each minor has its own repository.
+    /// The Kubernetes minor version whose repository the node's package sources name. `None` if one
+    /// repository has all minor versions.
     fn minor_of_sources(&self) -> Option<u16> {
         let sources = String::from_utf8_lossy(self.disk.read(Utf8Path::new(SOURCES))?).into_owned();
         sources.split("/v1.").nth(1)?.split('/').next()?.parse().ok()
@@ -214,8 +216,9 @@ impl Machine {
         STATIC_PODS.into_iter().filter(differs).collect()
     }
 
-    /// The running static pods that the kubelet stops because their manifests are missing or
-    /// incomplete, with the times at which their containers were created.
+    /// The static pods that still run although their manifests are missing or incomplete. The
+    /// kubelet will stop them. Each entry has the pod's component and the creation time of its
+    /// container.
     pub(super) fn without_manifest(&self) -> Vec<(&'static str, Duration)> {
         let is_removed = |component: &&str| {
             self.kubelet.is_some()

@@ -97,10 +97,11 @@ impl<T> Outcome<T> {
     }
 }
 
-/// What a command does between the end of the agent and the start of the next one.
+/// What a running command, such as kubeadm, does after its agent has died and before the agent is
+/// restarted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Meanwhile {
-    /// The command pauses, and the next agent finds it running.
+    /// The command makes no progress, so it is still running when the agent restarts.
     StillRunning,
     /// The command runs to its end.
     Ended,
@@ -185,8 +186,8 @@ impl Twin {
         self.world().inject(node, nth, fault);
     }
 
-    /// The change that was about to be made when the planned fault happened. `None` if the fault
-    /// has not happened yet.
+    /// The name of the change that the injected fault has interrupted. `None` if the fault has not
+    /// happened yet.
     pub fn struck(&self) -> Option<String> {
         self.world().struck()
     }

@@ -39,8 +39,9 @@ impl NodeTwin {
         })
     }
 
-    /// Makes a change in the simulated cluster. If a fault happens instead, this returns the error
-    /// from `failure`, or never returns because the agent has died.
+    /// Makes a change in the simulated cluster, unless an injected fault prevents it. If the fault
+    /// makes the change fail, this function returns the error from `failure`. If the fault kills
+    /// the agent, this function never returns.
     pub(super) async fn change<T>(
         &self,
         what: &str,
@@ -65,7 +66,8 @@ impl NodeTwin {
         })
     }
 
-    /// Waits until `look` returns something. Returns `None` when the limit is reached.
+    /// Waits until `look` returns `Some`, and returns that value. Returns `None` when the time
+    /// limit is reached.
     pub(super) async fn wait<T>(
         &self,
         limit: Duration,

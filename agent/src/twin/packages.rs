@@ -19,8 +19,9 @@ use crate::host::{HostError, HostResult, Lines, Packages};
 const SILENCE: Duration = Duration::from_mins(10);
 
 impl NodeTwin {
-    /// Runs the package manager. If a package manager of an earlier agent process still runs, this
-    /// first waits for its end, because only one can hold dpkg's lock.
+    /// Runs the package manager. A package manager that the agent started before its restart may
+    /// still run and hold dpkg's lock. In that case this function first waits for that process to
+    /// end.
     async fn apt(&self, what: &str, ops: Vec<Op>, lines: &dyn Lines) -> HostResult<()> {
         let is_apt = |unit: &String| unit.starts_with("apt");
         if self.machine(|machine| machine.units.keys().any(is_apt))? {

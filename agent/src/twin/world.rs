@@ -22,15 +22,17 @@ use crate::redeploy::replacement::Replacement;
 /// How long the kubelet needs to notice a changed manifest. A container needs the same time to
 /// start.
 const STATIC_POD_DELAY: Duration = Duration::from_millis(800);
-/// How long the kubelet needs to stop a static pod whose manifest is missing. It stops the pod even
-/// if the manifest is back by then.
+/// How long the kubelet needs to stop a static pod whose manifest is missing. The kubelet stops the
+/// pod even if the manifest has been restored in the meantime.
 const REMOVED_POD: Duration = Duration::from_secs(4);
-/// How long the kubelet waits before it starts a new etcd. It first tries to delete the old mirror
-/// pod. The API server cannot do this without etcd, so the kubelet gives up after this time.
+/// How long the kubelet waits before it starts a new etcd. The kubelet first tries to delete the
+/// old mirror pod. The API server cannot delete the pod without etcd, so the kubelet gives up after
+/// this time.
 const MIRROR_POD: Duration = Duration::from_secs(34);
 /// How long the kubelet waits before it starts a new controller-manager or scheduler. At the
-/// kubelet's first check the old one still runs. This is the time until the second check. A real
-/// kubelet waits 10 to 15 s, but the tests wait for this thousands of times.
+/// kubelet's first check the old container still runs, so the new container starts only at the
+/// second check. A real kubelet waits 10 to 15 s. This value is lower because the tests go through
+/// the wait thousands of times.
 const SECOND_CHECK: Duration = Duration::from_secs(5);
 /// How long a kubelet needs to report its status after a start.
 const REPORT_DELAY: Duration = Duration::from_secs(5);
@@ -84,11 +86,11 @@ pub struct World {
     pub etcd_alarms: Vec<String>,
     /// The API does not answer before this time.
     pub api_is_away_until: Duration,
-    /// Some nodes do not run the new kube-proxy before this time.
+    /// Until this time, the new kube-proxy pods do not run on all nodes yet.
     pub kube_proxies_roll_until: Duration,
     /// Kubernetes versions in the package repositories, oldest first.
     pub offered: Vec<KubernetesVersion>,
-    /// How many milliseconds a node's wall clock is ahead, if it is wrong.
+    /// For each node with a wrong wall clock: how many milliseconds this clock is ahead.
     pub wall_clock_off_by: BTreeMap<String, i64>,
     /// How the whole system of a node is replaced. All nodes have the same configuration.
     pub redeploy: Option<Arc<Replacement>>,
@@ -100,8 +102,8 @@ pub struct World {
     pub replacing: Replacing,
 }
 
-/// A node and its cluster at one moment, one line for each file or object. Does not include pods or
-/// the agent's own files, because an undo does not restore them.
+/// The state of a node and its cluster at one moment, with one line of text for each file or
+/// object. Pods and the agent's own files are left out, because a rollback does not restore them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Picture(BTreeMap<String, String>);
 
@@ -296,8 +298,8 @@ impl World {
         self.faults.struck()
     }
 
-    /// Counts a change that is about to be made on a node. Returns the fault that happens instead,
-    /// if any.
+    /// Counts a change that is about to be made on a node. If a fault is due, returns the fault,
+    /// which then happens instead of the change.
     pub(super) fn before(&mut self, node: &str, change: &str) -> Option<Fault> {
         let seen = self.watch.clone().and_then(|watch| watch.before(self, node, change));
         let fault = seen.or_else(|| self.faults.before(node, change));
@@ -414,9 +416,10 @@ impl World {
         self.numbers
     }
 
-    /// Stops a container. A running kubelet restarts it shortly afterwards. Before a kubelet starts
-    /// a new etcd, it waits for an answer from the API server. If the API server stops, the kubelet
-    /// waits no longer and starts the new etcd, too.
+    /// Stops a container. A running kubelet restarts it shortly afterwards.
+    ///
+    /// If the container is the API server, the kubelet also starts a pending new etcd. The kubelet
+    /// had delayed this etcd only because it was waiting for an answer from the API server.
     pub(super) fn end_container(&mut self, node: &str, name: &str) {
         if let Some(machine) = self.machines.get_mut(node) {
             machine.containers.remove(name);

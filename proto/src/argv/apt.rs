@@ -58,8 +58,8 @@ pub fn apt_hold(packages: &[&str]) -> Argv {
     [argv(&["apt-mark", "hold"]), argv(packages)].concat()
 }
 
-/// The options of every installation. apt keeps the operator's configuration files. It may change
-/// held packages, because the command names the wanted version.
+/// The options of every installation. They make apt keep the operator's configuration files. They
+/// also let apt change held packages, because the command names the exact version to install.
 fn apt_options() -> Argv {
     argv(&[
         "--yes",
@@ -83,9 +83,9 @@ pub fn dpkg_audit() -> Argv {
     argv(&["dpkg", "--audit"])
 }
 
-/// `dpkg-query --show`: package, version and state of the packages that match a pattern such as
-/// `kube*`. The command takes a pattern, because with a list of names it fails if one of the
-/// packages is not installed.
+/// `dpkg-query --show`: prints the name, version and state of each package that matches a pattern
+/// such as `kube*`. A list of names would not work, because the command fails if a named package is
+/// not installed.
 pub fn dpkg_query(pattern: &str) -> Argv {
     argv(&["dpkg-query", "--show", r"--showformat=${Package}\t${Version}\t${db:Status-Abbrev}\n", pattern])
 }

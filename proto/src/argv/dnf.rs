@@ -7,10 +7,11 @@ use crate::version::KubernetesVersion;
 #[derive(Debug, Clone, Copy)]
 pub struct Dnf;
 
-/// Ignores the line `exclude=kubelet kubeadm kubectl` in the repository's file. The line prevents
-/// accidental upgrades, but Liftlock names these packages explicitly. dnf 4 needs the value `all`.
-/// dnf 5 needs `main` for the main configuration file and `?*` for every repository, because its
-/// value `*` would also ignore the locks of versionlock.
+/// The option that makes dnf ignore the line `exclude=kubelet kubeadm kubectl` in the repository's
+/// file. That line prevents accidental upgrades, but Liftlock upgrades these packages on purpose.
+///
+/// dnf 4 needs the value `all`. dnf 5 needs two values: `main` for the main configuration file, and
+/// `?*` for every repository. With a plain `*`, dnf 5 would also ignore the locks of versionlock.
 const NO_EXCLUDES: &str = "--setopt=disable_excludes=all,main,?*";
 
 fn dnf(verb: &str) -> Argv {

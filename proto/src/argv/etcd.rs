@@ -57,7 +57,8 @@ pub struct RestoredMember<'a> {
     pub data_dir: &'a str,
     /// All members: `cp1=https://10.0.0.1:2380,cp2=…`
     pub initial_cluster: &'a str,
-    /// A token that was never used before, so that no member of the old cluster joins the new one.
+    /// The value of `--initial-cluster-token`. It must be new, so that no member of the old etcd
+    /// cluster joins the restored cluster.
     pub token: &'a str,
     /// Whether the restored etcd continues with much higher revisions than the snapshot has, and
     /// marks all earlier revisions as compacted. Then clients that watch Kubernetes objects list

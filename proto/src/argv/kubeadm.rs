@@ -11,15 +11,18 @@ pub fn kubeadm_upgrade_apply(version: KubernetesVersion, ignored: &[String]) -> 
     [apply, ignore_preflight_errors(ignored)].concat()
 }
 
-/// A preflight check that runs a Job in the cluster. The Job must complete within 15 s, or within
-/// 60 s from 1.36 on. When Liftlock repeats an upgrade or rolls back, it ignores this check. The
-/// API server may have been unavailable until now, and a kubelet can then take up to 60 s to ask
-/// for new pods. A half-upgraded control plane cannot wait that long.
+/// The name of kubeadm's preflight check that runs a Job in the cluster. The Job must complete
+/// within 15 s, or within 60 s from 1.36 on.
+///
+/// Liftlock ignores this check when it repeats an upgrade or rolls back. In these cases the API
+/// server may just have been unavailable. After such an outage, a kubelet can take up to 60 s to
+/// notice the Job's pod, so the check could fail. The repair of a half-upgraded control plane must
+/// not wait for this.
 const JOB: &str = "CreateJob";
 
 /// Repeats or reverts an upgrade: `kubeadm upgrade apply v1.36.2 --force --yes
-/// --ignore-preflight-errors=CreateJob`. `ignored` has more preflight checks whose errors are
-/// ignored.
+/// --ignore-preflight-errors=CreateJob`. The command also ignores errors of the preflight checks in
+/// `ignored`.
 pub fn kubeadm_upgrade_apply_force(version: KubernetesVersion, ignored: &[String]) -> Argv {
     let apply = argv(&["kubeadm", "upgrade", "apply", &version.to_string(), "--force", "--yes"]);
     [apply, ignore_preflight_errors(&and(ignored, &[JOB]))].concat()
@@ -50,9 +53,10 @@ pub fn kubeadm_upgrade_apply_back(version: KubernetesVersion, ignored: &[String]
     argv
 }
 
-/// Updates kubeadm-config, kubelet-config and kube-proxy to the version that the nodes run, after a
-/// restore of etcd. From 1.32 on, the command changes neither files on this node nor `CoreDNS`, so
-/// operators' settings in them stay. Ignores errors of the preflight checks in `ignored`.
+/// The command that Liftlock uses after a restore of etcd. It updates kubeadm-config,
+/// kubelet-config and kube-proxy to the version that the nodes run. From 1.32 on, the command
+/// changes neither files on this node nor `CoreDNS`, so it keeps the operator's settings there.
+/// Ignores errors of the preflight checks in `ignored`.
 pub fn kubeadm_upgrade_objects(version: KubernetesVersion, ignored: &[String]) -> Argv {
     let mut argv = kubeadm_upgrade_apply_force(version, ignored);
     if version.minor >= PHASES {
@@ -156,8 +160,9 @@ pub fn with_patches(mut kubeadm: Argv, folder: Option<&str>) -> Argv {
 
 /// Makes `kubeadm upgrade` skip some of kubeadm's own add-ons. From 1.32 on, kubeadm would
 /// otherwise install add-ons that the cluster does not use (kubernetes/kubeadm issue 3137). Earlier
-/// versions need no option: they skip an add-on if its `ConfigMap` is missing. A command for a
-/// single phase does not know the option, and applies no add-ons.
+/// versions need no option: they skip an add-on if its `ConfigMap` is missing. A command that runs
+/// a single phase is returned unchanged, because it applies no add-ons and does not accept
+/// `--skip-phases`.
 pub fn without_addons(mut kubeadm: Argv, version: KubernetesVersion, addons: &[&str]) -> Argv {
     if version.minor >= PHASES && !kubeadm.iter().any(|word| word == "phase") {
         kubeadm.extend(addons.iter().map(|addon| format!("--skip-phases=addon/{addon}")));

@@ -15,11 +15,11 @@ pub trait RpmCommands: PackageCommands {
     fn with_repositories(&self, argv: Argv, folder: &str, cache: &str) -> Argv;
     /// Lists the packages that the repositories offered at the last update.
     fn query(&self, packages: &[&str]) -> Argv;
-    /// Installs an exact version of a package, including an older one. `again` reinstalls a package
-    /// that is installed but whose files are missing.
+    /// Installs an exact version of a package, even if a newer version is installed. If `again` is
+    /// true, the command reinstalls a package that is installed but whose files are missing.
     fn exact(&self, package: &str, version: &str, again: bool) -> Argv;
-    /// Installs package files without any repository. `again` reinstalls packages that are
-    /// installed.
+    /// Installs package files without any repository. If `again` is true, the command reinstalls
+    /// packages that are already installed.
     fn files(&self, files: &[String], again: bool) -> Argv;
     /// Makes a command respect the operator's list of excluded packages. The commands for the
     /// packages of Kubernetes ignore this list.
@@ -44,8 +44,9 @@ pub fn rpm_check(file: &str) -> Argv {
     argv(&["rpm", "--checksig", "--nosignature", file])
 }
 
-/// `rpm --erase` of exact package versions such as `kubeadm-1.30.4-150500.1.1`. This is only for
-/// packages of which another version is installed too: files that belong to both versions stay.
+/// `rpm --erase` of exact package versions such as `kubeadm-1.30.4-150500.1.1`. Use this command
+/// only if a second version of each package is installed. rpm keeps the files that belong to both
+/// versions.
 pub fn rpm_erase(packages: &[String]) -> Argv {
     [argv(&["rpm", "--erase", "--nodeps", "--noscripts", "--notriggers"]), packages.to_vec()].concat()
 }

@@ -28,11 +28,11 @@ const PORTS: [u16; 2] = [6443, 2379];
 /// systemd units.
 const RESTART: Duration = Duration::from_secs(1);
 
-/// The node that the user can make fail.
+/// The node on which the user of the demo can cause a failure.
 const FAILS: &str = "w1";
 
-/// A loopback address that no stand-in node uses. If a port of this address is in use, another
-/// program listens at all addresses.
+/// A loopback address that no stand-in node uses. So if a port is in use at this address, another
+/// program must be listening on that port at all addresses.
 const SPARE: Ipv4Addr = Ipv4Addr::new(127, 64, 0, 1);
 
 /// The Kubernetes releases of the cluster.
@@ -121,8 +121,9 @@ fn must_be_free(port: u16) -> Result<()> {
     Ok(())
 }
 
-/// The line that the user copies into a shell. It makes the shell find `liftlock`, and makes
-/// `liftlock` connect to this coordinator, even if the user has chosen another one before.
+/// The line that the user copies into a shell. It makes the shell find `liftlock`. It also makes
+/// `liftlock` connect to the demo's coordinator, even if the user has configured another
+/// coordinator.
 fn environment(programs: &str, identity: &str, coordinator: &str) -> String {
     format!(
         "export PATH={}:\"$PATH\" LIFTLOCK_IDENTITY={} LIFTLOCK_COORDINATOR={coordinator}",

@@ -30,8 +30,8 @@ pub(super) struct NodeReport {
     pub(super) lease_s: f64,
     /// How long kubeadm, the package manager and systemctl ran.
     pub(super) child_s: f64,
-    /// The rest of the lease: the time that was not spent in child processes, in waits for
-    /// Kubernetes, or on the snapshot of etcd.
+    /// The time of the lease that was not spent in child processes, in waits for Kubernetes, or on
+    /// the snapshot of etcd.
     pub(super) overhead_s: f64,
 }
 

@@ -114,7 +114,7 @@ pub(super) async fn tell(narrator: &Narrator, tempo: Tempo) -> Result<Report> {
 struct Told {
     /// The number of nodes for which a line was printed. They are upgraded one after the other.
     nodes: usize,
-    /// How many steps the last line shows.
+    /// How many steps the last printed line shows.
     steps: usize,
     killed: Option<Killed>,
 }
@@ -209,7 +209,8 @@ fn kill(narrator: &Narrator, fleet: &mut Fleet, node: &RolloutNode) -> Result<()
     Ok(())
 }
 
-/// How often kubeadm has upgraded this node's static pods. Each run leaves a folder.
+/// How many times kubeadm has upgraded this node's static pods. The function counts the folders
+/// that kubeadm leaves behind, one for each run.
 fn kubeadm_runs(fleet: &Fleet, node: &str) -> Result<usize> {
     let folder = fleet.cluster.machine(node)?.tree.at("/etc/kubernetes/tmp");
     let names = folder.read_dir_utf8()?.flatten();

@@ -349,8 +349,9 @@ impl Fleet {
         Ok(())
     }
 
-    /// The arguments with which `liftlock-agent` imports the data of a node's old system. They name
-    /// the folder [`STORE`] with these data, the stand-in node's folders, and the node.
+    /// The arguments with which `liftlock-agent` imports the data that it saved before the node's
+    /// system was replaced. The arguments name the node, the stand-in node's folders, and the
+    /// folder [`STORE`], which contains the saved data.
     fn import_command(&self, node: &str) -> Result<Vec<String>> {
         let tree = &self.cluster.machine(node)?.tree;
         Ok(vec![
@@ -490,7 +491,8 @@ fn assignments(words: &str) -> impl Iterator<Item = (&str, &str)> {
     words.split(' ').filter_map(|word| word.split_once('='))
 }
 
-/// A free port. The coordinator uses it again after a restart, because the agents connect to it.
+/// Finds a free port for the coordinator. The coordinator keeps this port after a restart, so that
+/// the agents can connect again.
 pub fn free_port() -> Result<u16> {
     Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port())
 }

@@ -24,8 +24,9 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts a program, and appends its output to a log. The stand-in binary starts first: it asks
-    /// the kernel for a signal at the parent's death, and then becomes the program.
+    /// Starts a program, and appends its output to a log. The stand-in binary acts as a launcher:
+    /// it asks the kernel to kill the process when its parent dies, and then calls `exec` to run
+    /// the program.
     pub fn start(
         binaries: &Binaries,
         program: &Utf8Path,

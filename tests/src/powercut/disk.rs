@@ -96,12 +96,13 @@ pub enum Mixture {
     Everything,
     /// All unsynced data survives, except a part of the last write.
     LastWriteTorn,
-    /// The names of files survive, but not their bytes. So a file can be empty after a rename.
+    /// Unsynced changes of file names survive, but unsynced file contents do not. So a file can be
+    /// empty after a rename.
     NamesOnly,
-    /// The bytes of files survive, but not their new names.
+    /// Unsynced file contents survive, but unsynced changes of file names do not.
     BytesOnly,
-    /// Random blocks of the bytes survive, and a random number of the names, oldest first. The
-    /// value is the seed of the random choice.
+    /// Random blocks of the unsynced file contents survive. A random number of the unsynced changes
+    /// of file names survives too, oldest first. The value is the seed of these random choices.
     Some(u64),
 }
 
@@ -114,9 +115,10 @@ impl Mixture {
 const BLOCK: usize = 512;
 
 impl Recording {
-    /// Returns the different states that a power cut can leave. For each number of system calls
-    /// before the cut, it tries every fixed [`Mixture`] and `mixtures` random ones. If there are
-    /// more than `limit` states, it returns an even selection of them.
+    /// Returns the different states that a power cut can leave. The cut can come before or after
+    /// any system call. For each such point, the function tries every fixed [`Mixture`], and
+    /// `mixtures` random mixtures. If there are more than `limit` states, it returns an evenly
+    /// spread sample.
     pub fn states(&self, mixtures: u64, limit: usize) -> Vec<State> {
         let mut states: Vec<State> = Vec::new();
         let mut seen = BTreeSet::new();

@@ -157,7 +157,8 @@ impl Tracer {
         })
     }
 
-    /// Handles the start of system calls that only older architectures have.
+    /// Handles the start of legacy system calls such as `open` and `rename`, which newer processor
+    /// architectures do not have.
     #[cfg(target_arch = "x86_64")]
     fn enter_old(&self, thread: Pid, number: c_long, args: [u64; 6]) -> Result<Option<Entered>> {
         let here = |path: u64| path_at(thread, HERE, path);

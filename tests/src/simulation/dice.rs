@@ -13,8 +13,8 @@ impl Dice {
         Self(seed)
     }
 
-    /// Creates the sequence for this pair of `seed` and `from`. Numbers that are taken from other
-    /// sequences do not change it.
+    /// Creates a separate sequence of random numbers for `seed`. `from` selects the sequence.
+    /// Taking numbers from one sequence does not affect the other sequences.
     #[must_use]
     pub fn apart(seed: u64, from: u64) -> Self {
         let mut dice = Self(seed ^ from.wrapping_mul(0xd6e8_feb8_6659_fd93));

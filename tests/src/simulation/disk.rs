@@ -1,5 +1,6 @@
-//! The simulated disk on which an agent stores its journals and the highest fencing token. As
-//! `Disk` requires, every write is durable at once, unless a test sabotages this.
+//! The simulated disk on which an agent stores its journals and the highest fencing token. Every
+//! write is durable at once, as the trait `Disk` requires, unless the run simulates a deliberate
+//! bug (`Sabotage`).
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -27,8 +28,8 @@ pub(super) struct SimulatedDisk {
     laws: Laws,
     sabotage: Option<Sabotage>,
     /// The node's machine, if the rollout replaces its whole system. The fencing token is then also
-    /// written to a file on this machine. The agent saves this file for the new system, because a
-    /// system without this file counts as new.
+    /// written to a file on this machine. The agent saves this file for the new system. It also
+    /// treats a missing file as the sign that the system was replaced.
     machine: Option<Twin>,
     state: Arc<Mutex<State>>,
 }
@@ -63,7 +64,8 @@ impl SimulatedDisk {
         lock(&self.state).full = full;
     }
 
-    /// Prepares the disk for a new agent. A power cut removes what was not durable.
+    /// Prepares the disk for a restart of the agent. After a power cut, this removes all data that
+    /// was not durable.
     pub(super) fn agent_starts(&self, after_power_cut: bool) {
         let mut state = lock(&self.state);
         state.dead = false;

@@ -52,8 +52,9 @@ struct NodeLaws {
     journal: Option<JournalSeen>,
     /// When each lease of the agent expires, as far as the agent knows.
     held_until: BTreeMap<u64, Duration>,
-    /// The last plan under which the node was backed up. Under a later lease of this plan, the
-    /// agent keeps the backup, and may repair the node before it checks the backup.
+    /// The last plan for which the node was backed up. If the node gets another lease in the same
+    /// plan, the agent reuses that backup. The agent may then repair the node before it checks the
+    /// backup.
     backed_up: Option<String>,
     /// Whether the data of the replaced system is being imported.
     imports: bool,
@@ -165,8 +166,9 @@ impl Laws {
         }
     }
 
-    /// Records the leases in the store after a commit, by node. `before` has the leases before this
-    /// commit.
+    /// Records the leases that the store has after a commit, and checks the fencing tokens of new
+    /// leases. `before` has the leases before the commit. Both maps go from a node's position in
+    /// the plan to its fencing token.
     pub(super) fn leased(&self, leases: &BTreeMap<usize, u64>, before: &BTreeMap<usize, u64>) {
         let mut state = self.lock();
         for (node, token) in leases.iter().filter(|(node, token)| before.get(node) != Some(token)) {
@@ -196,8 +198,8 @@ impl Laws {
         }
     }
 
-    /// Records whether a new system imports the data of the replaced one, which it does before its
-    /// agent starts.
+    /// Records whether a node is importing the data that was saved before its system was replaced.
+    /// The import runs before the agent starts on the new system.
     pub(super) fn imports(&self, node: &str, imports: bool) {
         self.lock().node(node).imports = imports;
     }
@@ -264,8 +266,8 @@ impl Laws {
         });
     }
 
-    /// Counts an append to a node's journal. If a fault interrupts the append, returns how much of
-    /// the record reaches the disk.
+    /// Counts an append to a node's journal. If a fault interrupts this append, the function
+    /// returns how much of the record reaches the disk.
     pub(super) fn append(&self, node: &str) -> Option<Arrives> {
         let mut state = self.lock();
         let appends = &mut state.node(node).appends;
@@ -330,8 +332,9 @@ impl State {
         self.tell(|| format!("fault: {misfortune:?}"));
     }
 
-    /// Finds and removes a fault that ends a node's agent or machine now. `now` says whether the
-    /// fault's moment has come. Returns whether there is such a fault.
+    /// Triggers a planned fault that ends a node's agent or machine, if such a fault is due. `now`
+    /// decides whether a fault is due. The fault is removed from the planned faults. Returns
+    /// whether a fault was triggered.
     fn end_at(&mut self, node: &str, mut now: impl FnMut(&Moment) -> bool) -> bool {
         let position = self
             .misfortunes

@@ -14,7 +14,7 @@ use super::surroundings::Alarm;
 use super::violation::{Law, Violation};
 use super::workload::{ends_inside, inside};
 
-/// After this time, the coordinator no longer uses an answer of Prometheus.
+/// The age at which an answer from Prometheus is too old for the coordinator to use.
 const ANSWER_COUNTS: Duration = Duration::from_secs(16);
 
 /// The limits that a schedule sets.
@@ -28,8 +28,8 @@ pub(super) struct Bounds {
     hooks: bool,
     /// The periods in which the alerts of Prometheus prevent upgrades.
     alarms: Vec<Alarm>,
-    /// Whether nodes are replaced and not upgraded. Then workers may get leases before control
-    /// planes.
+    /// Whether the rollout replaces nodes instead of upgrading them. If so, workers may get leases
+    /// before control planes.
     replaces: bool,
     /// Whether a fault changes the coordinator's clock. Then the times of this clock cannot be
     /// compared with real time.
@@ -61,7 +61,8 @@ pub(super) struct Ledger {
     lines: Vec<Line>,
     goes_on: bool,
     passed_over: BTreeSet<String>,
-    /// The complete pools after which an operator must still resume the rollout.
+    /// The finished pools after which the rollout must pause, and for which no operator has resumed
+    /// it yet.
     owed: BTreeSet<usize>,
     /// The start of the simulated time.
     began: Duration,
@@ -71,8 +72,9 @@ pub(super) struct Ledger {
     hooked: BTreeSet<String>,
     /// The hooks that have succeeded in any rollout.
     ever_hooked: BTreeSet<String>,
-    /// The roles for which the coordinator knows the duration of an upgrade, because it has upgraded
-    /// a node of this role before. A role is the first letter of its nodes' names.
+    /// The roles for which the coordinator knows how long the upgrade of a node takes, because it
+    /// has upgraded such a node before. Each role is stored as the first letter of its nodes'
+    /// names: `c` or `w`.
     known: BTreeSet<char>,
 }
 
@@ -335,8 +337,8 @@ impl Ledger {
         })
     }
 
-    /// Whether the failure budget does not cover this node's failure. It covers only failed upgrades
-    /// of workers that are not canaries, up to `failure_budget`.
+    /// Whether this node has a failure that the failure budget does not cover. The budget covers
+    /// only failed upgrades of workers that are not canaries, and at most `failure_budget` of them.
     fn is_beyond_the_failure_budget(&self, line: &Line) -> bool {
         let bearable = |line: &Line| {
             matches!(line.state, NodeState::Failed { purpose: Purpose::Raise, .. })
@@ -351,7 +353,8 @@ impl Ledger {
         }
     }
 
-    /// The pools that are complete and after which an operator must resume the rollout.
+    /// The finished pools that have the setting `pause_after`. After each of them, the rollout must
+    /// wait until an operator resumes it.
     fn done(&self) -> BTreeSet<usize> {
         let is_done = |line: &Line| match line.state {
             NodeState::Raised { .. } => true,
@@ -379,7 +382,8 @@ fn is_away(state: &NodeState) -> bool {
     matches!(state, NodeState::Leased { .. } | NodeState::Failed { .. } | NodeState::ToRetry { .. })
 }
 
-/// Whether the node's rollback has ended, successfully or not.
+/// Whether the node is rolled back or has failed. For a node in a rollback, both states mean that
+/// the rollback has ended.
 fn settled(state: &NodeState) -> bool {
     matches!(state, NodeState::RolledBack { .. } | NodeState::Failed { .. })
 }

@@ -1,5 +1,5 @@
-//! Runs very many schedules, which are simulated rollouts with their faults. Finds the shortest
-//! schedule that breaks an invariant.
+//! Runs a large number of schedules. A schedule is a simulated rollout with its faults. If a
+//! schedule breaks an invariant, this module removes the faults that are not needed to break it.
 
 use std::collections::BTreeMap;
 use std::num::ParseFloatError;

@@ -18,11 +18,12 @@ use super::violation::{Law, Violation};
 /// How long an agent is stopped or cut off from the network. This is longer than a lease lasts.
 const AWAY: Duration = Duration::from_secs(45);
 
-/// The start of an outage is a multiple of this time. Each run uses another multiple.
+/// The interval between the start times of the simulated outages. In the nth run, the outage starts
+/// after n times this interval.
 const EVERY: Duration = Duration::from_secs(3);
 
-/// The number of the change on the worker `w1` that fails, counted from 1. The failed step is not
-/// tried again, so the cluster is rolled back.
+/// Which change on the worker `w1` fails in order to cause a rollback, counted from 1. The failed
+/// step is not tried again, so the cluster is rolled back.
 const FAILS: u64 = 6;
 
 /// Every kind of fault. [`at_point`] sets the point at which a fault occurs.
@@ -45,7 +46,7 @@ fn faults() -> Vec<Misfortune> {
     faults
 }
 
-/// The same fault at the nth point, counted from 1.
+/// Returns `fault`, changed so that it occurs at the nth possible point, counted from 1.
 fn at_point(mut fault: Misfortune, n: u64) -> Misfortune {
     match &mut fault {
         Misfortune::Ends { at: Moment::Change(nth) | Moment::Append(nth, _), .. }
@@ -57,8 +58,9 @@ fn at_point(mut fault: Misfortune, n: u64) -> Misfortune {
     fault
 }
 
-/// Runs one schedule for every `stride`th point. Stops at the first schedule that breaks an
-/// invariant or needs an operator.
+/// Runs one simulated rollout for each kind of fault and each point at which the fault can occur. A
+/// `stride` of n tests only every nth point. Stops at the first rollout that breaks an invariant or
+/// needs an operator.
 pub fn every_point(stride: usize, jobs: usize, authority: &Arc<Authority>) -> Report {
     let upgrade = Schedule::plain(2, 1);
     let fails = Misfortune::ChangeFails { node: "w1".to_owned(), nth: FAILS };

@@ -87,7 +87,7 @@ impl Process {
         Self { started, tasks: vec![Task::new(Box::pin(main))], _stop: stop }
     }
 
-    /// Polls one task: the first in the list that was woken. The task at index 0 is the agent
+    /// Polls the first task in the list that has been woken. The task at index 0 is the agent
     /// itself.
     pub(super) fn poll(&mut self) -> Polled {
         for (index, task) in self.tasks.iter_mut().enumerate() {

@@ -39,7 +39,8 @@ use super::workload::{FROM, NEW, TO, TOO_LONG, WINDOW, Wanted};
 /// How many messages can wait for an agent. The coordinator's service has the same limit.
 const OUTBOX: usize = 64;
 
-/// A rollout that takes longer counts as endless.
+/// The time limit of a simulated rollout. If a rollout takes longer, the simulation reports that it
+/// never ends.
 const PATIENCE: Duration = Duration::from_hours(6);
 
 /// How long the simulation continues after the end of a rollout. In this time the last messages
@@ -49,7 +50,7 @@ const AFTERMATH: Duration = Duration::from_secs(90);
 /// After this time, the kernel has written all data to the disk, even without a sync by a program.
 const WRITE_BACK: Duration = Duration::from_secs(35);
 
-/// How long the simulated fault [`Sabotage::OldFirst`] lasts.
+/// How long the deliberate bug [`Sabotage::OldFirst`] is active.
 const OLD_FIRST: Duration = Duration::from_mins(3);
 
 /// The time after which systemd restarts a program that has ended (`RestartSec`).
@@ -126,7 +127,8 @@ struct AtStop {
 struct Node {
     disk: SimulatedDisk,
     process: Option<Process>,
-    /// When the agent starts again, and how it has ended; `None` while it runs.
+    /// When the stopped agent will start again, and what has stopped it. `None` while the agent
+    /// runs.
     back: Option<(Duration, End)>,
     stopped_until: Option<Duration>,
     disk_full_until: Option<Duration>,
@@ -147,8 +149,9 @@ struct Operator {
     retries: u32,
     rollbacks: u32,
     ended_at: Option<Duration>,
-    /// Since when a rollout with skipped nodes waits for a decision. The containers of these nodes
-    /// need time to start again.
+    /// The time at which a rollout with skipped nodes began to wait for a decision. The simulated
+    /// operator waits a while from then on, because the containers of the skipped nodes need time
+    /// to start again.
     rests_since: Option<Duration>,
 }
 
@@ -335,7 +338,7 @@ impl<'a> Simulation<'a> {
         self.clock_follows();
     }
 
-    /// Sets the current time to the time in the simulated cluster, which may have advanced.
+    /// Copies the current time from the simulated cluster, whose clock may have advanced.
     fn clock_follows(&mut self) {
         self.now = self.twin.world().now();
         self.laws.tick(self.now);
@@ -596,8 +599,9 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    /// Checks whether there are new commits to the store. If so, records the state of the nodes at
-    /// the start of a path's stop, and carries out the sabotage `TwoLeases`.
+    /// Acts on new commits to the store, if there are any. Records the state of the nodes if a
+    /// later stop of a path begins. Also simulates the deliberate bug `Sabotage::TwoLeases`, if it
+    /// is selected.
     fn watch_grants(&mut self) {
         let commits = self.store.commits();
         if commits == self.seen_commits || self.keeper.is_none() {
@@ -610,8 +614,8 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    /// Records the nodes before anything is done at a later stop of a path. A rollback must restore
-    /// this state.
+    /// Records the state of the nodes at the start of the second or a later stop of a path. A
+    /// rollback at this stop must restore the recorded state.
     fn look_at_the_stop(&mut self) {
         let Some(stop) = self.store.newest().filter(|number| *number > 1) else { return };
         let begun = !self.store.leases().is_empty();
@@ -623,7 +627,8 @@ impl<'a> Simulation<'a> {
         self.at_stops.insert(stop, AtStop { pictures, begun });
     }
 
-    /// The sabotage `TwoLeases`: the node after the leased one gets a lease too.
+    /// Simulates the deliberate bug `Sabotage::TwoLeases`: while one node has a lease, the next
+    /// node of the plan gets a lease too.
     fn lease_another(&mut self) {
         let Some(rollout) = self.rollout() else { return };
         let Some(plan) = &rollout.plan else { return };
@@ -648,7 +653,8 @@ impl<'a> Simulation<'a> {
         self.wire.forge(&node.name, &Told::Grant(grant));
     }
 
-    /// The node that is being replaced, as long as the sabotage `OldFirst` lasts.
+    /// The name of the node that is being replaced. `None` unless the deliberate bug
+    /// `Sabotage::OldFirst` is active.
     fn old_first(&self) -> Option<&str> {
         let lasts = self.sabotage == Some(Sabotage::OldFirst) && self.now <= self.began + OLD_FIRST;
         match &self.schedule.wanted {
@@ -657,8 +663,8 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    /// The sabotage `OldFirst`: while the rollout is paused, the node that is being replaced gets a
-    /// lease. Returns whether the sabotage still lasts.
+    /// Simulates the deliberate bug `Sabotage::OldFirst`: while the rollout is paused, the node
+    /// that is being replaced gets a lease. Returns whether the bug is still active.
     fn lets_the_old_leave_first(&mut self, rollout: &v1::Rollout) -> bool {
         let Some(old) = self.old_first() else { return false };
         let is_prepared =
@@ -672,8 +678,9 @@ impl<'a> Simulation<'a> {
         true
     }
 
-    /// Hides the lease of the sabotage `OldFirst` from the keeper, and renews it. Returns whether
-    /// the keeper must not get this message.
+    /// Whether this message of an agent must be hidden from the coordinator, because it concerns
+    /// the lease that the deliberate bug `Sabotage::OldFirst` has forged. If the message asks to
+    /// renew that lease, this function sends the renewal itself.
     fn listens_to_no(&self, node: &str, said: Option<&Said>) -> bool {
         if self.old_first() != Some(node) {
             return false;
@@ -1020,8 +1027,8 @@ impl<'a> Simulation<'a> {
         marked.map(|(name, _)| name.clone()).collect()
     }
 
-    /// What is wrong with the node `name`, whose steps in the replacement of the node `old` are
-    /// complete. Empty if nothing is wrong.
+    /// Checks the node `name` after it has completed its steps in the replacement of the node
+    /// `old`. Returns the problems that it finds.
     fn why_not_replaced(&self, name: &str, old: &str) -> Vec<String> {
         let world = self.twin.world();
         let mut why = Vec::new();

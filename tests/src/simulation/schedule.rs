@@ -12,7 +12,7 @@ use super::workload::Wanted;
 /// A rollout and all its faults.
 #[derive(Debug, Clone)]
 pub struct Schedule {
-    /// The seed of all other fields, and of all network delays.
+    /// The random seed from which all other fields and all network delays are derived.
     pub seed: u64,
     /// How many control planes there are: `cp1`, `cp2`, …
     pub control_planes: usize,
@@ -271,7 +271,8 @@ impl Schedule {
         self
     }
 
-    /// The schedule of a seed for a plain upgrade of every node by one minor version.
+    /// Creates a schedule from a seed. Its rollout is a plain upgrade of every node by one minor
+    /// version.
     fn of_a_raise(seed: u64) -> Self {
         let mut dice = Dice::apart(seed, 1);
         let (control_planes, workers) = match dice.within(0..10) {
@@ -316,8 +317,10 @@ impl Schedule {
         control_planes.chain(workers).chain(self.wanted.joins().map(str::to_owned)).collect()
     }
 
-    /// Whether the rollout must succeed without an operator. This is the case if all faults are
-    /// processes, machines and networks that fail and then work again.
+    /// Whether the rollout must succeed without an operator. This is true if the only faults are
+    /// temporary failures of processes, machines and networks. It is false if the plan itself needs
+    /// a decision, if several commands are killed, or if the power fails in a rollout that replaces
+    /// whole systems.
     pub fn needs_nobody(&self) -> bool {
         let children =
             self.misfortunes.iter().filter(|one| matches!(one, Misfortune::ChildDies { .. })).count();
@@ -331,9 +334,10 @@ impl Schedule {
             && self.misfortunes.iter().all(Misfortune::needs_nobody)
     }
 
-    /// Whether a plan must be applied in the end, because everything that failed works again. False
-    /// if the coordinator is restored from an old copy: it may have forgotten a started rollout,
-    /// and then cannot make another plan.
+    /// Whether the simulated operator must eventually succeed in applying a plan. Normally this is
+    /// true, because everything that fails works again later. It is false if the coordinator is
+    /// restored from an old copy. That coordinator may have forgotten a started rollout, and then
+    /// cannot make another plan.
     pub fn must_be_applied(&self) -> bool {
         !self.misfortunes.iter().any(|one| matches!(one, Misfortune::CoordinatorRestored { .. }))
     }
@@ -349,9 +353,10 @@ impl Schedule {
     }
 }
 
-/// Faults that restore an old copy of the coordinator's store while no node has a lease. During a
-/// lease, a node's journal would show the coordinator that its store is old. Without a lease, only
-/// the fencing tokens that the nodes have seen show this.
+/// Two faults: an operator pauses the rollout, and later an old copy of the coordinator's store is
+/// restored while no node has a lease. This case is harder for the coordinator to detect. During a
+/// lease, the node's journal would reveal that the store is old. Without a lease, the only evidence
+/// is the fencing tokens that the nodes have seen.
 fn restored_in_a_pause(dice: &mut Dice) -> [Misfortune; 2] {
     let paused = dice.time(START_SPAN..START_SPAN + NODE_SPAN);
     let restored = paused + dice.time(NODE_SPAN..3 * NODE_SPAN);

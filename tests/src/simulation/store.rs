@@ -33,7 +33,7 @@ struct State {
     copies: BTreeMap<u64, Entries>,
     /// The faults that occur at a commit.
     misfortunes: Vec<Misfortune>,
-    /// How long the coordinator is stopped, if it has ended at a commit.
+    /// If the coordinator has crashed at a commit: how long it stays down.
     dead: Option<std::time::Duration>,
     /// How long the store stays full; `None` if it has room.
     full: Option<std::time::Duration>,
@@ -54,7 +54,7 @@ impl SimulatedStore {
         Self { laws: laws.clone(), state: Arc::new(Mutex::new(state)) }
     }
 
-    /// How long the coordinator is stopped, if it has ended at a commit.
+    /// If the coordinator has crashed at a commit, returns how long it stays down.
     pub(super) fn ended(&self) -> Option<std::time::Duration> {
         lock(&self.state).dead
     }

@@ -1,5 +1,6 @@
-//! The surroundings of a rollout: package repositories for one minor version each, add-ons, hosts
-//! that are replaced as a whole, hooks of the coordinator, and Prometheus.
+//! Optional features that a simulated rollout may use: a package repository for each minor version,
+//! add-ons, the replacement of each host's whole system, hooks of the coordinator, and alerts from
+//! Prometheus.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +29,7 @@ const ADD_ON: &str = "/api/v1/namespaces/kube-system/configmaps/shop";
 /// The add-on manifest, which defines the object [`ADD_ON`].
 const MANIFEST: &str = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: shop, namespace: kube-system}\ndata: {currency: 'EUR'}\n";
 
-/// The surroundings of a rollout.
+/// The optional features that a simulated rollout uses, such as add-ons, hooks and alerts.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Surroundings {
     /// Whether there is a package repository for each minor version.
@@ -71,7 +72,8 @@ pub struct Alarm {
 }
 
 impl Surroundings {
-    /// Adds the surroundings that follow from the schedule's seed. Most schedules have none.
+    /// Adds optional features, such as add-ons or hooks, to a schedule. The schedule's seed
+    /// determines which features are added. Most schedules get none.
     pub(super) fn draw(schedule: Schedule) -> Schedule {
         let windows = schedule.wanted.pools().is_some_and(|pools| pools.windows);
         let clock_ahead = Dice::apart(schedule.seed, 14).time(0..OF_A_DAY);
@@ -115,7 +117,8 @@ impl Surroundings {
         schedule
     }
 
-    /// Creates the surroundings on the nodes and in the cluster.
+    /// Sets up the nodes and the cluster for these optional features, for example with add-on
+    /// manifests.
     pub(super) fn lay(&self, world: &mut World) {
         let nodes: Vec<(String, bool)> =
             world.cluster.nodes.iter().map(|(name, node)| (name.clone(), node.control_plane)).collect();

@@ -69,9 +69,9 @@ pub enum Law {
     AsksNobody,
     /// A rollout does not end.
     Ends,
-    /// A node's final state is not the one that is reported.
+    /// A node's final state differs from the state that the rollout reports.
     EndIsTrue,
-    /// Liftlock's code must not panic.
+    /// Liftlock's code panics.
     NoPanic,
 }
 

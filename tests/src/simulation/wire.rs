@@ -105,7 +105,8 @@ pub(super) struct NodeLine {
     pub(super) clock: Arc<dyn Clock>,
 }
 
-/// The agent's side of a new stream, or how long the attempt takes and why it fails.
+/// The result of an attempt to connect to the coordinator. `Ok` has the agent's side of the new
+/// stream. `Err` has the duration of the attempt and the reason why it failed.
 type Dialled =
     Result<(mpsc::UnboundedReceiver<Result<CoordinatorMessage, Status>>, Renewals), (Duration, &'static str)>;
 

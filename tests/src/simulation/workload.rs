@@ -38,7 +38,8 @@ const WINDOWS_EVERY: Duration = Duration::from_hours(3);
 /// How much longer each maintenance window is with the sabotage `LongWindows`.
 pub(super) const TOO_LONG: Duration = Duration::from_mins(29);
 
-/// A lease of unknown duration starts only if at least half an hour of the window is left.
+/// The part of a maintenance window that must be left for a node's upgrade to start, if the
+/// coordinator does not know yet how long this upgrade takes.
 const UNKNOWN_LEASE: Duration = Duration::from_mins(30);
 
 /// What a rollout does.
@@ -117,15 +118,16 @@ pub(super) fn inside(unix_ms: u64) -> bool {
     u128::from(unix_ms % every) < WINDOW.as_millis()
 }
 
-/// Whether a lease of unknown duration may start at this time.
+/// Whether a maintenance window is open at this time, and stays open long enough for a lease of
+/// unknown duration.
 pub(super) fn ends_inside(unix_ms: u64) -> bool {
     let lasts = u64::try_from(UNKNOWN_LEASE.as_millis()).unwrap_or(u64::MAX);
     inside(unix_ms) && inside(unix_ms.saturating_add(lasts))
 }
 
 impl Wanted {
-    /// Chooses what the rollout does, and changes the cluster to fit. Most seeds keep the plain
-    /// upgrade `raise`.
+    /// Chooses at random what the rollout does, and adapts the schedule's cluster to that choice.
+    /// For most seeds this returns `raise` unchanged, which is the schedule of a plain upgrade.
     pub(super) fn draw(raise: Schedule) -> Schedule {
         let dice = &mut Dice::apart(raise.seed, 7);
         match dice.within(0..100) {
@@ -284,7 +286,8 @@ impl Schedule {
     }
 }
 
-/// A conduct with maintenance windows of this length, and without hooks.
+/// Returns rollout settings (`Conduct`) with maintenance windows of the length `long`, and without
+/// hooks.
 fn inside_of_windows(long: Duration) -> Conduct {
     let minutes = long.as_secs() / 60;
     let hours = (0_u64..24).step_by(3);

@@ -281,7 +281,8 @@ impl Cluster {
         addons::image(&workload).map(str::to_owned)
     }
 
-    /// Applies manifests. Objects without a namespace belong to the cluster.
+    /// Creates or updates the objects in these manifests. An object without a namespace is stored
+    /// as cluster-scoped.
     pub fn apply(&self, manifests: &str) -> Result<()> {
         for mut manifest in serde_saphyr::from_str_multiple::<Value, Vec<Value>>(manifests)? {
             let part = |pointer: &str| text(&manifest, pointer).unwrap_or_default();
@@ -397,8 +398,8 @@ impl Cluster {
         }
     }
 
-    /// Returns a switch. While it is true, a node's kubelet does not report its version after a
-    /// start.
+    /// Returns a flag that a test can set. While the flag is true, the node's kubelet does not
+    /// report its version after a start.
     pub fn hold_report(&self, node: &str) -> Result<Arc<AtomicBool>> {
         let state = self.lock();
         let kubelet =

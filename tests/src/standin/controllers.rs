@@ -28,9 +28,9 @@ pub struct Workload {
 /// (`--leader-elect-retry-period`).
 const RENEWAL: Duration = Duration::from_millis(100);
 
-/// The time between the API's return and the restart of the controller manager and the scheduler.
-/// On a real cluster it is about 30 s, because the kubelet waits before it restarts a container
-/// that has ended.
+/// How long after an outage of the API the controller manager and the scheduler restart. On a real
+/// cluster this takes about 30 s, because the kubelet waits before it restarts a container that has
+/// ended.
 const BACK_OFF: Duration = Duration::from_millis(300);
 
 /// The components that elect a leader, each with its own Lease.
@@ -40,8 +40,8 @@ const LEADERS: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
 #[derive(Debug, Default)]
 pub struct Controllers {
     renewed: Option<Instant>,
-    /// Whether the controller manager and the scheduler had leaders and the API then became
-    /// unavailable.
+    /// Whether the API became unavailable after the controller manager and the scheduler had
+    /// elected their leaders.
     api_was_away: bool,
     /// When the controller manager and the scheduler start again.
     starts_at: Option<Instant>,
@@ -93,8 +93,9 @@ impl Controllers {
         count_budgets(objects);
     }
 
-    /// Lets a running controller manager and scheduler lead, and renews their Leases. If the API
-    /// was unavailable, both components have ended, and start again after [`BACK_OFF`].
+    /// Simulates the leader election of the controller manager and the scheduler: a running pod of
+    /// each component renews the component's Lease. Both components exit during an outage of the
+    /// API. They start again [`BACK_OFF`] after the outage.
     pub fn lead(&mut self, objects: &Objects, api: bool) {
         if !api {
             self.api_was_away = self.renewed.is_some();

@@ -117,8 +117,8 @@ impl Fault {
     }
 }
 
-/// The stand-in programs call this at each point. An armed fault pauses or kills the program here,
-/// or returns its error message.
+/// The stand-in programs call this function at each point where a test can arm a fault. If a fault
+/// is armed there, the function pauses the program, kills it, or returns the fault's error message.
 pub fn point(node: &NodeTree, point: &Point) -> Result<(), String> {
     let fault = Fault::at(node, point);
     let Ok(action) = fs::read(&fault.armed) else {

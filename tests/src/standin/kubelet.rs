@@ -54,9 +54,9 @@ pub struct Kubelet {
     noticed: Option<Noticed>,
     /// The minor version of the kubelet that has started the running static pods.
     minor: Option<u16>,
-    /// The time at which this kubelet ends the containers that a kubelet of another minor version
-    /// has started. The number says how often the kubelet had been started when this time was set.
-    /// After another start, the time is set again.
+    /// When this kubelet will stop the containers that a kubelet of another minor version has
+    /// started. The `u32` is the number of kubelet starts at the moment when the time was set. If
+    /// the kubelet restarts, this number no longer matches, and the time is set again.
     looks_at: Option<(u32, Instant)>,
 }
 
@@ -128,7 +128,8 @@ impl Kubelet {
         }
     }
 
-    /// Returns a switch. While it is true, the kubelet does not report its version after a start.
+    /// Returns a flag that a test can set. While the flag is true, the kubelet does not report its
+    /// version after a start.
     pub fn hold_report(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.held)
     }
@@ -215,9 +216,9 @@ impl Kubelet {
         Key::new("nodes/proxy", "", &self.facts.name)
     }
 
-    /// The minor version of the kubelet that has started the running static pods. After a change of
-    /// the minor, the kubelet treats each static pod as a new one. It ends the old containers
-    /// shortly after it has reported its Node.
+    /// The minor version of the kubelet that has started the running static pods. A kubelet of
+    /// another minor version treats each static pod as a new pod. That kubelet stops the old
+    /// containers shortly after it has reported its Node's status.
     fn minor(&mut self, now: Instant) -> u16 {
         let service = self.systemd.kubelet();
         let own = service.running.as_deref().and_then(version_of_package).map_or(0, |version| version.minor);

@@ -1,5 +1,5 @@
-//! A stand-in node: a folder that looks like a node's root. Beside it are the files of the
-//! stand-ins themselves.
+//! A stand-in node: a folder that looks like the root file system of a node. The files that only
+//! the stand-in programs need are next to this folder.
 
 use std::fs;
 use std::net::Ipv4Addr;

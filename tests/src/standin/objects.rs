@@ -205,8 +205,8 @@ impl Objects {
         put
     }
 
-    /// Lets `decision` choose what happens to an object, and does this in the same atomic step.
-    /// Returns the resulting object, or the last state of a removed one.
+    /// Calls `decision` to choose what happens to an object, and carries out this choice
+    /// atomically. Returns the resulting object, or its last state if it was removed.
     ///
     /// # Errors
     /// The error of `decision`. In that case nothing is changed.
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn refused_and_empty_changes_do_not_change_the_object() {
+    fn update_that_is_refused_or_has_no_effect_creates_no_new_revision() {
         let objects = Objects::default();
         let key = Key::new("pods", "default", "a");
         assert_eq!(objects.update(&key, |_| {}), None);

@@ -27,7 +27,8 @@ use crate::standin::serve::Running;
 /// The kubelet's unit.
 pub const KUBELET: &str = "kubelet.service";
 
-/// This variable marks the processes of units. They die with the process that owns the cluster.
+/// The environment variable that marks a process as part of a stand-in unit. Such a process dies
+/// together with the process that runs the stand-in cluster.
 pub const UNIT_VARIABLE: &str = "LIFTLOCK_STANDIN_UNIT";
 
 /// A request to systemd.

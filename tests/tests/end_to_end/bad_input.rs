@@ -88,7 +88,7 @@ async fn enrol(fleet: &Fleet, node: &str, token: &str) -> (i32, String) {
 
 // Invariant: ACCESS-3
 #[tokio::test]
-async fn invalid_token_enrolls_no_node() {
+async fn node_cannot_enrol_with_an_invalid_join_token() {
     let fleet = Fleet::without_agents(&Shape::new(1, 1)).await.unwrap();
     let token = fleet.token(&["--node", "w1"]).await.unwrap();
     let refused = async |what: &str, node: &str, token: &str, why: &str| {

@@ -76,7 +76,7 @@ async fn pod_with_two_disruption_budgets_blocks_the_drain_of_its_node() {
 }
 
 #[tokio::test]
-async fn plan_overrides_the_annotation_of_a_node_about_blocked_drains() {
+async fn blocked_drain_setting_for_a_node_in_the_plan_overrides_the_annotation_on_that_node() {
     let fleet = protected_on_w1().await;
     fleet.cluster.objects.update(&Key::new("nodes", "", "w1"), |node| {
         node["metadata"]["annotations"][ON_BLOCKED] = json!("force");

@@ -11,7 +11,8 @@ use crate::{
 };
 
 // Invariant: BACKUP-6, LEASE-2
-/// The backup has lease 1 of cp1, but not lease 2, which w1 holds when the coordinator is restored.
+/// The backup is made while cp1 holds the first lease. It is restored while w1 holds the second
+/// lease, so the restored coordinator does not know w1's lease.
 #[tokio::test]
 async fn coordinator_restored_from_its_backup_finishes_the_upgrade() {
     let mut fleet = small_fleet().await;

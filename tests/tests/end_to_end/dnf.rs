@@ -65,7 +65,8 @@ async fn interrupted_dnf_transaction_is_completed() {
     has(&fleet, TO);
 }
 
-/// Checks that the agents also search the repository of a later minor.
+/// Checks that `liftlock versions` lists a release of the next minor version, although the nodes
+/// use the repository of the current one. The nodes must stay unchanged.
 async fn finds_the_next_minor(fleet: &Fleet) {
     run(fleet, &["versions", "-o", "json"]).await.must_contain(&["v1.31.2"]);
     has(fleet, FROM);
@@ -115,7 +116,7 @@ async fn out_of_a_folder(install: fn(&NodeTree, u16) -> anyhow::Result<()>, pack
     put_back(&fleet).await;
 }
 
-/// Makes the dnf of every node report this version of itself.
+/// Makes dnf on every node report `version` as its own version.
 fn say_version(fleet: &Fleet, version: &str) {
     for machine in fleet.cluster.machines() {
         let says = machine.tree.at(DNF_VERSION);

@@ -63,7 +63,7 @@ async fn plan_is_refused_until_the_loss_of_a_manifest_edit_is_accepted() {
 
 // Invariant: HOLD-7
 #[tokio::test]
-async fn node_waits_if_its_upgrade_would_lose_an_edit_that_was_made_during_the_rollout() {
+async fn node_waits_if_its_upgrade_would_overwrite_a_manual_edit_made_during_the_rollout() {
     let fleet = Fleet::start(&Shape::new(3, 2)).await.unwrap();
     let edit = |node: &str, from: &str, to: &str| {
         let manifest = tree(&fleet, node).manifest("kube-scheduler");
@@ -161,7 +161,7 @@ async fn removed_kubeadm_feature_gate_does_not_stop_the_upgrade() {
 
 // Invariant: NODE-7
 #[tokio::test]
-async fn target_that_a_node_cannot_run_is_refused_before_any_change() {
+async fn target_version_that_a_node_cannot_run_is_refused_before_any_change() {
     let fleet = small_fleet().await;
     let refused_by = async |rule: &str, words: &[&str]| {
         let refused = fails(&fleet, 3, &PLAN).await;

@@ -59,7 +59,7 @@ async fn rollout_waits_for_its_window_even_after_a_coordinator_restart() {
 }
 
 #[tokio::test]
-async fn too_short_window_and_unknown_time_zone_are_refused() {
+async fn maintenance_window_is_refused_if_it_is_too_short_or_has_an_unknown_time_zone() {
     let fleet = small_fleet().await;
     let window = |to: &str, zone: &str| {
         document(&format!(
@@ -110,7 +110,7 @@ async fn alert_or_unavailable_prometheus_blocks_the_next_node() {
 
 // Invariant: HOLD-6
 #[tokio::test]
-async fn waiting_rollout_continues_at_once_after_an_edit_opens_its_window() {
+async fn waiting_rollout_continues_at_once_if_its_maintenance_window_is_edited_to_be_open() {
     let fleet = small_fleet().await;
     // Neither window opens or closes during the test.
     let (shut, open) = (document(&window(2)), document(&window(-1)));

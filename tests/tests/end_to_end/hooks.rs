@@ -106,7 +106,7 @@ async fn hook_interrupted_by_a_coordinator_crash_is_called_again() {
 
 // Invariant: HOOK-3
 #[tokio::test]
-async fn hook_of_a_killed_coordinator_is_stopped_before_the_next_call() {
+async fn restarted_coordinator_stops_a_hook_that_still_runs_before_calling_the_hook_again() {
     let mut fleet = small_fleet().await;
     let folder = fleet.folder();
     let script = format!(

@@ -87,7 +87,7 @@ async fn paste(fleet: &Fleet, node: &str, line: &str) -> Output {
 }
 
 #[tokio::test]
-async fn join_command_of_a_node_works_only_on_this_node() {
+async fn join_command_works_only_on_the_node_for_which_it_was_created() {
     let mut fleet = Fleet::without_agents(&Shape::new(1, 1)).await.unwrap();
     let lines =
         run_with(&fleet, &["token", "create", "--nodes-file", "-"], "\u{feff}\"CP1\"\r\nnode/w1\r\n").await;

@@ -91,7 +91,8 @@ async fn coordinator_and_agent_killed_together_continue_the_same_lease() {
     assert_eq!(leases_of(&fleet, "cp1").await.len(), 1);
 }
 
-/// A killed etcdctl does not mean that the snapshot is invalid.
+/// The agent tests a snapshot by restoring it with etcdctl. If etcdctl is killed, the agent must
+/// not conclude that the snapshot is invalid.
 #[tokio::test]
 async fn trial_restore_of_an_etcd_snapshot_runs_again_after_it_was_killed() {
     let fleet = small_fleet().await;
@@ -152,8 +153,9 @@ async fn killed_package_installation_is_repaired_and_runs_again() {
 }
 
 // Invariant: CRASH-1
-/// First the kubelet is stopped while kubeadm waits for it. Later it is killed after Liftlock has
-/// restarted it, so that systemd starts a process that Liftlock does not know yet.
+/// The test kills the kubelet twice. The first time, kubeadm is waiting for the kubelet. The second
+/// time, Liftlock has already restarted the kubelet. systemd then starts a new kubelet process,
+/// which Liftlock does not know yet.
 #[tokio::test]
 async fn upgrade_continues_after_the_kubelet_was_killed_twice() {
     let fleet = small_fleet().await;
@@ -181,8 +183,8 @@ async fn upgrade_continues_after_the_kubelet_was_killed_twice() {
 }
 
 // Invariant: LEASE-2
-/// The old copy of the coordinator's state has lease 1 of cp1, but not lease 2, which w1 has when
-/// the copy is restored.
+/// The coordinator's state is copied while cp1 holds the first lease. The copy is restored while w1
+/// holds the second lease, so the restored coordinator does not know w1's fencing token.
 #[tokio::test]
 async fn coordinator_restored_from_an_old_backup_reuses_no_fencing_token() {
     let mut fleet = small_fleet().await;

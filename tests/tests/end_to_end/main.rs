@@ -345,7 +345,8 @@ fn members(fleet: &Fleet) -> Vec<String> {
     fleet.cluster.etcd.members().into_iter().map(|member| member.name).collect()
 }
 
-/// Waits until a condition holds that the rollout does not report.
+/// Waits until `condition` is true. Use this function for conditions that the rollout's status does
+/// not show.
 async fn see(what: &str, mut condition: impl FnMut() -> bool) {
     let end = tokio::time::Instant::now() + LIMIT;
     while !condition() {

@@ -138,7 +138,7 @@ async fn taint_that_cannot_be_removed_is_reported_and_removed_later() {
 
 // Invariant: NODE-5
 #[tokio::test]
-async fn no_taint_is_left_after_the_agent_that_removes_it_was_killed() {
+async fn taint_is_removed_even_if_the_agent_that_must_remove_it_is_killed() {
     let mut fleet = small_fleet().await;
     let fault = until_w1_is_in_hand(&fleet).await;
     fleet.kill_agent("cp1").unwrap();

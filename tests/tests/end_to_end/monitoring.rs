@@ -60,7 +60,7 @@ async fn all_metrics(webhook: &Webhook) -> [String; 2] {
 }
 
 #[tokio::test]
-async fn every_metric_is_documented_and_the_dashboard_and_alerts_use_no_other() {
+async fn every_metric_is_documented_and_the_dashboard_and_alerts_use_only_existing_metrics() {
     let [coordinator, agent] = all_metrics(&Webhook::start().unwrap()).await;
     coordinator.must_contain(&[
         "liftlock_rollout_phase{phase=\"raised\"} 1.0\n",

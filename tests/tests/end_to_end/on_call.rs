@@ -1,4 +1,4 @@
-//! What operators see when they are woken at night.
+//! Tests the output that an on-call operator needs to understand a problem quickly.
 
 use liftlock_tests::fleet::Fleet;
 use liftlock_tests::standin::cluster::Shape;

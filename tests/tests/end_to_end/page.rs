@@ -72,7 +72,7 @@ async fn operator_can_pause_an_upgrade_on_the_web_page_and_viewer_cannot() {
 }
 
 #[tokio::test]
-async fn report_shows_the_failure_of_a_node_and_its_steps() {
+async fn upgrade_report_shows_the_failure_and_the_steps_of_a_node() {
     let fleet = small_fleet().await;
     fails(&fleet, 3, &["page"]).await.must_contain(&["page-listen", "systemctl restart liftlock"]);
     fails_at_the_drain_of(&fleet, "w1").await;

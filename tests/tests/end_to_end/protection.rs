@@ -10,7 +10,8 @@ use liftlock_tests::standin::fault::{Fault, Point};
 use crate::{Printed, TO, ends, leases_of, node, raised, run, small_fleet, tree, upgrade_until};
 
 const CNI: &str = "/etc/cni/net.d/10-flannel.conflist";
-/// A file that an operator protects with [`RULES`], although packages may write to it.
+/// A file in a folder to which packages may write. An operator protects the file with a rule in
+/// [`RULES`].
 const DATA: &str = "/etc/default/shop/orders";
 const RULES: &str = "/etc/liftlock/protect.d/shop.conf";
 

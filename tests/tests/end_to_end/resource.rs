@@ -142,7 +142,7 @@ async fn upgradeplan_is_applied_once_and_its_conditions_show_the_progress() {
 }
 
 #[tokio::test]
-async fn new_window_in_a_running_upgradeplan_takes_effect_at_once() {
+async fn maintenance_window_added_to_a_running_upgradeplan_takes_effect_at_once() {
     let fleet = start().await;
     let fault = begin(&fleet).await;
     until(&fleet, "autumn", "Reconciling", "True", "Running").await;

@@ -5,7 +5,7 @@ use liftlock_tests::standin::fault::Point;
 use crate::{LIMIT, Printed, TO, pause_at, raised, reached, small_fleet};
 
 #[tokio::test]
-async fn full_screen_view_shows_the_progress_and_can_pause_the_rollout() {
+async fn full_screen_view_shows_the_progress_and_lets_the_operator_pause_the_rollout() {
     let fleet = small_fleet().await;
     let fault = pause_at(&fleet, "cp1", &Point::KubeadmStarted);
     let apply = ["apply", "v1.31.2", "--accept", "api-outage", "--yes"];

@@ -239,7 +239,7 @@ async fn restarted_agent_reads_the_result_of_an_ended_command() {
 }
 
 #[tokio::test]
-async fn starting_agent_removes_only_logs_of_units_that_no_longer_exist() {
+async fn at_startup_the_agent_removes_only_the_logs_of_systemd_units_that_no_longer_exist() {
     let place = Place::new(1, 0).await;
     let (host, tree) = (place.host("cp1"), place.tree("cp1"));
     let folder = place.scratch("cp1");
@@ -355,7 +355,7 @@ async fn silent_or_slow_command_is_stopped_and_reported() {
 }
 
 #[tokio::test]
-async fn command_does_not_replace_a_unit_that_runs_another_command() {
+async fn command_is_refused_if_its_systemd_unit_already_runs_another_command() {
     let place = Place::new(1, 0).await;
     let (host, folder) = (place.host("cp1"), place.scratch("cp1"));
     let said = Said::default();

@@ -82,8 +82,8 @@ impl Sealed {
         self.check(&Step::VerifyProtectedPaths {}).await.unwrap() == Observed::Done
     }
 
-    /// Describes two protected folders of the node without the agent's code. It leaves out what no
-    /// program can set, such as inode numbers.
+    /// Describes the state of two protected folders of the node, independently of the agent's code.
+    /// The description leaves out properties that no program can set, such as inode numbers.
     fn picture(&self) -> BTreeMap<Utf8PathBuf, String> {
         let mut picture = BTreeMap::new();
         for path in ["/etc/cni", "/etc/default/shop"] {
@@ -159,7 +159,7 @@ fn seal_shop(node: &NodeTree) {
 }
 
 #[tokio::test]
-async fn protected_files_keep_changes_that_the_upgrade_cannot_have_made() {
+async fn change_to_a_protected_file_is_kept_if_the_upgrade_cannot_have_caused_it() {
     let node = Sealed::new(|tree| put(&tree.at("/root/notes"), b"before", 0o600)).await;
     fs::write(node.at("/root/notes"), "after").unwrap();
     fs::write(node.at("/root/new"), "").unwrap();
@@ -273,7 +273,7 @@ async fn replaced_file_without_a_backup_copy_is_restored_from_its_other_hard_lin
 }
 
 #[tokio::test]
-async fn protected_folder_of_class_live_may_change_inside_but_not_be_replaced() {
+async fn contents_of_a_folder_with_protection_class_live_may_change_but_the_folder_must_not_be_replaced() {
     let node = Sealed::new(|tree| put(&tree.at("/var/lib/cni/cache/x"), b"1", 0o600)).await;
     fs::remove_dir_all(node.at("/var/lib/cni/cache")).unwrap();
     fs::set_permissions(node.at("/var/lib/cni"), fs::Permissions::from_mode(0o711)).unwrap();

@@ -23,8 +23,9 @@ pub fn image(workload: &Value) -> Option<&str> {
     workload.pointer("/spec/template/spec/containers/0/image")?.as_str()
 }
 
-/// The two objects of an add-on by path, with the fields that the simulation needs
-/// (`tests/fixtures/v1.36/api/daemonset-kube-proxy`).
+/// The `ConfigMap` and the workload of an add-on, each with its path in the API. They have only the
+/// fields that the simulation needs. For a real object, see
+/// `tests/fixtures/v1.36/api/daemonset-kube-proxy`.
 pub fn objects(name: &str, release: Release) -> [(String, Value); 2] {
     let image = release.image(name, release.registry());
     let (kind, label, pods) = if name == "coredns" {

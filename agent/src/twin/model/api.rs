@@ -7,8 +7,8 @@ use serde_json::{Map, Value, json};
 
 use super::patches::merge;
 
-/// The kinds that every API server has: the path of the group and version, plural, kind, and
-/// whether it is namespaced.
+/// The kinds of objects that every API server serves. Each entry has the API path of the kind's
+/// group and version, the plural name, the kind, and whether its objects are namespaced.
 pub const SERVED: [(&str, &str, &str, bool); 5] = [
     ("/api/v1", "configmaps", "ConfigMap", true),
     ("/api/v1", "namespaces", "Namespace", false),
@@ -35,12 +35,13 @@ pub struct Managed {
     pub object: Value,
     /// The configuration that was applied last. Null if another manager created the object.
     pub applied: Value,
-    /// The manager of all other fields of the object, such as `kubectl`. `None` if there is no
-    /// other manager.
+    /// The field manager, such as `kubectl`, that owns the fields which are not in the last applied
+    /// configuration. `None` if there is no such manager.
     pub other: Option<String>,
 }
 
-/// Applies a configuration. Returns the new object, or the conflict in the API server's words.
+/// Applies a configuration to an object, as server-side apply does. Returns the new object. If
+/// fields conflict, returns the error message of the API server.
 pub fn apply(before: Option<&Managed>, configuration: &Value, take_over: bool) -> Result<Managed, String> {
     let Some(before) = before else {
         return Ok(Managed { object: configuration.clone(), applied: configuration.clone(), other: None });

@@ -21,7 +21,7 @@ pub const INSTANCE_CONFIG: &str = "/var/lib/kubelet/instance-config.yaml";
 /// The container runtime's socket.
 pub const CRI_SOCKET: &str = "unix:///run/containerd/containerd.sock";
 
-/// The first lines of the kubelet's configuration. The second one ends with kubeadm's version.
+/// The first line of the kubelet's configuration. The second line ends with kubeadm's version.
 const KUBELET_KIND: &str = "kind: KubeletConfiguration";
 const WRITTEN: &str = "# written by kubeadm ";
 
@@ -40,9 +40,9 @@ pub fn path(component: &str) -> Utf8PathBuf {
 }
 
 /// The manifest of a component on a node. The same input always gives the same text. `members` are
-/// the members that etcd had when the node joined. For `kubeadm init` and `kubeadm upgrade` this is
-/// only the node itself. `configuration` is the `ClusterConfiguration`, whose `extraArgs` replace
-/// kubeadm's own flags.
+/// the members that etcd had when the node joined. For `kubeadm init` and `kubeadm upgrade`,
+/// `members` contains only the node itself. `configuration` is the `ClusterConfiguration`, whose
+/// `extraArgs` replace kubeadm's own flags.
 pub fn render(component: &str, image: &str, node: &Node, members: &[Node], configuration: &str) -> String {
     let configured = extra_args(component, configuration);
     let mut own = flags(component, node, members);
@@ -125,9 +125,9 @@ pub fn registry(image: &str) -> &str {
     image.rsplit_once('/').map_or("", |(registry, _)| registry)
 }
 
-/// The uid of a static pod. It is a hash of the manifest as a kubelet of this minor version reads
-/// it. Each minor knows different fields, and the hash covers all of them
-/// (pkg/kubelet/config/common.go, `applyDefaults`).
+/// The uid that a kubelet of this minor version gives a static pod. The uid is a hash of all pod
+/// fields that the kubelet knows. Each minor version knows different fields, so the same manifest
+/// gets a different uid (pkg/kubelet/config/common.go, `applyDefaults`).
 pub fn pod_uid(manifest: &[u8], minor: u16) -> String {
     let hash = blake3::Hasher::new().update(manifest).update(&minor.to_le_bytes()).finalize();
     hash.to_hex().chars().take(32).collect()

@@ -97,8 +97,8 @@ impl Release {
         self.0.minor >= 27
     }
 
-    /// Whether kubeadm applies its add-ons when it upgrades the last control plane, and not the
-    /// first.
+    /// Whether kubeadm applies its add-ons during the upgrade of the last control plane. Older
+    /// releases apply them during the upgrade of the first control plane.
     pub fn applies_addons_last(self) -> bool {
         self.0.minor >= 28
     }
@@ -120,7 +120,8 @@ impl Release {
         self.0.minor <= 34
     }
 
-    /// The name of the `ConfigMap` with the kubelets' configuration. It has no version since 1.24.
+    /// The name of the `ConfigMap` with the kubelets' configuration. Before 1.24, the name ends
+    /// with the Kubernetes minor version.
     pub fn kubelet_config_map(self) -> String {
         if self.0.minor >= 24 {
             "kubelet-config".to_owned()

@@ -148,7 +148,8 @@ impl Run<'_> {
         ));
     }
 
-    /// Whether an option contains a value, as in `--option=value,other`.
+    /// Whether `value` is in the comma-separated list of a command-line option, as in
+    /// `--option=value,other`.
     fn names(&self, option: &str, value: &str) -> bool {
         let mut given = self.options.iter().filter_map(|given| given.strip_prefix(option)?.strip_prefix('='));
         given.any(|values| values.split(',').any(|one| one == value))
@@ -391,8 +392,8 @@ impl Run<'_> {
         numbers(running) > numbers(&release.image("coredns", ""))
     }
 
-    /// Applies the add-ons, from 1.28 on only if every other control plane has been upgraded
-    /// (`cmd/kubeadm/app/cmd/phases/upgrade/addons.go`).
+    /// Applies kubeadm's add-ons. From 1.28 on, kubeadm skips them until every other control plane
+    /// has been upgraded (`cmd/kubeadm/app/cmd/phases/upgrade/addons.go`).
     fn apply_addons(&mut self, release: Release) -> Result<(), String> {
         let Some(cluster) = &self.state.cluster else { return Ok(()) };
         let image = image("kube-apiserver", release, &self.state.configuration);

@@ -107,7 +107,7 @@ fn only_workers_of_one_pool_and_zone_may_have_leases_at_the_same_time() {
 }
 
 #[test]
-fn no_second_lease_is_allowed_during_a_rollback_or_a_canary_or_control_plane_upgrade() {
+fn second_lease_is_forbidden_during_a_rollback_and_during_the_upgrade_of_a_canary_or_control_plane() {
     let mut forged = Forged::under(bounds());
     assert_eq!(forged.then(1, going_back(2)), []);
     assert_eq!(forged.would(2, leased(3)), [Law::OneLease]);

@@ -56,8 +56,8 @@ pub fn delete(
     Ok(objects.get(&key).unwrap_or(pod))
 }
 
-/// The pod that is to be removed. The uid must match, and a kubelet may only remove pods of its own
-/// node.
+/// Finds the pod that a client wants to evict or delete. Fails if the request names another uid, or
+/// if a kubelet asks for a pod of another node.
 fn own_pod(
     objects: &Objects,
     subject: Option<&Subject>,

@@ -166,7 +166,8 @@ fn percent_decoded(text: &str) -> String {
 }
 
 impl ApiServer {
-    /// The user of a bootstrap token that has not expired.
+    /// The user that the request's bootstrap token authenticates. `None` if the token is missing,
+    /// invalid or expired.
     fn bearer(&self, headers: &HeaderMap) -> Option<Subject> {
         let token = headers.get(http::header::AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ")?;
         let (id, secret) = token.split_once('.')?;

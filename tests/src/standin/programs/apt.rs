@@ -93,8 +93,8 @@ fn lock(call: &Call) -> Result<File> {
     ))
 }
 
-/// Takes the lock of apt's lists or of its archives. apt never waits for these two, whatever the
-/// options are.
+/// Locks the folder with apt's package lists or with its downloaded packages. apt never waits for
+/// these two locks, whatever its options are.
 fn lock_folder(call: &Call, folder: &str) -> Result<File> {
     let path = call.node.at(folder).join("lock");
     let file = File::options().create(true).append(true).open(&path)?;

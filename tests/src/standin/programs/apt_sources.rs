@@ -8,7 +8,8 @@ use super::repositories::{self, SPLIT, offers};
 use super::{Call, err, out};
 use crate::standin::packages::{LISTS, Repository};
 
-/// The path that `option` sets in this call of apt, or else `usual`.
+/// The path that the option `option` has in this call of apt. If the call does not set the option,
+/// returns the default path `usual`.
 fn place(call: &Call, option: &str, usual: &str) -> Utf8PathBuf {
     let named = format!("{option}=");
     let found = call.arguments.iter().find_map(|argument| Some(argument.split_once(&named)?.1));
@@ -57,7 +58,7 @@ pub(super) fn update(call: &Call, otherwise: &str) -> Result<bool> {
     Ok(answered)
 }
 
-/// The packages in apt's lists of its current sources.
+/// The packages that apt knows from the downloaded package lists of its current sources.
 pub(super) fn known(call: &Call) -> Result<Repository> {
     let minors = minors(call)?;
     let looks_elsewhere = call.arguments.iter().any(|argument| argument.contains("Dir::State::Lists="));

@@ -29,8 +29,8 @@ use crate::standin::node::{NodeTree, ROOT_VARIABLE};
 use crate::standin::release::{Release, version_of_package};
 use crate::standin::systemd::UNIT_VARIABLE;
 
-/// If the binary is called by this name, it starts the program that its arguments name. No node has
-/// a program with this name.
+/// If the stand-in binary is called by this name, it acts as a launcher: it starts the program that
+/// its arguments name. The name is not that of any program on a node.
 pub const LAUNCHER: &str = "standin";
 
 /// A call of a program.
@@ -73,9 +73,9 @@ impl Call {
         None
     }
 
-    /// The release that a package contains. If the program was called by its path in an unpacked
-    /// package, this is the release of the unpacked package, and otherwise that of the installed
-    /// one.
+    /// The Kubernetes release of a package. Normally this is the release of the installed package.
+    /// If the running program is in a package that was only unpacked into a folder, it is the
+    /// release of that package.
     fn release(&self, package: &str) -> Result<Release> {
         let beside =
             self.program.parent().and_then(Utf8Path::parent).map(|usr| usr.join("lib/standin").join(package));
@@ -87,7 +87,8 @@ impl Call {
         Ok(Release(version))
     }
 
-    /// Reaches a point at which a test can break the program. A broken program exits with `status`.
+    /// Marks a point at which a test can inject a fault. If the fault makes the program fail, the
+    /// program exits with `status`.
     fn point(&self, at: &Point, status: u8) -> Result<()> {
         point(&self.node, at).map_err(|words| exit(status, words))
     }
@@ -171,9 +172,9 @@ fn run(program: Utf8PathBuf, arguments: Vec<String>) -> Result<()> {
     }
 }
 
-/// Runs another program in place of this one. The other program dies with the process that started
-/// it. If a file reaches its size limit, the program gets an error and is not killed, so that a
-/// test can make a write fail.
+/// Replaces this process with another program (`exec`). The program is killed when its parent dies.
+/// If the program exceeds the limit for file sizes, the write fails and the program is not killed.
+/// Tests use this limit to make a write fail.
 fn become_program(argv: &[String]) -> Result<()> {
     _ = SigSet::from(Signal::SIGXFSZ).thread_block();
     _ = nix::sys::prctl::set_pdeathsig(Signal::SIGKILL);
@@ -184,8 +185,8 @@ fn become_program(argv: &[String]) -> Result<()> {
     Err(error).with_context(|| format!("cannot become {program}"))
 }
 
-/// `ctr`, the client of containerd, with the import of images only. A stand-in archive is a list of
-/// images.
+/// Imitates `ctr`, the client of containerd. Supports only the import of images. In these tests, an
+/// image archive is a file that lists the names of images.
 fn ctr(call: &Call) -> Result<()> {
     let ["--namespace", "k8s.io", "images", "import", archive] = call.arguments()[..] else {
         return Err(exit(1, "ctr: no help topic for this stand-in"));

@@ -51,9 +51,9 @@ pub(super) fn of_file(path: &str) -> Option<(String, String)> {
     Some((field("Package: ")?, field("Version: ")?))
 }
 
-/// The name and version of the package that each word selects. A word is a package file, or a name
-/// with the start of a version, such as `kubeadm=1.31.2`. The error is the first word that selects
-/// no package.
+/// The name and version of the package that each argument of a package manager selects. An argument
+/// is a package file, or a name with the start of a version, such as `kubeadm=1.31.2`. If an
+/// argument selects no package, the first such argument is returned as the error.
 pub(super) fn selected<'a>(
     known: &Repository,
     words: &[&'a str],

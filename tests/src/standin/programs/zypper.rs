@@ -46,7 +46,8 @@ pub(super) fn zypper(call: &Call) -> Result<()> {
     }
 }
 
-/// The folder that `option` sets in this call of zypper, or else `usual`.
+/// The folder that the option `option` has in this call of zypper. If the call does not set the
+/// option, returns the default folder `usual`.
 fn place(call: &Call, option: &str, usual: &str) -> Utf8PathBuf {
     call.value(&[option]).map_or_else(|| call.node.at(usual), Utf8PathBuf::from)
 }
