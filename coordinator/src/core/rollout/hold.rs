@@ -2,7 +2,7 @@
 //!
 //! The rollout continues automatically as soon as the reason no longer exists. Only a node that
 //! never had a lease waits. If a window or a gate closes during a lease, the agent still completes
-//! its work. A failed node can get another lease at any time, and a rollback can always run.
+//! its work. These reasons delay neither the retry of a failed node nor a rollback.
 //!
 //! The reasons are checked in this order, and the first one counts: an upgrade of the agent,
 //! windows, alerts, whether the Node exists, gates, the node's files, the pool's budget, hooks.

@@ -225,7 +225,7 @@ impl Opening {
     }
 }
 
-/// All periods of the next two weeks that have not ended yet, the earliest first.
+/// All periods of the next [`DAYS_AHEAD`] days that have not ended yet, the earliest first.
 pub fn openings(windows: &[Window], now: Timestamp) -> Vec<Opening> {
     let mut all: Vec<Opening> = Vec::new();
     for window in windows {
@@ -249,7 +249,7 @@ pub fn openings(windows: &[Window], now: Timestamp) -> Vec<Opening> {
 /// moment is in. Without windows, the upgrade can start now.
 ///
 /// # Errors
-/// If no window in the next two weeks is long enough.
+/// If no window in the next 16 days is long enough.
 pub fn next_begin(
     windows: &[Window],
     now: Timestamp,

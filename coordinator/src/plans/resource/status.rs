@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The maximum length of a condition's message in characters. A refusal can be longer in a large
+/// A condition's message is cut after this many characters. A refusal can be longer in a large
 /// cluster, because it names every node.
 const LONGEST_MESSAGE: usize = 8192;
 
