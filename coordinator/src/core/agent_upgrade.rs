@@ -44,9 +44,9 @@ pub fn next(agents: &mut [Agent]) -> Option<(&mut Agent, String)> {
     })
 }
 
-/// Why the agent of this node may not be upgraded now; `None` if it may be upgraded. Agents may be
-/// upgraded after the rollout has ended. They may also be upgraded while the rollout is paused or
-/// halted, if no node holds a lease and this node has finished its preparation.
+/// The reason why the agent of this node may not be upgraded now; `None` if it may be upgraded.
+/// Agents may be upgraded after the rollout has ended. They may also be upgraded while the rollout
+/// is paused or halted, if no node holds a lease and this node has finished its preparation.
 pub fn obstacle(rollout: &Rollout, node: &NodeName) -> Option<String> {
     let plan = &rollout.plan.id;
     match rollout.phase() {
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn agent_upgrade_waits_only_for_the_preparation_of_its_own_node() {
+    fn upgrade_of_an_agent_waits_for_the_preparation_of_its_own_node_but_not_of_other_nodes() {
         let nodes = ["w1", "w2"].map(|node| planned(node, Role::Worker, Vec::new()));
         let started = Rollout::start(plan(nodes.into()), "alice".to_owned(), 0);
         let paused = after(&started, &[prepared("w1"), Event::Paused]);

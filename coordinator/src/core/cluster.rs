@@ -15,9 +15,9 @@ pub mod edits;
 
 use edits::{Edit, RewrittenFiles};
 
-/// The time within which every agent connects again after a restart of the coordinator, in seconds.
-/// An agent that is not connected tries again after 10 s at the latest, and each attempt can take
-/// some more seconds.
+/// The longest time that an agent needs to reconnect after a restart of the coordinator, in
+/// seconds. A disconnected agent tries again at least every 10 s, and each attempt can take a few
+/// more seconds.
 pub const BACK_WITHIN_S: u64 = 60;
 
 /// The state of the cluster, as all agents together report it.
@@ -52,7 +52,7 @@ pub struct ControlPlaneReport {
 /// A fact, or the reason why the agent could not find it out.
 pub type Fact<T> = Result<T, String>;
 
-/// The reason that messages show if an agent does not report a fact.
+/// The reason that is shown for a fact that is missing from an agent's report.
 pub(crate) const UNSAID: &str = "the agent does not report this";
 
 /// A fact that the agent did not report.
@@ -65,15 +65,15 @@ pub(crate) fn unsaid<T>() -> Fact<T> {
 pub struct ClusterFindings {
     /// The state of etcd, from its members.
     pub etcd: Fact<Etcd>,
-    /// Deployments and `DaemonSets` of kube-system with fewer ready pods than they ask for, except
-    /// `CoreDNS`.
+    /// The Deployments and `DaemonSets` in kube-system that have fewer ready pods than desired.
+    /// `CoreDNS` is not included.
     pub unready_workloads: Fact<Vec<Workload>>,
     /// Additional arguments that kubeadm-config sets for control plane components.
     pub extra_arguments: Fact<Vec<ExtraArgument>>,
     /// The etcd release that kubeadm-config sets.
     pub etcd_pin: Fact<EtcdPin>,
-    /// Kinds such as `podsecuritypolicies.policy` that a minor of Kubernetes removes permanently,
-    /// each with the number of its stored objects.
+    /// The resource kinds that some Kubernetes minor removes permanently, such as
+    /// `podsecuritypolicies.policy`. Each kind has the number of its stored objects.
     pub stored: Fact<Vec<StoredKind>>,
     /// Whether the API server admits new pods; `None` if the agent does not check this.
     pub admission: Option<Fact<Admission>>,
@@ -85,10 +85,11 @@ pub struct Admission {
     /// Why the API server refuses the Job with which kubeadm checks the cluster; empty if it
     /// accepts the Job.
     pub job_refused: String,
-    /// Whether no node accepts the pod of kubeadm's Job, although some nodes are schedulable.
+    /// Whether the pod of kubeadm's preflight Job can run on no node, although some nodes are
+    /// schedulable.
     pub job_without_node: bool,
-    /// Webhooks that must admit every new pod, even their own pods, and whose pods all run on one
-    /// node.
+    /// The admission webhooks whose pods all run on one node. Only includes webhooks that must
+    /// admit every new pod, even their own pods.
     pub lone_webhooks: Vec<LoneWebhook>,
 }
 
@@ -155,8 +156,8 @@ pub struct EtcdMember {
 pub struct EtcdPin {
     /// The tag that the operator set; empty if kubeadm chooses the release.
     pub image_tag: String,
-    /// The release that Liftlock set temporarily, while it upgrades a node's etcd, and has not
-    /// removed yet.
+    /// The etcd release that Liftlock has set in kubeadm-config for the duration of an etcd
+    /// upgrade. `None` after Liftlock has removed this temporary setting.
     pub replaced_by: Option<EtcdRelease>,
 }
 
@@ -185,7 +186,7 @@ pub struct ExtraArgument {
 pub struct StoredKind {
     /// The plural name with the API group: `podsecuritypolicies.policy`
     pub kind: String,
-    /// At least this many objects of the kind are stored.
+    /// A lower bound for the number of stored objects of this kind.
     pub objects: u32,
 }
 
@@ -252,7 +253,7 @@ impl NodeReport {
             || self.object.as_ref().is_some_and(|object| object.control_plane)
     }
 
-    /// Whether the machine is in no cluster. No plan upgrades such a machine.
+    /// Whether the machine has not joined any cluster. No plan upgrades such a machine.
     pub fn is_fresh(&self) -> bool {
         self.object.is_none() && self.agent.as_ref().is_some_and(|agent| agent.not_joined)
     }
@@ -274,7 +275,7 @@ impl NodeReport {
 pub struct AgentReport {
     /// Whether the agent is connected now.
     pub connected: bool,
-    /// Whether the machine is in no cluster.
+    /// Whether the machine has not joined any cluster.
     pub not_joined: bool,
     /// Whether the node has a kube-apiserver manifest or kubeadm's controller-manager.conf.
     pub control_plane: bool,
@@ -290,10 +291,11 @@ pub struct AgentReport {
     pub drift: Fact<Vec<Drift>>,
     /// Conditions on the node that would make an upgrade fail.
     pub obstacles: Fact<Vec<Obstacle>>,
-    /// How to replace the operating system; `None` if the agent's configuration does not set this.
+    /// The command that replaces the node's operating system; `None` if the agent's configuration
+    /// has no such command.
     pub redeploy: Option<Redeploy>,
-    /// The hooks in the agent's configuration, by name. The value says why the hook cannot run;
-    /// `None` if it can.
+    /// The hooks in the agent's configuration, by name. Each value is the reason why the hook
+    /// cannot run, or `None` if it can run.
     pub hooks: BTreeMap<String, Option<String>>,
     /// Other facts about the node.
     pub findings: NodeFindings,
@@ -306,9 +308,9 @@ impl AgentReport {
         found.map(|one| one.message.as_str())
     }
 
-    /// Names the package repository that the node needs for `version`, which its repositories do
-    /// not offer. Returns `the repository of v1.36` if they offer no release of that minor, and
-    /// otherwise `a repository that offers v1.36.2`.
+    /// Names the package repository that the node must add to get `version`. Returns
+    /// `the repository of v1.36` if the node's repositories offer no release of that minor.
+    /// Otherwise returns `a repository that offers v1.36.2`.
     pub fn missing_repository(&self, version: KubernetesVersion) -> String {
         if self.offered.iter().any(|offered| offered.minor == version.minor) {
             format!("a repository that offers {version}")
@@ -386,7 +388,7 @@ pub struct Setting {
 pub struct ExpiringCertificate {
     /// The file with the certificate: `/etc/kubernetes/pki/ca.crt`
     pub path: String,
-    /// When the certificate expires: `2026-12-24 18:00:00 +00:00`
+    /// The time at which the certificate expires: `2026-12-24 18:00:00 +00:00`
     pub ends: String,
     /// Why an upgrade does not renew the certificate.
     pub why: String,
@@ -399,8 +401,8 @@ pub struct ApiServer {
     pub address: String,
     /// What `/readyz` returns instead of "ok"; empty if the API server is ready.
     pub unready: String,
-    /// API versions that clients have requested since the API server started and that a later
-    /// release no longer serves.
+    /// The deprecated API versions that clients have requested since the API server started. Only
+    /// includes versions that a later release no longer serves.
     pub deprecated: Vec<RequestedApi>,
 }
 
@@ -409,8 +411,8 @@ pub struct ApiServer {
 pub struct RequestedApi {
     /// The group, version and resource: `policy/v1beta1/podsecuritypolicies`
     pub api: String,
-    /// The minor that no longer serves the API version, as the API server reports it; 0 if it
-    /// reports none.
+    /// The first Kubernetes minor that no longer serves this API version, according to the API
+    /// server; 0 if the API server names no minor.
     pub removed_in: u16,
 }
 
@@ -429,7 +431,7 @@ pub enum Addons {
     },
 }
 
-/// How to replace a node's whole operating system.
+/// The command that replaces a node's whole operating system, and whether it can be used now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Redeploy {
     /// The command that replaces the operating system, from the agent's configuration.
@@ -438,10 +440,10 @@ pub struct Redeploy {
     pub refusal: Option<String>,
 }
 
-/// The gate for files that kubeadm overwrites and that an agent cannot read.
+/// The name of the gate that is closed if an agent cannot read a file that kubeadm overwrites.
 pub const UNREADABLE_FILE: &str = "unreadable-file";
 
-/// The gate for disks with too little room for an upgrade.
+/// The name of the gate that is closed if a disk has too little room for an upgrade.
 pub const DISK_SPACE: &str = "disk-space";
 
 /// A problem on a node that must be fixed before any upgrade.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct HistoryRecord {
-    /// When the event was recorded, in milliseconds since the Unix epoch.
+    /// The time at which the event was recorded, in milliseconds since the Unix epoch.
     pub at_ms: u64,
     /// The kind of event.
     pub kind: HistoryKind,

@@ -36,12 +36,13 @@ pub(super) struct Joined<T> {
     pub(super) nodes: Vec<NodeName>,
     /// The message about the first node.
     pub(super) message: String,
-    /// What kind of message this is.
+    /// The kind of the message.
     pub(super) kind: T,
 }
 
 impl<T> Joined<T> {
-    /// Names all nodes except the first: `; the same on w2, w3`. Empty if there are no other nodes.
+    /// The end of the message, which names all nodes except the first: `; the same on w2, w3`.
+    /// Empty if the message is about at most one node.
     pub(super) fn others(&self) -> String {
         let others = listed_if_any(self.nodes.iter().skip(1));
         others.map(|others| format!("; the same on {others}")).unwrap_or_default()
@@ -74,7 +75,7 @@ mod tests {
     use crate::core::fixtures::name;
 
     #[test]
-    fn only_the_number_one_has_a_singular_noun() {
+    fn noun_is_singular_only_after_the_number_1() {
         assert_eq!([0, 1, 2].map(|count| counted(count, "step")), ["0 steps", "1 step", "2 steps"]);
     }
 

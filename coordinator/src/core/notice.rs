@@ -4,8 +4,9 @@
 use liftlock_proto::named;
 use serde::{Deserialize, Serialize};
 
-/// How long after the end of a rollout the coordinator still sends notifications about it, in
-/// milliseconds. This limit matters only if the coordinator did not run for a long time.
+/// The time after the end of a rollout during which the coordinator still sends notifications about
+/// that rollout, in milliseconds. This limit matters only if the coordinator was down for a long
+/// time.
 const OLD_MS: u64 = 24 * 3_600_000;
 
 /// The pause after the first failed attempt to send a notification, in milliseconds. Each further
@@ -24,8 +25,8 @@ named! {
         Halt = "halt",
         /// A rollout has made no progress for some time.
         Blocked = "blocked",
-        /// A rollout waits for a decision of an operator, because its plan asks for this or because
-        /// settings were changed.
+        /// A rollout waits for an operator's decision, either because its plan asks for a decision
+        /// or because settings were changed.
         Decision = "decision",
         /// A rollout has ended.
         End = "end",
@@ -35,8 +36,8 @@ named! {
 /// The facts about the newest rollout that notifications depend on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Situation {
-    /// When the rollout started, in milliseconds since the Unix epoch. No two rollouts start at the
-    /// same time.
+    /// The time at which the rollout started, in milliseconds since the Unix epoch. No two rollouts
+    /// start at the same time.
     pub started_at_ms: u64,
     /// Whether this is the rollout to the first stop of its path. The start of a later stop causes
     /// no notification.
@@ -50,9 +51,9 @@ pub struct Situation {
 pub enum State {
     /// The rollout makes progress, or an operator wants it to wait.
     Runs,
-    /// Something other than an operator blocks the rollout.
+    /// The rollout is blocked, and not because an operator wants it to wait.
     Blocked {
-        /// Since when the rollout is blocked, in milliseconds since the Unix epoch.
+        /// The time since which the rollout has been blocked, in milliseconds since the Unix epoch.
         since_ms: u64,
     },
     /// The rollout has halted.
@@ -61,7 +62,7 @@ pub enum State {
     NeedsDecision,
     /// The rollout has ended, and no other stop follows.
     Ended {
-        /// When the rollout ended, in milliseconds since the Unix epoch.
+        /// The time at which the rollout ended, in milliseconds since the Unix epoch.
         at_ms: u64,
     },
 }
@@ -71,10 +72,11 @@ pub enum State {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Known {
-    /// When the newest known rollout started, in milliseconds since the Unix epoch; 0 if there was
-    /// none.
+    /// The time at which the newest known rollout started, in milliseconds since the Unix epoch; 0
+    /// if there was none.
     started_at_ms: u64,
-    /// The topic of the rollout at the last check; `None` if its state needed no notification.
+    /// The notification topic that matched the rollout's state at the last check; `None` if that
+    /// state needed no notification.
     topic: Option<Topic>,
 }
 
@@ -163,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn rollout_that_ends_before_the_next_check_causes_a_start_and_an_end_notification() {
+    fn start_and_end_notifications_are_both_sent_if_a_rollout_starts_and_ends_between_two_checks() {
         let ended = rollout(5, State::Ended { at_ms: 6 });
         let mut known = Known::from_now_on(None, PATIENCE, 1);
         assert_eq!(known.news(&ended, PATIENCE, 7), [Topic::Start, Topic::End]);
@@ -179,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn no_notification_is_sent_for_the_start_of_a_later_stop_or_for_an_end_long_ago() {
+    fn no_notification_is_sent_when_a_later_stop_starts_or_if_the_rollout_ended_long_ago() {
         let ended = rollout(5, State::Ended { at_ms: 6 });
         assert_eq!(Known::default().news(&ended, PATIENCE, 7 + OLD_MS), []);
         let second = Situation { first_stop: false, ..rollout(5, State::Runs) };

@@ -19,9 +19,9 @@ use liftlock_proto::version::KubernetesVersion;
 pub use self::tools::Tools;
 
 const MANIFESTS: &str = "/etc/kubernetes/manifests";
-/// The title of the first stage in a restore of etcd or of one member. This stage stops no pod. It
-/// provides missing programs, because they are harder to install after the control plane has
-/// stopped.
+/// The title of the first stage in a restore of etcd or of one member. This stage installs missing
+/// programs and stops no pod. It comes first because programs are harder to install after the
+/// control plane has stopped.
 const PREPARE: &str = "prepare etcd's tools";
 /// The manifests of the static pods that need etcd.
 const CLIENTS: [&str; 3] = ["kube-apiserver.yaml", "kube-controller-manager.yaml", "kube-scheduler.yaml"];
@@ -90,7 +90,7 @@ pub struct Snapshot {
     pub path: String,
     /// The etcd revision of the snapshot.
     pub revision: u64,
-    /// When the snapshot was taken: `2026-11-21T15:00:07Z`
+    /// The time at which the snapshot was taken: `2026-11-21T15:00:07Z`
     pub taken_at: String,
     /// Whether the cluster ran without kube-proxy when the snapshot was taken.
     pub without_kube_proxy: bool,
@@ -107,7 +107,7 @@ pub enum Instruction {
     Do(String),
 }
 
-/// When to stop repeating a command.
+/// The condition that ends the repetition of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Until {
     /// The command succeeds.
@@ -132,7 +132,7 @@ pub struct Stage {
 pub enum Loss {
     /// Nothing was written after the snapshot.
     Nothing,
-    /// This number of revisions was written after the snapshot.
+    /// The restore loses this number of revisions, which were written after the snapshot.
     Revisions(u64),
     /// The running etcd has a lower revision than the snapshot, so the two do not have the same
     /// history.
@@ -231,12 +231,12 @@ impl Situation {
     }
 
     /// The command that updates kubeadm's objects to the version that the nodes run. A snapshot
-    /// from before the last upgrade contains kubeadm-config, kube-proxy and the kubelets'
-    /// configuration of the earlier version. Without this command, kubeadm, Liftlock and operators
-    /// would rely on these outdated objects.
+    /// from before the last upgrade has the earlier version of kubeadm-config, of kube-proxy and of
+    /// the kubelets' configuration. Without this command, kubeadm, Liftlock and operators would
+    /// rely on these outdated objects.
     ///
-    /// The command does not touch the manifests. They belong to the present version and have the
-    /// operators' settings.
+    /// The command does not touch the static pod manifests, because they already have the present
+    /// version and contain the operators' settings.
     fn again(&self, member: &Member, snapshot: &Snapshot) -> Instruction {
         let Some(version) = member.control_plane else {
             let what = "run `kubeadm upgrade apply VERSION --force` with the version that the nodes run";
@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn restore_ignores_the_same_preflight_errors_as_the_plan_and_adds_no_kube_proxy_if_there_was_none() {
+    fn restore_ignores_the_same_preflight_errors_as_the_plan_and_does_not_add_a_missing_kube_proxy() {
         let mut situation = situation(1, &[]);
         situation.ignore_preflight_errors = owned(&["SystemVerification"]);
         let lines_at_1_30 = restored(&situation);
@@ -475,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn etcd_member_needs_no_snapshot_if_the_other_members_have_a_quorum() {
+    fn broken_etcd_member_can_be_replaced_without_a_snapshot_if_the_others_have_a_quorum() {
         for (members, healthy, node, expected) in [
             (3, &[1, 2][..], "cp3", true),
             (3, &[1, 2, 3], "cp3", true),
@@ -549,7 +549,7 @@ mod tests {
     }
 
     #[test]
-    fn initial_cluster_flag_of_a_replaced_etcd_member_also_lists_the_unhealthy_members() {
+    fn initial_cluster_flag_for_a_replaced_etcd_member_includes_the_unhealthy_members() {
         let lines = replaced(&situation(5, &[2, 3, 4]), "cp1");
         let start = line(&lines, "sed --in-place");
         assert!(start.contains(",cp5=https://10.0.0.5:2380,cp1=https://10.0.0.1:2380"), "{start}");
@@ -570,7 +570,7 @@ mod tests {
     }
 
     #[test]
-    fn restore_uses_bump_revision_only_if_every_nodes_etcd_tools_support_it() {
+    fn restore_uses_the_bump_revision_flag_only_if_the_etcd_tools_on_all_nodes_support_it() {
         let mut situation = situation(3, &[]);
         let flags = "--bump-revision=1000000000 --mark-compacted";
         let of_restores = |situation: &Situation| {

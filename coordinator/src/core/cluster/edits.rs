@@ -27,7 +27,7 @@ pub struct Edit {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fate {
-    /// A kubeadm patch writes the setting again.
+    /// The upgrade keeps the setting, because a kubeadm patch writes it again.
     Kept,
     /// The cluster's own configuration has another value, which replaces the operator's value.
     Replaced,
@@ -102,9 +102,8 @@ pub struct RewrittenFile {
 
 impl RewrittenFile {
     /// The settings that an operator has changed since the report `earlier` and that the upgrade
-    /// does not keep. The list is empty if the file itself has not changed. A change of the
-    /// cluster's configuration can make the upgrade lose more settings of an unchanged file, but
-    /// these settings do not count.
+    /// would lose. Returns none if the file itself is unchanged. So a setting does not count if it
+    /// is lost only because the cluster's configuration has changed.
     pub fn lost_since(&self, earlier: Option<&Self>) -> Vec<&str> {
         let is_same = |earlier: &Self| !self.sha256.is_empty() && self.sha256 == earlier.sha256;
         if earlier.is_some_and(is_same) {

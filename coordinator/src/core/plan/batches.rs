@@ -32,8 +32,8 @@ pub fn batches(plan: &Plan) -> Vec<&[PlannedNode]> {
     batches
 }
 
-/// For each pool with canaries, the first node after the canaries, and the soak time before this
-/// node in milliseconds. No node is upgraded during the soak time.
+/// The first node after the canaries of each pool, with the soak time in milliseconds. The soak
+/// time is the wait between the canaries and this node. No node is upgraded during this wait.
 pub fn soaks(plan: &Plan) -> impl Iterator<Item = (&PlannedNode, u64)> {
     plan.pools.iter().filter_map(move |pool| {
         let canary = pool.canary?;

@@ -24,7 +24,7 @@ pub fn on_blocked(policy: &Policy, pool: Option<OnBlocked>, node: &Candidate<'_>
     named.map(|named| named.on_blocked).or_else(annotated).or(pool).unwrap_or(policy.on_blocked)
 }
 
-/// Writes into a node's steps what happens if its drain is blocked.
+/// Sets, in a node's steps, what the agent does if the drain is blocked.
 pub fn decided(mut steps: Vec<Step>, word: OnBlocked) -> Vec<Step> {
     for step in &mut steps {
         if let Step::Drain { on_blocked, .. } = step {
@@ -34,7 +34,7 @@ pub fn decided(mut steps: Vec<Step>, word: OnBlocked) -> Vec<Step> {
     steps
 }
 
-/// Reads from a node's steps what happens if its drain is blocked.
+/// Reads from a node's steps what the agent does if the drain is blocked.
 pub fn decided_for(node: &PlannedNode) -> OnBlocked {
     let word = node.steps.iter().find_map(|step| match step {
         Step::Drain { on_blocked, .. } => Some(*on_blocked),

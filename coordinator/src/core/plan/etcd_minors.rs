@@ -23,13 +23,14 @@ pub struct EtcdMinor {
     comes_with: u16,
     /// Before the upgrade to this minor, every member must have run this release or a later one.
     pub wants: EtcdRelease,
-    /// What happens if a member has run only older releases. Error messages contain this text.
+    /// The damage that occurs if a member is upgraded to this minor from a release that is too old.
+    /// Error messages contain this text.
     pub otherwise: &'static str,
     /// The release that Liftlock installs first if a member is too old. Kubernetes' own registry
     /// has an image of this release.
     pub before: EtcdRelease,
-    /// The first Kubernetes minor whose kubeadm needs this minor of etcd. That kubeadm starts etcd
-    /// with a flag that earlier minors of etcd refuse.
+    /// The first Kubernetes minor whose kubeadm needs this minor of etcd. From that Kubernetes
+    /// minor on, kubeadm starts etcd with a flag that older etcd minors refuse.
     needed_from: Option<u16>,
 }
 
@@ -59,13 +60,13 @@ static MINORS: [EtcdMinor; 2] = [
 ];
 
 impl EtcdMinor {
-    /// The newest minor in the table `MINORS` that came with this version of Kubernetes or with an
-    /// earlier one; `None` if there is no such minor.
+    /// The newest etcd minor in `MINORS` that kubeadm of this version, or of an earlier version,
+    /// installs; `None` if there is no such minor.
     pub fn of(version: KubernetesVersion) -> Option<&'static Self> {
         MINORS.iter().rev().find(|minor| minor.comes_with <= version.minor)
     }
 
-    /// The first minor in the table `MINORS` that is newer than this release.
+    /// The first etcd minor in `MINORS` that is newer than this etcd release.
     pub fn after(release: EtcdRelease) -> Option<&'static Self> {
         MINORS.iter().find(|minor| release < minor.first)
     }
@@ -84,9 +85,9 @@ impl EtcdMinor {
     }
 }
 
-/// Finds out whether an upgrade to this version installs a minor of etcd for which some members are
-/// too old. Returns this minor and these members. Returns `None` if no member is too old, or if the
-/// operator pins etcd to a release before this minor.
+/// Checks whether some etcd members are too old for the etcd minor that an upgrade to this version
+/// installs. If so, returns that minor and those members. Returns `None` if no member is too old,
+/// or if the operator pins etcd to an older minor.
 pub fn too_early(
     cluster: &ControlPlaneReport,
     target: KubernetesVersion,
@@ -99,9 +100,9 @@ pub fn too_early(
     (!too_old.is_empty()).then_some((minor, too_old))
 }
 
-/// The release to which etcd must be upgraded before the cluster is upgraded to `target`. Returns a
-/// release if some members are too old for the etcd of `target`, or if an earlier upgrade of etcd
-/// is incomplete.
+/// The release to which etcd must be upgraded before the cluster is upgraded to `target`. Such an
+/// upgrade is needed if some members are too old for the etcd of `target`, or if an earlier upgrade
+/// of etcd is incomplete. Otherwise returns `None`.
 pub fn due(
     cluster: &ControlPlaneReport,
     target: KubernetesVersion,
@@ -145,8 +146,8 @@ pub fn upgrade(cluster: &mut ControlPlaneReport, release: EtcdRelease) {
     }
 }
 
-/// The etcd release that runs after an upgrade to this version of Kubernetes. The real release can
-/// be later, because patch releases of Kubernetes can bring a newer etcd.
+/// The etcd release that is predicted to run after an upgrade to this version of Kubernetes. The
+/// real release can be newer, because patch releases of Kubernetes can bring a newer etcd.
 pub fn brought_by(cluster: &ControlPlaneReport, version: KubernetesVersion) -> Option<EtcdRelease> {
     pinned(cluster).or_else(|| minors().of(version.minor)?.images.etcd.parse().ok())
 }

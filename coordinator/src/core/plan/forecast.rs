@@ -48,14 +48,14 @@ pub struct Workloads {
     pub machines: BTreeMap<NodeName, Machine>,
 }
 
-/// The resources that a Node has for pods that a drain moves.
+/// The resources that a Node offers to pods that are evicted from other nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Room {
-    /// The CPU for pods that a drain moves, in thousandths of a CPU: the allocatable CPU minus the
-    /// requests of all other pods.
+    /// The CPU that is available for evicted pods, in thousandths of a CPU: the allocatable CPU
+    /// minus the requests of the pods that no drain moves.
     pub cpu_m: u64,
-    /// The memory for pods that a drain moves, in bytes: the allocatable memory minus the requests
-    /// of all other pods.
+    /// The memory that is available for evicted pods, in bytes: the allocatable memory minus the
+    /// requests of the pods that no drain moves.
     pub memory_bytes: u64,
     /// The number of pods that a drain can move to the node: the maximum number of pods on the node
     /// minus the pods that no drain moves.
@@ -64,7 +64,8 @@ pub struct Room {
     pub schedulable: bool,
     /// The node's labels: `disk=ssd`
     pub labels: BTreeSet<String>,
-    /// The node's taints that keep pods away. Each distinct taint in the cluster has a number.
+    /// The node's taints that keep pods away. Each taint is identified by a number that is unique
+    /// in the cluster.
     pub taints: BTreeSet<u32>,
     /// The resource requests of the node's pods that no drain moves.
     pub unmoved: Requests,
@@ -118,10 +119,11 @@ pub struct PodGroup {
     pub empty_dir: bool,
     /// The labels that a node must have so that the pods can run there: `disk=ssd`
     pub node_labels: Vec<String>,
-    /// The only nodes on which the pods can run; `None` if neither a local volume nor a rule for
-    /// node names limits the choice.
+    /// The only nodes on which the pods can run, because of a local volume or a rule that names
+    /// nodes. `None` if the pods have no such limit.
     pub only_on: Option<BTreeSet<NodeName>>,
-    /// The numbers of the taints that the pods tolerate, as in [`Room::taints`].
+    /// The taints that the pods tolerate. Each taint is identified by a number, as in
+    /// [`Room::taints`].
     pub tolerates: BTreeSet<u32>,
     /// The budgets that apply to the pods, by their positions in [`Workloads::budgets`].
     pub budgets: Vec<usize>,
@@ -165,7 +167,8 @@ pub enum What {
     Blocked {
         /// What the agent does when the drain's time limit is reached.
         on_blocked: OnBlocked,
-        /// The blocked pods' budgets during the drain. The API never evicts a pod with two budgets.
+        /// The `PodDisruptionBudget`s that apply to the blocked pods, in their state during the
+        /// drain. The API server never evicts a pod to which two budgets apply.
         budgets: Vec<Budget>,
     },
     /// The drain refuses to start.
@@ -186,12 +189,12 @@ pub enum What {
     },
 }
 
-/// What the plan's policy does not allow a drain to do.
+/// An action that the plan's policy forbids during a drain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Forbidden {
-    /// The drain must not delete a pod that nothing would start again.
+    /// The policy forbids the drain to delete a pod that no controller would start again.
     Unmanaged,
-    /// The drain must not delete the data of a volume.
+    /// The policy forbids the drain to delete the data of an `emptyDir` volume.
     EmptyDir,
 }
 
@@ -202,7 +205,8 @@ pub enum Cause {
     OneReplica,
     /// All ready pods of the workload are on the drained node and are evicted together.
     AllOnOneNode,
-    /// The workload is a Job. An evicted pod loses its progress, wherever the Job's other pods run.
+    /// The workload is a Job. An evicted pod of a Job loses its progress, even if the Job has pods
+    /// on other nodes.
     Interrupted,
     /// Nothing starts the pod again.
     NoController,
@@ -214,8 +218,8 @@ pub enum Lack {
     /// No other node is suitable. A suitable node is schedulable, has the required labels, and has
     /// only taints that the pod tolerates.
     Node,
-    /// A volume or a rule binds the pods to certain nodes. Apart from the drained node, none of
-    /// these nodes is schedulable.
+    /// A volume or a scheduling rule binds the pods to certain nodes, and none of these nodes can
+    /// take them: each is either the drained node or not schedulable.
     Bound,
     /// Two pods of the workload must not run on the same node, and every suitable node already has
     /// one.

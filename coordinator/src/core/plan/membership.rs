@@ -12,8 +12,8 @@ use liftlock_proto::strategy::Part;
 
 use crate::core::lists::listed;
 
-/// The nodes that join and leave in one plan, each list in the order in which the nodes get their
-/// leases.
+/// The nodes that join and leave the cluster in one plan. Each list is in the order in which its
+/// nodes get their leases.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Membership {
     /// The machines that join.
@@ -53,12 +53,12 @@ impl Membership {
         any.then_some(membership)
     }
 
-    /// Whether the node joins, is emptied or leaves.
+    /// Whether the plan adds this node to the cluster, moves all pods off it, or removes it.
     pub fn names(&self, node: &NodeName) -> bool {
         self.joins.contains(node) || self.goes(node)
     }
 
-    /// Whether the node is emptied or leaves.
+    /// Whether the plan moves all pods off this node or removes the node from the cluster.
     pub fn goes(&self, node: &NodeName) -> bool {
         self.empties.contains(node) || self.leaves.contains(node)
     }

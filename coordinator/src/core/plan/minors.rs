@@ -35,8 +35,8 @@ pub struct Minor {
     /// The flags, APIs and other features that the previous minor still had and this minor lacks.
     #[serde(default)]
     pub removed: Vec<Removal>,
-    /// Kinds of features, such as kubelet flags, from which this minor removes nothing, with the
-    /// sources that show this.
+    /// The kinds of features of which this minor removes none, for example kubelet flags. Each
+    /// entry names its source.
     #[serde(default, rename = "nothing-removed")]
     pub nothing_removed: Vec<NothingRemoved>,
     /// Values of flags that this minor refuses, although the previous minor accepted them.
@@ -47,7 +47,8 @@ pub struct Minor {
     pub requires: Vec<Requirement>,
 }
 
-/// What the table does not cover, because it was written before the minor was released.
+/// Describes what minors.toml does not know about a minor, because the entry was written before the
+/// minor was released.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Unread {
@@ -77,7 +78,7 @@ pub struct Images {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Removal {
-    /// What the names stand for, such as kubelet flags.
+    /// The kind of feature that was removed, such as kubelet flags.
     pub what: Removed,
     /// The names: flags with their dashes, APIs as `group/version/resource`, kinds as
     /// `resource.group`.
@@ -89,13 +90,13 @@ pub struct Removal {
     pub source: String,
 }
 
-/// Kinds of features, such as kubelet flags, from which a minor removed nothing.
+/// Records that a minor removed no features of certain kinds, for example no kubelet flags.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NothingRemoved {
     /// The kinds of features from which the minor removed nothing.
     pub what: Vec<Removed>,
-    /// The source in which removals were looked for.
+    /// The source that was searched for removals.
     pub source: String,
 }
 
@@ -107,7 +108,8 @@ pub struct RefusedValue {
     pub component: String,
     /// The flags with their dashes.
     pub flags: Vec<String>,
-    /// The accepted values. With any other value the component does not start.
+    /// The only values that the flags still accept. With any other value the component does not
+    /// start.
     pub but: Vec<String>,
     /// The source that shows which values are accepted.
     pub source: String,
@@ -134,8 +136,8 @@ pub enum Removed {
     /// An API version that the API server no longer serves. Stored objects are available in a later
     /// version.
     Api,
-    /// A kind whose stored objects can no longer be reached, because the API server serves no
-    /// version that can read them.
+    /// A resource kind whose stored objects become unreachable, because the API server no longer
+    /// serves any version of this kind.
     Kind,
 }
 
@@ -189,7 +191,7 @@ impl Minors {
         self.rows.iter().find(|row| row.minor == minor)
     }
 
-    /// The first minor with a requirement for which `what` returns true.
+    /// The first minor that has a requirement that matches the predicate `what`.
     pub fn first_to_require(&self, what: fn(&Requirement) -> bool) -> Option<u16> {
         self.rows.iter().find(|row| row.requires.iter().any(what)).map(|row| row.minor)
     }
@@ -200,7 +202,8 @@ impl Minors {
         self.rows.iter().filter(move |row| from < row.minor && row.minor <= to)
     }
 
-    /// The removals of one kind in the minors that an upgrade enters, each with its minor.
+    /// The removals of the kind `what` in all minors after `from`, up to and including `to`. Each
+    /// removal is returned with its minor.
     pub fn removed(&self, from: u16, to: u16, what: Removed) -> impl Iterator<Item = (u16, &Removal)> {
         let entered = self.entered(from, to);
         entered
@@ -208,8 +211,8 @@ impl Minors {
             .filter(move |(_, removal)| removal.what == what)
     }
 
-    /// The first minor that an upgrade enters and that removes the flag or other feature `name`,
-    /// with the table's entry for the removal.
+    /// Finds the first minor after `from`, up to `to`, that removes the flag or other feature
+    /// `name`. Returns this minor and its entry about the removal.
     pub fn removal(&self, from: u16, to: u16, what: Removed, name: &str) -> Option<(u16, &Removal)> {
         self.removed(from, to, what).find(|(_, removal)| removal.names.iter().any(|removed| removed == name))
     }
@@ -230,8 +233,8 @@ mod tests {
 
     use super::*;
 
-    /// The first minor whose removals the tests compare with those of the minors before and after
-    /// it.
+    /// From this minor on, the tests compare the removals of each minor with the removals of the
+    /// two adjacent minors.
     const FIRST_COMPARED: u16 = 31;
 
     fn read() -> Minors {
@@ -245,11 +248,11 @@ mod tests {
         assert_eq!(minors, (19..=38).collect::<Vec<u16>>());
     }
 
-    /// Finds minors whose changes were probably never checked. For example, the previous and the
-    /// next minor both remove kubelet flags, but the table says nothing about the kubelet flags of
-    /// the minor in between.
+    /// Finds minors whose entry in minors.toml was probably never checked. For example, the
+    /// previous and the next minor both remove kubelet flags, but the entry of the minor in between
+    /// says nothing about kubelet flags.
     #[test]
-    fn minor_has_an_entry_for_each_kind_of_feature_that_both_adjacent_minors_remove() {
+    fn minor_has_an_entry_about_a_kind_of_feature_if_both_adjacent_minors_remove_such_features() {
         let table = read();
         let removes = |minor: &Minor, what| minor.removed.iter().any(|removal| removal.what == what);
         for row in table.rows.iter().filter(|row| row.minor >= FIRST_COMPARED) {

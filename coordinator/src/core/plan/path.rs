@@ -188,11 +188,13 @@ pub fn make_etcd_stop(
     }
 }
 
-/// Every gate with its worst verdict and its findings at all stops on the way to a target.
+/// Returns every gate with its worst verdict and its findings, over all stops on the way to a
+/// target.
 ///
-/// Every gate that makes [`make_path`] refuse the path is closed in the result. The result can have
-/// more closed gates if a stop is impossible, for example because its release is not available.
-/// `make_path` then reports only this reason, but this function also checks the gates at that stop.
+/// If a gate makes [`make_path`] refuse the path, that gate is closed in the result. The result can
+/// have more closed gates than `make_path` reports. This happens if a stop is impossible, for
+/// example because its release is not available: `make_path` reports only that reason, but this
+/// function also checks the gates at that stop.
 ///
 /// If `make_path` refuses the path before it checks a gate, the gate can have the verdict `Unknown`
 /// and no findings. This happens, for example, if no control plane has reported.
@@ -237,9 +239,11 @@ pub fn gates_on_the_way(
     gates::all().map(on_the_way).collect()
 }
 
-/// The workers that keep their version at this stop. If other machines replace the workers later,
-/// these are all workers. Otherwise, if the policy lets workers skip stops, they are the workers
-/// whose kubelets are not too old for the next stop (`after`).
+/// The workers that keep their version at this stop.
+///
+/// - If other machines replace the workers later, all workers keep their version.
+/// - If the policy lets workers skip stops, a worker keeps its version unless its kubelet
+///   would be too old for the next stop (`after`).
 fn spared(report: &ClusterReport, after: Option<KubernetesVersion>, policy: &Policy) -> BTreeSet<NodeName> {
     if strategy::replaces_workers(policy) {
         return surge::workers(report);
@@ -276,9 +280,9 @@ impl Approach<'_> {
         if self.number == 1 { situation } else { situation.ahead() }
     }
 
-    /// If this stop is impossible, returns the situation for an upgrade directly to the path's
-    /// target. Only the gate `unknown-minor` can be checked in this situation, because only this
-    /// gate does not depend on the stops in between.
+    /// Returns the input with which gates check an upgrade directly to the path's target. Returns
+    /// `None` unless this stop is impossible. Only the gate `unknown-minor` can use this input,
+    /// because all other gates depend on the stops in between.
     fn beyond(&self, target: KubernetesVersion) -> Option<Situation<'_>> {
         self.missing.as_ref().map(|_| Situation::new(&self.report, target))
     }
@@ -353,8 +357,8 @@ fn approaches<'a>(
 /// A stop of a path, before its exact version is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Halt {
-    /// A fixed version: the target, a version that the catalogue requires, or the control plane's
-    /// present version if some nodes do not run it yet.
+    /// A stop at a fixed version. This is the target, or a version that the catalogue requires. It
+    /// can also be the control plane's present version, if some nodes do not run that version yet.
     At(KubernetesVersion),
     /// The newest approved release of this minor that is available for every node.
     Within(KubernetesVersion),
@@ -492,8 +496,8 @@ fn not_offered(offers: &[Offer<'_>], minor: KubernetesVersion) -> String {
     )
 }
 
-/// Why a path cannot stop at any of these releases of a minor: every node can get them, but the
-/// catalogue approves none of them.
+/// Explains why a path cannot stop at any of these releases of a minor. The releases are available
+/// on every node, but the catalogue approves none of them.
 fn not_approved(
     for_all: &BTreeSet<KubernetesVersion>,
     catalogue: &Catalogue,

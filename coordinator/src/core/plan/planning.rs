@@ -243,7 +243,8 @@ fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     refusals
 }
 
-/// Refusals for names in `policy.accepted` that are no gates, or gates that no operator can accept.
+/// Refuses each name in `policy.accepted` that is not a gate, or that is a gate whose findings
+/// cannot be accepted.
 pub fn unknown_consents(policy: &Policy) -> impl Iterator<Item = Refusal> {
     let consents: Vec<&str> = gates::consents().collect();
     let is_known = |name: &str| consents.iter().any(|gate| gate.eq_ignore_ascii_case(name));
@@ -284,8 +285,9 @@ fn version_rules(cluster: &ControlPlaneReport, situation: &Situation<'_>) -> Vec
     refusals
 }
 
-/// The version that the plan starts from: the lowest version of the cluster and its kubelets.
-/// Workers count only if no control plane is upgraded, because a worker may be far behind.
+/// The version that the plan starts from: the lowest version of the cluster and its kubelets. If
+/// the plan upgrades a control plane, the workers' kubelets are ignored, because a worker may be
+/// far behind.
 fn lowest_version(
     situation: &Situation<'_>,
     cluster: &ControlPlaneReport,

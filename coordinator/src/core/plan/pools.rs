@@ -54,8 +54,8 @@ pub(super) struct Rank<'a> {
     worker: bool,
     runs_the_coordinator: bool,
     pool: usize,
-    /// Whether the worker has no zone, and the name of its zone. Workers without a zone come after
-    /// the other workers of their pool.
+    /// The sort key for the worker's zone: a flag that is true if the worker has no zone, and the
+    /// zone's name. So workers without a zone come last in their pool.
     zone: (bool, Option<&'a str>),
     name: &'a NodeName,
 }
@@ -118,7 +118,8 @@ impl<'a> Arrangement<'a> {
     }
 }
 
-/// Makes a pool of the plan. If the pool lacks a setting, it gets the setting for all workers.
+/// Creates the plan's entry for a pool. If the pool does not set `maxUnavailable` or canaries, the
+/// setting for all workers applies.
 fn planned(workers: &Workers, pool: Option<&Pool>, name: &str, size: usize) -> PlannedPool {
     let share = pool.and_then(|pool| pool.max_unavailable).or(workers.max_unavailable);
     let canary = pool.and_then(|pool| pool.canary).or(workers.canary);
@@ -165,7 +166,7 @@ impl<'a> Selectors<'a> {
     }
 }
 
-/// Refusals for settings of workers and pools that are invalid in every cluster.
+/// Refuses worker and pool settings that are invalid regardless of the cluster.
 pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     let workers = &policy.workers;
     let mut refusals = Vec::new();

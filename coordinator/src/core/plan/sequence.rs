@@ -14,8 +14,8 @@ pub const API_OUTAGE: &str = "api-outage";
 /// it.
 pub const DRAIN_ONLY_NODE: &str = "drain-only-node";
 
-/// The steps before a node gets its lease. All nodes run them at the same time, and they do not
-/// disturb the node.
+/// The steps that prepare a node before it gets its lease. All nodes run these steps at the same
+/// time. The steps do not disturb a node.
 pub fn prepare(role: Role, version: KubernetesVersion) -> Vec<Step> {
     vec![
         Step::RefreshPackages {},
@@ -25,10 +25,12 @@ pub fn prepare(role: Role, version: KubernetesVersion) -> Vec<Step> {
     ]
 }
 
-/// Adds the step that switches to the package repository of the version's minor. Only nodes with
-/// one repository for each minor need this. The step comes right before the first package is
-/// installed. So a rollback switches back only after it has restored all packages. If no step
-/// installs a package, nothing is added.
+/// Adds the step that switches the node to the package repository of the version's minor. Only
+/// nodes with a separate repository for each minor need this step. If no step installs a package,
+/// nothing is added.
+///
+/// The step comes right before the first package is installed. A rollback undoes steps in reverse
+/// order, so it restores all packages before it switches the repository back.
 pub fn with_switched_repository(mut steps: Vec<Step>, version: KubernetesVersion) -> Vec<Step> {
     if let Some(first) = steps.iter().position(|step| matches!(step, Step::InstallKubeadm { .. })) {
         steps.insert(first, Step::SwitchRepository { version });
@@ -37,7 +39,7 @@ pub fn with_switched_repository(mut steps: Vec<Step>, version: KubernetesVersion
 }
 
 /// Removes the steps that check and back up etcd. A cluster with an external etcd does not need
-/// them: the upgrade stops no etcd member, and the operator of this etcd backs it up.
+/// them: the upgrade stops no etcd member, and whoever runs the external etcd makes its backups.
 pub fn without_etcd(mut steps: Vec<Step>) -> Vec<Step> {
     steps.retain(|step| !matches!(step, Step::EtcdQuorumGate { .. } | Step::EtcdSnapshot {}));
     steps
@@ -110,7 +112,8 @@ fn drain(policy: &Policy) -> Step {
     }
 }
 
-/// The steps before a control plane gets the lease under which only its etcd is upgraded.
+/// The steps that prepare a control plane for an upgrade of etcd alone. They run before the node
+/// gets its lease.
 pub fn prepare_etcd(role: Role, version: KubernetesVersion, release: EtcdRelease) -> Vec<Step> {
     vec![Step::PullEtcdImage { version, release }, Step::MeasureSpace { role }]
 }
@@ -134,8 +137,9 @@ pub fn upgrade_etcd(
     ]
 }
 
-/// The steps before a machine gets the lease under which it joins. kubeadm pulls the images during
-/// the join, because the machine cannot know earlier which ones it needs.
+/// The steps that prepare a machine before it gets the lease to join the cluster. They pull no
+/// images, because the machine does not know yet which images it needs. kubeadm pulls them during
+/// the join.
 pub fn prepare_to_join(version: KubernetesVersion) -> Vec<Step> {
     vec![Step::RefreshPackages {}, Step::FetchPackages { version }, Step::MeasureSpace { role: Role::Worker }]
 }
@@ -170,9 +174,9 @@ pub fn leave(role: Role, policy: &Policy) -> Vec<Step> {
     steps
 }
 
-/// The steps of a machine that joined and leaves again because its plan is rolled back. No backup
-/// is needed: the machine was backed up before it joined, and the cluster still has all of its
-/// earlier nodes.
+/// The steps that remove a newly joined machine from the cluster when its plan is rolled back. They
+/// include no backup: the machine was backed up before it joined, and the cluster still has all of
+/// its earlier nodes.
 pub fn leave_again(role: Role, policy: &Policy) -> Vec<Step> {
     vec![drain(policy), Step::KubeadmReset { role }]
 }
@@ -182,15 +186,18 @@ pub fn empty(policy: &Policy) -> Vec<Step> {
     vec![Step::BackUpNode { role: Role::Worker }, drain(policy)]
 }
 
-/// The steps with which a control plane backs up etcd and itself before machines join.
+/// The steps that take a snapshot of etcd and back up a control plane, before new machines join the
+/// cluster.
 pub fn keep_a_snapshot() -> Vec<Step> {
     vec![Step::EtcdSnapshot {}, Step::BackUpNode { role: Role::ControlPlane }]
 }
 
-/// The steps with which a control plane removes the Nodes of `leavers`, the machines that have left
-/// the cluster. Control planes leave one at a time, and for a control plane the steps also remove
-/// its etcd member. If that control plane could not back itself up before it left (`answered` is
-/// false), the steps take a snapshot of etcd first.
+/// The steps that delete the Nodes of `leavers`, the machines that have left the cluster. A
+/// remaining control plane runs these steps.
+///
+/// Control planes leave one at a time. If a control plane has left, the steps also remove its etcd
+/// member. `answered` is false if that control plane could not back itself up before it left. Then
+/// the steps take a snapshot of etcd first.
 pub fn end_memberships(leavers: &[NodeName], role: Role, answered: bool) -> Vec<Step> {
     let Some((node, also)) = leavers.split_first() else { return Vec::new() };
     let mut steps = Vec::new();

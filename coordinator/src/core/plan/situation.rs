@@ -25,8 +25,8 @@ pub struct Candidate<'a> {
     pub name: &'a NodeName,
     /// Whether the node keeps its version.
     pub spared: bool,
-    /// Whether the rollout itself may have made the node unavailable. Then its state closes no
-    /// gate.
+    /// Whether the rollout itself may have made the node unavailable. If so, the gates ignore the
+    /// state of this node.
     pub excused: bool,
     node: &'a NodeReport,
 }
@@ -52,7 +52,8 @@ impl<'a> Situation<'a> {
         self
     }
 
-    /// Marks these nodes as excused, because the rollout itself may have made them unavailable.
+    /// Makes the gates ignore the state of these nodes, because the rollout itself may have made
+    /// them unavailable.
     #[must_use]
     pub fn excusing(mut self, away: &BTreeSet<NodeName>) -> Self {
         for node in &mut self.nodes {
@@ -67,8 +68,8 @@ impl<'a> Situation<'a> {
         Self { catalogue, ..self }
     }
 
-    /// Marks this as a later stop of a path. The report is then a prediction of the cluster after the
-    /// upgrade to the previous stop.
+    /// Marks the situation as belonging to a later stop of a path. Its report is then a prediction
+    /// of the cluster after the upgrade to the previous stop.
     #[must_use]
     pub fn ahead(self) -> Self {
         Self { ahead: true, ..self }

@@ -23,8 +23,9 @@ pub(super) fn replaces_control_planes(policy: &Policy) -> bool {
     !policy.control_planes.strategy.is_in_place()
 }
 
-/// The refusal of a path with a stop that the catalogue requires for every node. Workers would skip
-/// this stop, because other machines replace them only after the last stop.
+/// Refuses a path on which workers would skip a stop that the catalogue requires for every node.
+/// Workers skip the stop if other machines replace them, because the replacement comes only after
+/// the last stop.
 pub(super) fn passes_a_required_stop(version: KubernetesVersion, policy: &Policy) -> Refusal {
     refusal!(
         RULE,

@@ -7,8 +7,8 @@ use liftlock_proto::image::{repository, tag};
 
 use super::{Instruction, run};
 
-/// The tag of an etcd image that contains etcdutl. The images of 3.6.0 to 3.6.4 lack etcdutl, and
-/// this is the first later image that kubeadm uses.
+/// The tag of an etcd image that contains etcdutl. The images of 3.6.0 to 3.6.4 lack etcdutl. Of
+/// the later images, 3.6.6 is the first that kubeadm uses.
 const WITH_ETCDUTL: &str = "3.6.6-0";
 
 /// Where a node has etcd's tools.
@@ -18,15 +18,18 @@ pub enum Tools {
     Installed(String),
     /// In an image that containerd has: `k8s.gcr.io/etcd:3.4.13-0`.
     Image(String),
-    /// Not found. The text is the version of etcd that the node needs, or empty if it is unknown.
+    /// The tools were not found on the node. The text is the etcd version that the node needs, or
+    /// is empty if this version is unknown.
     Missing(String),
 }
 
 impl Tools {
-    /// Chooses the tools for a node. `program` is the installed program that restores snapshots,
-    /// `image` is the node's etcd image, and `etcd` is its etcd version. Each of these texts is
-    /// empty if the node lacks the program, image or version. Installed tools are preferred, unless
-    /// only the tools in the image support `--bump-revision`.
+    /// Chooses how to run etcd's tools on a node. Prefers the installed tools, unless only the
+    /// tools in the image support `--bump-revision`.
+    ///
+    /// `program` is the installed program that restores snapshots, `image` is the node's etcd
+    /// image, and `etcd` is the node's etcd version. An argument is empty if the node lacks that
+    /// item.
     pub fn of(program: String, image: String, etcd: String) -> Self {
         let installed = Some(program).filter(|program| !program.is_empty()).map(Self::Installed);
         let image = Some(image).filter(|image| !image.is_empty()).map(Self::Image);
@@ -91,8 +94,8 @@ impl Tools {
         }
     }
 
-    /// What an operator must do so that `etcdctl` can run on the node. This happens before any
-    /// control plane is stopped.
+    /// The instructions that make `etcdctl` available on the node. The operator follows them before
+    /// any control plane is stopped.
     pub(super) fn first(&self) -> Vec<Instruction> {
         let Self::Missing(etcd) = self else {
             return Vec::new();
@@ -110,8 +113,8 @@ impl Tools {
         ))]
     }
 
-    /// What an operator must do so that a snapshot can be restored on the node. This happens before
-    /// any control plane is stopped.
+    /// The instructions that prepare the node for restoring a snapshot. The operator follows them
+    /// before any control plane is stopped.
     pub(super) fn first_to_restore(&self) -> Vec<Instruction> {
         let Some(newer) = self.newer_image() else {
             return self.first();

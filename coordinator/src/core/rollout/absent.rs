@@ -14,11 +14,13 @@ use crate::core::rollout::{NodeState, Phase, Rollout, TransitionError};
 const NAMED: usize = 3;
 
 impl Rollout {
-    /// Explains why the rollout waits for agents that are not connected; `None` if it waits for no
-    /// such agent. The rollout waits for an agent whose node holds a lease or must still prepare.
-    /// It also waits if none of the nodes that may get the next lease is connected. `is_revoked`
-    /// says whether the certificate of a node's agent was revoked. `now_ms` is in milliseconds
-    /// since the Unix epoch.
+    /// Explains why the rollout waits for disconnected agents; `None` if it does not wait for any.
+    ///
+    /// The rollout waits for a disconnected agent whose node holds a lease or must still prepare.
+    /// It also waits if all nodes that may get the next lease are disconnected.
+    ///
+    /// `is_revoked` says whether the certificate of a node's agent was revoked. `now_ms` is in
+    /// milliseconds since the Unix epoch.
     pub fn waits_for_absent(
         &self,
         connected: &BTreeSet<NodeName>,
@@ -52,18 +54,20 @@ impl Rollout {
         said(due.into_iter().map(|(planned, _)| planned), ["is next", "are next"], &is_revoked)
     }
 
-    /// Whether a rollback is stuck because `is_lost` returns true for the next node to roll back.
-    /// Then an operator may abort the rollout although the rollback is incomplete.
+    /// Whether a rollback is stuck because the next node to roll back is lost. `is_lost` says
+    /// whether a node is lost. An operator may abort a stuck rollback although it is incomplete.
     pub fn rolls_back_a_lost_node(&self, is_lost: impl Fn(&NodeName) -> bool) -> bool {
         // During a rollback, the nodes that are due do not depend on the time.
         self.phase() == Phase::RollingBack
             && self.due(0).is_ok_and(|due| due.iter().any(|(planned, _)| is_lost(&planned.name)))
     }
 
-    /// Whether the rollout can continue without this node after its Node was deleted. This is
-    /// possible only for a worker that holds no lease, because a node with a lease may still be
-    /// changing something. It is impossible for control planes and in plans in which machines
-    /// replace nodes, because the result would then differ from the plan.
+    /// Whether the rollout can continue without this node after its Node was deleted. The node must
+    /// be a worker that is not upgraded yet. It must hold no lease, because a node with a lease may
+    /// still be changing something.
+    ///
+    /// Returns false for a control plane, and in a plan that replaces nodes. In these cases the
+    /// result of the rollout would differ from the plan.
     pub fn can_do_without(&self, node: &NodeName) -> bool {
         let Some((planned, state)) = self.node(node) else { return false };
         let nothing_to_wait_for = state.lease().is_some() || state.is_raised() || *state == NodeState::Gone;
@@ -93,10 +97,12 @@ pub fn enrol_again(node: &str) -> String {
     format!("run the command on {node} that `liftlock token create --nodes {node}` prints")
 }
 
-/// A message that says that the agents of these nodes are not connected, and what to do; `None` if
-/// there are no nodes. `one` and `several` say why the rollout needs the nodes, in the singular and
-/// the plural: `is next`, `are next`. If the certificate of one of these nodes was revoked, the
-/// message is only about that node.
+/// Makes the message that the agents of these nodes are not connected, with advice on what to do.
+/// Returns `None` if there are no nodes.
+///
+/// `one` and `several` are the singular and the plural of the reason why the rollout needs the
+/// nodes: `is next`, `are next`. If the certificate of one of the nodes was revoked, the message is
+/// only about that node.
 fn said<'a>(
     nodes: impl Iterator<Item = &'a PlannedNode>,
     [one, several]: [&str; 2],

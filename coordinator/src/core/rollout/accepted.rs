@@ -5,11 +5,11 @@ use liftlock_proto::name::NodeName;
 use super::reversal::why_not_the_cluster;
 use super::{Event, Intent, NodeState, Phase, Rollout, TransitionError};
 
-/// At most this many failed nodes are checked for a possible rollback. With a large failure budget
-/// there may be hundreds.
+/// The maximum number of failed nodes for which the coordinator checks whether a rollback is
+/// possible. With a large failure budget, hundreds of nodes may have failed.
 const NODES: usize = 10;
 
-/// Which commands of an operator would work now.
+/// The operator's commands that would work now.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AcceptedOrders {
     /// Whether the rollout can be paused. False if it is already paused or halted.
@@ -25,8 +25,8 @@ pub struct AcceptedOrders {
 }
 
 impl Rollout {
-    /// Which commands of an operator would work now. A rollout that is neither paused nor halted
-    /// can only be paused or aborted.
+    /// Returns the operator's commands that would work now. A rollout that is neither paused nor
+    /// halted can only be paused or aborted.
     pub fn accepted_orders(&self) -> AcceptedOrders {
         let abort = self.check_intent(Intent::Abort).is_ok();
         if !matches!(self.phase(), Phase::Paused | Phase::Halted { .. }) {
@@ -47,8 +47,8 @@ impl Rollout {
     /// Checks whether an operator may now resume, pause or abort the rollout.
     ///
     /// # Errors
-    /// The rollout has ended or is being aborted. During a rollback, a pause and an abort are
-    /// refused too: some nodes would stay at the new version and others at the earlier one.
+    /// If the rollout has ended or is being aborted. A pause or an abort is also refused during a
+    /// rollback, because it would leave the nodes at different versions.
     pub(super) fn check_intent(&self, wanted: Intent) -> Result<(), TransitionError> {
         self.refuse_final()?;
         let what = match wanted {
@@ -105,8 +105,8 @@ impl Rollout {
         }
     }
 
-    /// The end of a sentence that names the command with which the upgrade continues, such as "with
-    /// `liftlock resume`". Empty if the upgrade continues by itself.
+    /// The end of a sentence, such as "with `liftlock resume`". It names the command that continues
+    /// the upgrade. Empty if the upgrade continues without a command.
     pub(super) fn with_command(&self) -> String {
         match (self.phase(), self.to_retry()) {
             (_, Some((node, _))) => format!(" with `liftlock retry {node}`"),
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn cluster_rollback_is_not_offered_if_an_earlier_rollout_started_the_upgrade() {
+    fn rollback_of_the_cluster_is_not_offered_if_an_earlier_rollout_upgraded_the_first_control_plane() {
         let start = prepared(&[("cp2", Role::ControlPlane), ("w1", Role::Worker)]);
         let halted =
             after(&start, &[granted("cp2", 1), ended("cp2", 1, None), granted("w1", 2), failed("w1", 2)]);

@@ -167,7 +167,8 @@ impl fmt::Display for Alarm {
     }
 }
 
-/// Shortens a label and replaces control characters, because its text comes from outside.
+/// Shortens an alert's label and replaces its control characters, because the label comes from
+/// another system.
 fn shown(text: &str) -> String {
     text.chars().take(SHOWN).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }

@@ -45,7 +45,7 @@ pub enum Wait {
         /// The remaining soak time, in milliseconds.
         left_ms: u64,
     },
-    /// Something else must happen first. The text says what.
+    /// The next node must wait for something else. The text says what it waits for.
     #[error("{0}")]
     For(String),
 }
@@ -76,7 +76,7 @@ impl NodeState {
         matches!(self, Self::Leased { purpose: Purpose::RollBack, .. })
     }
 
-    /// When the upgrade of the node ended, in milliseconds since the Unix epoch.
+    /// The time at which the upgrade of the node ended, in milliseconds since the Unix epoch.
     fn raised_at_ms(&self) -> Option<u64> {
         match self {
             Self::Raised { ended_at_ms, .. } => Some(*ended_at_ms),
@@ -193,13 +193,13 @@ impl Rollout {
         if due.is_empty() { Err(no_more(&self.away_of_the_pool(first), limit)) } else { Ok(due) }
     }
 
-    /// Returns a node of the same pool as `planned` that waits for a retry and may get its lease
-    /// before `planned`, even if it is in another zone. Nodes that hold a lease must be in the zone
-    /// of the returned node.
+    /// Finds a node that waits for a retry and may get its lease before `planned`. This node must
+    /// be in the pool of `planned`, but may be in another zone. All nodes that hold a lease must be
+    /// in the zone of this node.
     ///
-    /// The node is already unavailable, so its retry makes no further node unavailable. It also
-    /// counts against the budget. If it had to wait for `planned`, and `planned` had to wait for
-    /// the budget, the rollout would be blocked forever.
+    /// Such a node is already unavailable, so it uses up a part of the pool's `maxUnavailable`. If
+    /// `planned` waited for that part while the node waited for `planned`, the rollout would be
+    /// blocked forever. The retry makes no further node unavailable.
     fn away_elsewhere(&self, planned: &PlannedNode) -> Option<&PlannedNode> {
         let waits = |(other, state): &(&PlannedNode, &NodeState)| {
             matches!(state, NodeState::ToRetry { .. })
@@ -244,8 +244,9 @@ impl Rollout {
         Some(Wait::Soaking { pool: pool.name.clone(), left_ms })
     }
 
-    /// If the node `first` comes after the canaries of its pool, returns the pool, the pool's
-    /// canary settings, and the time at which the last canary finished.
+    /// Returns the pool of the node `first`, the pool's canary settings, and the time at which its
+    /// last canary was upgraded. Returns `None` if `first` is a canary itself, or if its pool has
+    /// no upgraded canary.
     fn looked_at(&self, first: &PlannedNode) -> Option<(&PlannedPool, Canary, u64)> {
         let pool = self.pool(first)?;
         let canary = pool.canary?;
@@ -256,8 +257,9 @@ impl Rollout {
         Some((pool, canary, ended.max()?))
     }
 
-    /// When the current soak time started, in milliseconds since the Unix epoch: the moment when
-    /// the last canary or the last new node finished. `None` if no node waits for a soak time.
+    /// The time at which the current soak time started, in milliseconds since the Unix epoch. It
+    /// starts when the last canary or the last new node has finished. `None` if no node waits for a
+    /// soak time.
     pub fn looked_at_since_ms(&self) -> Option<u64> {
         let mut waiting = self.nodes().filter(|(_, state)| state.waits_to_be_raised());
         let canaries = waiting.next().and_then(|(first, _)| self.looked_at(first));
@@ -271,16 +273,16 @@ impl Rollout {
             && (moves_pods_first(&self.plan) || self.plan.pools.iter().any(|pool| pool.canary.is_some()))
     }
 
-    /// The remaining soak time of new nodes that now run all pods. Until it is over, everything can
-    /// be rolled back.
+    /// The remaining soak time after all pods have moved to new nodes. Until the soak time is over,
+    /// everything can be rolled back.
     pub fn looking_at_new_nodes(&self, now_ms: u64) -> Option<Wait> {
         let soak = self.plan.policy.workers.soak_seconds.unwrap_or(SOAK_SECONDS);
         let left_ms = left_ms(self.new_nodes_since_ms()?, soak, now_ms)?;
         Some(Wait::LookingAtNewNodes { left_ms })
     }
 
-    /// When the last pod moved to the new nodes, in milliseconds since the Unix epoch. Their soak
-    /// time starts at this moment.
+    /// The time at which the last pod moved to the new nodes, in milliseconds since the Unix epoch.
+    /// Their soak time starts at this moment.
     fn new_nodes_since_ms(&self) -> Option<u64> {
         if !moves_pods_first(&self.plan) {
             return None;
@@ -288,9 +290,9 @@ impl Rollout {
         self.nodes.iter().filter_map(NodeState::raised_at_ms).max()
     }
 
-    /// The first failure that the failure budget does not cover. The budget covers a limited number
-    /// of failed upgrades of workers. It never covers a canary, or a node whose certificate was
-    /// revoked during its lease.
+    /// The first failure that the failure budget does not cover. The failure budget is the number
+    /// of workers whose upgrade may fail without a halt. It never covers a canary, or a node whose
+    /// certificate was revoked during its lease.
     pub(super) fn beyond_the_failure_budget(&self) -> Option<(&PlannedNode, &str)> {
         let budget = usize::try_from(self.plan.policy.workers.failure_budget).unwrap_or(usize::MAX);
         let covered = budget > 0 && self.bearable().count() <= budget;
@@ -311,8 +313,9 @@ impl Rollout {
             && !self.dismissed.contains(&planned.name)
     }
 
-    /// The reason for a halt if nodes have failed within the failure budget and no other node can
-    /// get a lease. `None` if no node has failed or the rollout can continue.
+    /// Returns a reason to halt if no further node can get a lease, and nodes have failed without
+    /// exceeding the failure budget. Returns `None` if no node has failed or the rollout can
+    /// continue.
     pub(super) fn at_the_end_of_the_failure_budget(&self) -> Option<String> {
         let mut failures: Vec<String> =
             self.bearable().map(|(planned, failure)| format!("{}: {failure}", planned.name)).collect();
@@ -329,15 +332,15 @@ impl Rollout {
         }
     }
 
-    /// Whether the rollout continues without this node: it no longer exists, or it could not be
-    /// drained and was rolled back.
+    /// Whether the rollout continues without this node. This happens if the Node no longer exists,
+    /// or if the node could not be drained and was rolled back.
     pub(super) fn is_passed_over(&self, planned: &PlannedNode, state: &NodeState) -> bool {
         *state == NodeState::Gone || state.is_rolled_back() && self.quarantined.contains_key(&planned.name)
     }
 
-    /// Returns the name of this node's pool if the rollout must pause now. It must pause if the
-    /// plan asks for a pause after this pool and no node of the pool is left to upgrade. It does
-    /// not pause if no other node and no other stop follows.
+    /// Returns the name of this node's pool if the rollout must pause now. The rollout pauses when
+    /// all nodes of a pool are done and the plan asks for a pause after that pool. There is no
+    /// pause at the very end, when no node and no stop follows.
     pub(super) fn to_pause_after(&self, node: &NodeName) -> Option<String> {
         let (planned, _) = self.node(node)?;
         let pool = self.pool(planned).filter(|pool| pool.pause_after)?;
@@ -359,9 +362,9 @@ impl Rollout {
         away.map(|(planned, _)| planned.name.clone()).collect()
     }
 
-    /// Explains why the next worker must wait: its upgrade would make more nodes of its pool
-    /// unavailable than `maxUnavailable` allows. Nodes that are cordoned or not Ready count as
-    /// unavailable, even if the rollout did not cause this. `None` if the worker need not wait.
+    /// Explains why the next worker must wait, if its upgrade would exceed the `maxUnavailable` of
+    /// its pool. Otherwise returns `None`. Nodes that are cordoned or not Ready count as
+    /// unavailable, even if the rollout did not cause their state.
     pub fn crowded(&self, planned: &PlannedNode, situation: &Situation<'_>) -> Option<String> {
         let pool = self.pool(planned)?;
         let limit = usize::try_from(pool.max_unavailable?).unwrap_or(usize::MAX);

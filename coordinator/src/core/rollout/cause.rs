@@ -43,7 +43,8 @@ named! {
 }
 
 impl Cause {
-    /// Whether the rollout waits because an operator wants this. Then nobody gets a notification.
+    /// Whether the rollout waits because an operator wants it to wait. Such a wait causes no
+    /// notification.
     pub fn is_wanted(self) -> bool {
         matches!(self, Self::Paused | Self::Window | Self::Soak)
     }

@@ -23,7 +23,8 @@ pub enum Decision {
         /// The purpose of the lease.
         purpose: Purpose,
     },
-    /// Every node is upgraded: the node may remove backups that it no longer needs.
+    /// Tells an agent that it may remove the backups that it no longer needs, because every node is
+    /// upgraded.
     Tidy {
         /// The node's name.
         node: NodeName,

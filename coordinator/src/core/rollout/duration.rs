@@ -28,7 +28,7 @@ pub struct Durations {
 pub struct RoleDuration {
     /// The role of the node that holds the lease.
     pub role: Role,
-    /// What the node does during the lease.
+    /// The kind of work that is done on the node during the lease.
     pub part: Part,
     /// The median duration of earlier leases for this role and work, in milliseconds.
     pub lease_ms: u64,
@@ -36,9 +36,9 @@ pub struct RoleDuration {
     pub leases: u32,
 }
 
-/// The assumed duration of a lease without its drain, in milliseconds, if no node of this role was
-/// upgraded before. This is longer than any observed lease. Otherwise a window could turn out to be
-/// too short for the first node.
+/// The assumed duration of a lease without its drain, in milliseconds. It applies if no node of
+/// this role was upgraded before. The value is longer than any observed lease, so that the first
+/// node does not start in a window that is too short.
 const ASSUMED_MS: u64 = 30 * 60 * 1000;
 
 /// The expected duration of the next lease of each role.

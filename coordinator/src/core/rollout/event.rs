@@ -28,8 +28,8 @@ pub enum Event {
         lease: Lease,
         /// The purpose of the lease.
         purpose: Purpose,
-        /// The time on the clock that measures soak times, in milliseconds since the Unix epoch.
-        /// This clock can differ from the wall clock.
+        /// The time of the grant, in milliseconds since the Unix epoch, on the clock that measures
+        /// soak times. That clock can differ from the wall clock.
         soak_time_ms: u64,
         /// The node's files that kubeadm overwrites, as they are known now; empty if they are
         /// unknown.
@@ -52,9 +52,10 @@ pub enum Event {
         token: FencingToken,
         /// The error message, if the lease failed.
         failure: Option<String>,
-        /// How long the parts of the lease took.
+        /// The duration of each part of the lease.
         timings: Timings,
-        /// When the end of the lease was recorded, in milliseconds since the Unix epoch.
+        /// The time at which the end of the lease was recorded, in milliseconds since the Unix
+        /// epoch.
         at_ms: u64,
     },
     /// A worker's drain reached its time limit because evictions were refused, and the plan skips
@@ -66,9 +67,10 @@ pub enum Event {
         token: FencingToken,
         /// What blocks the drain.
         failure: String,
-        /// How long the parts of the lease took.
+        /// The duration of each part of the lease.
         timings: Timings,
-        /// When the end of the lease was recorded, in milliseconds since the Unix epoch.
+        /// The time at which the end of the lease was recorded, in milliseconds since the Unix
+        /// epoch.
         at_ms: u64,
     },
     /// An agent reported a lease that is missing from the store, because the store was restored
@@ -76,7 +78,7 @@ pub enum Event {
     LeaseFound {
         /// The node that reported the lease.
         node: NodeName,
-        /// The lease. The time when it was granted is unknown, so the present time is used.
+        /// The reported lease. Its real start time is unknown, so it gets the time of the report.
         lease: Lease,
     },
     /// The certificate of a node that holds a lease was revoked. The node can no longer renew the
@@ -86,7 +88,7 @@ pub enum Event {
         node: NodeName,
         /// The fencing token of the lease that the node held.
         token: FencingToken,
-        /// When the certificate was revoked, in milliseconds since the Unix epoch.
+        /// The time at which the certificate was revoked, in milliseconds since the Unix epoch.
         at_ms: u64,
     },
     /// A worker's Node was deleted and its agent is no longer connected, for example after an
@@ -94,7 +96,8 @@ pub enum Event {
     NodeGone {
         /// The node's name.
         node: NodeName,
-        /// When the coordinator noticed the deletion, in milliseconds since the Unix epoch.
+        /// The time at which the coordinator noticed the deletion, in milliseconds since the Unix
+        /// epoch.
         at_ms: u64,
     },
     /// An operator paused the rollout.
@@ -103,14 +106,14 @@ pub enum Event {
     Resumed,
     /// An operator aborted the rollout.
     Aborted {
-        /// When the operator aborted the rollout, in milliseconds since the Unix epoch.
+        /// The time at which the operator aborted the rollout, in milliseconds since the Unix
+        /// epoch.
         at_ms: u64,
     },
-    /// A rollback ended before every node was rolled back. Only two things cause this: an operator
-    /// aborted a rollback that waits for a lost node, or the coordinator was restored from an older
-    /// copy.
+    /// A rollback ended before every node was rolled back. Either an operator aborted the rollback
+    /// while it waited for a lost node, or the coordinator was restored from an older copy.
     RollbackGivenUp {
-        /// When the rollback ended, in milliseconds since the Unix epoch.
+        /// The time at which the rollback ended, in milliseconds since the Unix epoch.
         at_ms: u64,
     },
     /// An operator ordered another lease for a failed node.
@@ -132,7 +135,7 @@ pub enum Event {
     /// The rollout to the next stop starts. The store saves this event and the new rollout
     /// together.
     NextStopBegun {
-        /// When the next rollout starts, in milliseconds since the Unix epoch.
+        /// The time at which the next rollout starts, in milliseconds since the Unix epoch.
         at_ms: u64,
     },
     /// An operator changed the windows, alerts or hooks.
@@ -146,7 +149,7 @@ pub enum Event {
         moment: Moment,
         /// What the hook calls.
         target: Target,
-        /// When the call of the hook starts, in milliseconds since the Unix epoch.
+        /// The time at which the call of the hook starts, in milliseconds since the Unix epoch.
         at_ms: u64,
     },
     /// A hook ended.
@@ -157,17 +160,18 @@ pub enum Event {
         target: Target,
         /// The error message, if the hook failed.
         failure: Option<String>,
-        /// When the hook ended, in milliseconds since the Unix epoch.
+        /// The time at which the hook ended, in milliseconds since the Unix epoch.
         at_ms: u64,
     },
-    /// The cluster differs from what the next stop was planned for. An operator must decide.
+    /// The next stop cannot start, because the cluster is not in the state that its plan expects.
+    /// An operator must decide how to continue.
     NextStopRefused {
-        /// How the cluster differs, and what to do.
+        /// A message that says how the cluster differs from the expected state, and what to do.
         why: String,
     },
 }
 
-/// Why an event does not fit the rollout. The rollout stays unchanged.
+/// The reason why an event cannot be applied to the rollout. The rollout stays unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TransitionError {
     /// The plan does not contain the node.
@@ -240,7 +244,7 @@ pub enum TransitionError {
     /// resume if it is not paused.
     #[error("cannot {what} this rollout: {why}")]
     NotNow {
-        /// What is refused, as a verb: `pause`, `resume`, `abort`, `continue`
+        /// The action that is refused, as a verb: `pause`, `resume`, `abort`, `continue`
         what: &'static str,
         /// The reason for the refusal.
         why: Cow<'static, str>,

@@ -33,7 +33,7 @@ use crate::core::rollout::window::{Shut, minutes, next_begin, openings, shut};
 /// Why the next node is not upgraded yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Hold {
-    /// No open window is long enough.
+    /// No window is open, or the open window closes too soon for the upgrade of the node.
     Window(Shut),
     /// Alerts fire, or the query for alerts failed.
     Alerts(Alarm),
@@ -63,10 +63,11 @@ pub enum Hold {
         /// The settings, each with its file or object.
         lost: Vec<String>,
     },
-    /// Nodes that are unavailable for reasons outside of the rollout have used up the pool's
-    /// budget.
+    /// Too many nodes of the pool are unavailable for reasons other than the rollout, so
+    /// `maxUnavailable` allows no further lease.
     Budget(String),
-    /// The cluster is not ready for the next step in the replacement of nodes, for this reason.
+    /// Nodes are being replaced, and the cluster is not ready for the next step. The text gives the
+    /// reason.
     Replacement(String),
     /// A hook has not succeeded.
     Hook(String),
@@ -76,8 +77,8 @@ pub enum Hold {
 }
 
 impl Hold {
-    /// Checks whether a window is open that is long enough. `lease_ms` is how long the lease is
-    /// expected to take.
+    /// Checks whether a window is open now and stays open long enough for a lease. `lease_ms` is
+    /// the expected duration of the lease.
     pub fn by_windows(conduct: &Conduct, now: Timestamp, lease_ms: u64) -> Option<Self> {
         shut(&conduct.windows, now, duration(lease_ms)).map(Self::Window)
     }
@@ -95,8 +96,9 @@ impl Hold {
         gone.then(|| Self::NodeGone(planned.name.clone()))
     }
 
-    /// Checks the files that the upgrade of this node overwrites: whether the agent can read them,
-    /// and whether an operator has changed settings that would be lost.
+    /// Checks the files that the upgrade of this node overwrites. The node must wait if its agent
+    /// cannot read them, or if the upgrade would lose settings that an operator has changed since
+    /// the rollout started.
     pub fn by_files(rollout: &Rollout, planned: &PlannedNode, report: &ClusterReport) -> Option<Self> {
         let node = planned.name.clone();
         let is_upgraded = matches!(planned.part(), Part::Raise | Part::UpgradeEtcd);
@@ -116,8 +118,8 @@ impl Hold {
         self.in_files("will not be upgraded")
     }
 
-    /// Which files prevent the upgrade of a node, why, and what to do. `what` is the verb after the
-    /// node's name, such as `will not be upgraded`.
+    /// A message that says which files prevent the upgrade of a node, why, and what to do. `what`
+    /// is the phrase that follows the node's name, such as `will not be upgraded`.
     fn in_files(&self, what: &str) -> Option<String> {
         match self {
             Self::UnreadableFiles { node, errors } => Some(format!(
@@ -136,7 +138,7 @@ impl Hold {
         }
     }
 
-    /// When the rollout can continue, if this is known.
+    /// The time at which the rollout can continue, if this time is known.
     pub fn until(&self) -> Option<Timestamp> {
         match self {
             Self::Window(shut) => shut.next.as_ref().map(|opening| opening.opens),
@@ -186,8 +188,8 @@ impl fmt::Display for Hold {
     }
 }
 
-/// Reasons why a path can never run with these windows: one refusal for each role whose lease fits
-/// into no window.
+/// Refuses a path that can never run within these windows. Returns one refusal for each node role
+/// whose lease takes longer than every window.
 pub fn refusals(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expected) -> Vec<Refusal> {
     if conduct.windows.is_empty() {
         return Vec::new();
@@ -227,8 +229,8 @@ pub fn refusals(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expec
     roles.into_iter().map(refusal).collect()
 }
 
-/// An estimate of how the leases of a path fit into the windows, one after the other. `None` if
-/// there are no windows or a lease fits into none of them.
+/// Estimates how the leases of a path fit into the windows, if they run one after the other.
+/// Returns `None` if there are no windows, or if some lease is longer than every window.
 pub fn fit(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expected) -> Option<String> {
     let (mut at, mut first, mut used) = (now, None, Vec::new());
     for planned in path.plans().flat_map(|plan| &plan.nodes) {
@@ -260,7 +262,8 @@ pub fn fit(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expected) 
     ))
 }
 
-/// [`fit`] estimates no end if the upgrades of all nodes take more windows than this.
+/// [`fit`] gives no estimate of the end if the upgrade of all nodes needs more than this number of
+/// windows.
 const MANY: usize = 52;
 
 fn duration(ms: u64) -> SignedDuration {

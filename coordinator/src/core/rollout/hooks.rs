@@ -19,8 +19,8 @@ use serde::{Deserialize, Serialize};
 use crate::core::plan::pools::pool_of;
 use crate::core::rollout::{NodeState, Phase, Rollout, TransitionError};
 
-/// How many times a hook is called before the coordinator gives up. This limit applies only after
-/// the rollout has ended, when nothing waits for the hook.
+/// The number of calls after which the coordinator stops retrying a hook. This limit applies only
+/// after the rollout has ended, when nothing waits for the hook.
 const CALLS_AFTER_THE_END: u32 = 60;
 
 /// The hooks for each moment of a rollout.
@@ -30,7 +30,7 @@ pub struct Hooks {
     /// Called before the first node of the plan is upgraded.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub before_plan: Vec<Hook>,
-    /// Called after every node of the plan is upgraded, or the rollout has ended in another way.
+    /// Called when the rollout has ended, whether or not every node of the plan was upgraded.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub after_plan: Vec<Hook>,
     /// Called before the first node of each pool is upgraded.
@@ -85,7 +85,8 @@ pub enum Moment {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Progress {
-    /// Hooks that succeeded, and hooks that the coordinator has given up.
+    /// The hooks that are not called again: they have succeeded, or the coordinator has stopped
+    /// retrying them.
     pub settled: Vec<Target>,
     /// The last call of the hook that is due.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -100,7 +101,8 @@ pub struct Run {
     pub target: Target,
     /// The number of the hook's last call, counted from 1.
     pub number: u32,
-    /// When the hook's last call started or failed, in milliseconds since the Unix epoch.
+    /// The time at which the hook's last call started or failed, in milliseconds since the Unix
+    /// epoch.
     pub at_ms: u64,
     /// The error of the hook's last failed call. It is kept while the hook is called again. `None`
     /// if no call has failed.
@@ -325,7 +327,8 @@ impl Rollout {
         }
     }
 
-    /// The first hook of this moment that has not succeeded and was not given up.
+    /// The next hook to call at this moment. Skips the hooks that have succeeded and the hooks that
+    /// the coordinator has stopped retrying.
     fn next_of(&self, moment: Moment) -> Option<Call> {
         let progress = self.hooks.get(&moment);
         let is_settled =
@@ -335,9 +338,9 @@ impl Rollout {
         Some(Call { last: last.filter(|run| run.target == hook.target), moment, hook })
     }
 
-    /// The moments for hooks of the kinds `after-node`, `after-pool` and `after-plan` that the
-    /// rollout has reached, in this order. During and after a rollback, the list has no
-    /// `after-node` and no `after-pool`.
+    /// The moments for `after-node`, `after-pool` and `after-plan` hooks that the rollout has
+    /// already reached, in this order. During and after a rollback, only `after-plan` can be in the
+    /// list.
     fn ended_moments(&self) -> Vec<Moment> {
         let mut moments = Vec::new();
         if !matches!(self.phase(), Phase::RollingBack | Phase::RolledBack) {
@@ -400,9 +403,9 @@ impl Rollout {
         }
     }
 
-    /// Marks each hook that an operator has just added as done, if the rollout has already passed
-    /// the moment for that hook. So new hooks are called only at later moments. `before` is the
-    /// rollout before the operator's change.
+    /// Marks newly added hooks as done if the rollout has already passed their moment. So a hook
+    /// that an operator adds is called only at later moments. `before` is the rollout before the
+    /// operator changed the hooks.
     pub(super) fn settle_what_was_passed(&mut self, before: &Self) {
         let begun = before.nodes().filter(|(_, state)| state.is_begun());
         let mut passed: Vec<Moment> = begun.flat_map(|(planned, _)| begun_moments(planned)).collect();

@@ -20,9 +20,9 @@ const ADDONS_LAST: u16 = 28;
 
 impl Rollout {
     /// Remembers the present state of the files that kubeadm overwrites. `earlier` is the rollout
-    /// to the previous stop of the path, if there is one. Settings that were changed after the
-    /// start of `earlier` also count as changed in this rollout, because no operator has seen them
-    /// in a plan.
+    /// to the previous stop of the path, if there is one. A setting that was changed during
+    /// `earlier` still counts as changed in this rollout, because no plan has shown it to an
+    /// operator.
     #[must_use]
     pub fn knowing_files(self, report: &ClusterReport, earlier: Option<&Self>) -> Self {
         let known = |planned: &PlannedNode| {
@@ -45,8 +45,9 @@ impl Rollout {
         Self { known_files, ..self }
     }
 
-    /// The settings that were changed on a node since the rollout started and that the node's
-    /// upgrade would lose, each with its file: `--controllers=* in /etc/kubernetes/manifests/…`.
+    /// The settings that an operator has changed on a node since the rollout started, if the node's
+    /// upgrade would lose them. Each entry names the setting and its file:
+    /// `--controllers=* in /etc/kubernetes/manifests/…`.
     pub fn late_edits(&self, planned: &PlannedNode, report: &ClusterReport) -> Vec<String> {
         let Some(known) = self.known_files.get(&planned.name) else { return Vec::new() };
         let none = RewrittenFiles::new();
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn setting_changed_during_one_stop_still_counts_as_new_at_the_next_stop() {
+    fn setting_that_was_changed_during_one_stop_also_counts_as_a_late_edit_at_the_next_stop() {
         let mut report = cluster();
         let first = ready(upgrade(31)).knowing_files(&report, None);
         edited(&mut report, "cp3", MANIFEST, "b", &["--controllers=*", "--v=4"]);

@@ -41,8 +41,8 @@ impl Rollout {
         left
     }
 
-    /// Describes the incomplete nodes, with one text for each way in which a node can be incomplete
-    /// ([`Half`]).
+    /// Describes the nodes that an abort has left incomplete. Returns one text for each kind of
+    /// incomplete state ([`Half`]).
     fn half_done(&self) -> impl Iterator<Item = String> {
         let target = self.plan.to_version;
         [Half::Emptied, Half::NotDrained, Half::GoingBack, Half::Begun].into_iter().filter_map(move |half| {
@@ -69,7 +69,8 @@ impl Rollout {
         })
     }
 
-    /// In which way this node is incomplete. `None` if it is complete or unchanged.
+    /// The kind of incomplete state in which an abort has left this node. `None` if the node is
+    /// complete or unchanged.
     fn half(&self, planned: &PlannedNode, state: &NodeState) -> Option<Half> {
         match (planned.part(), state) {
             (Part::Empty, _) => (state.may_be_changed() && state.lease().is_none()).then_some(Half::Emptied),
@@ -85,7 +86,8 @@ impl Rollout {
         }
     }
 
-    /// Describes a machine that has joined, or whose join may be incomplete.
+    /// Describes what an aborted rollout has left incomplete for a machine that joins the cluster,
+    /// and how to remove the machine. `None` if nothing needs repair.
     fn half_joined(&self, planned: &PlannedNode, state: &NodeState, certificates: &str) -> Option<String> {
         let PlannedNode { name, role, .. } = planned;
         let joined = state.is_raised();
@@ -124,7 +126,8 @@ impl Rollout {
         })
     }
 
-    /// Describes a node that has started to leave the cluster.
+    /// Describes what an aborted rollout has left incomplete for a node that has started to leave
+    /// the cluster.
     fn half_left(&self, planned: &PlannedNode, state: &NodeState, certificates: &str) -> Option<String> {
         let PlannedNode { name, role, .. } = planned;
         if state.is_raised() || !state.is_begun() {
@@ -193,7 +196,7 @@ fn uncordon(names: &str) -> String {
     format!("`kubectl uncordon {names}` allows new pods there again")
 }
 
-/// Whether a step for which `wanted` returns true may have been started on the node.
+/// Whether the node may have started a step that matches the predicate `wanted`.
 fn may_be_past(planned: &PlannedNode, state: &NodeState, wanted: fn(&Step) -> bool) -> bool {
     let was_rolled_back =
         matches!(state, NodeState::Failed { purpose: Purpose::RollBack, .. } | NodeState::ToRollBack { .. });
@@ -254,7 +257,7 @@ mod tests {
 
     // Invariant: BACK-3
     #[test]
-    fn abort_lists_a_failed_join_with_the_commands_that_remove_its_etcd_member() {
+    fn abort_after_a_failed_join_lists_the_commands_that_remove_the_new_etcd_member() {
         let joins = join(Role::ControlPlane, version(31), &Policy::default());
         let prepared = || NodeState::Prepared;
         let failed = replaces_cp2(failed_at(&joins, "kubeadm-join"), prepared(), prepared());
@@ -280,7 +283,7 @@ mod tests {
 
     // Invariant: BACK-3
     #[test]
-    fn abort_lists_leftovers_of_a_removed_node_with_commands_to_remove_them() {
+    fn abort_lists_what_remains_of_a_removed_node_and_the_commands_that_clean_it_up() {
         let left = replaces_cp2(raised(), raised(), NodeState::Prepared);
         all_said(
             &left,
@@ -300,7 +303,7 @@ mod tests {
 
     // Invariant: BACK-3
     #[test]
-    fn abort_lists_cordoned_workers_with_the_uncordon_command() {
+    fn abort_lists_cordoned_workers_and_the_command_that_uncordons_them() {
         let steps = || under_lease(Role::Worker, version(31), &Policy::default(), None);
         let waits = NodeState::ToRollBack { lease: lease(7), progress: Progress::default() };
         let mut rollout =

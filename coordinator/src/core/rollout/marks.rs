@@ -42,9 +42,9 @@ pub fn to_mark(rollout: &Rollout) -> BTreeSet<NodeName> {
     waiting.map(|(planned, _)| planned.name.clone()).collect()
 }
 
-/// The nodes that must still be drained or removed, if machines replace nodes. Later plans of the
-/// path count too. With the taint on these nodes, a pod moves only once. The taints also stay
-/// between two stops.
+/// The nodes that must still be drained or removed, in this plan or in a later plan of a path that
+/// replaces nodes. These nodes get Liftlock's taint, so that no pod moves to them and has to move
+/// again. They keep the taint between two stops.
 fn still_to_go(rollout: &Rollout, membership: &Membership) -> BTreeSet<NodeName> {
     if matches!(rollout.phase(), Phase::Raised | Phase::Aborted | Phase::RollingBack | Phase::RolledBack) {
         return BTreeSet::new();
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn remaining_nodes_get_liftlocks_taint_after_the_first_node_is_upgraded() {
+    fn liftlock_taints_the_remaining_nodes_after_the_first_node_is_upgraded() {
         let mut rollout = after(&prepared(), &[granted("cp1", 1)]);
         assert_eq!(marked(&rollout), [""; 0], "no node is upgraded yet");
         rollout = after(&rollout, &[ended("cp1", 1, None)]);
@@ -96,7 +96,7 @@ mod tests {
 
     // Invariant: NODE-5
     #[test]
-    fn no_node_has_liftlocks_taint_after_a_rollout_or_during_a_rollback() {
+    fn liftlock_taints_no_node_after_a_rollout_or_during_a_rollback() {
         let half = after(&prepared(), &raised("cp1", 1));
         let aborted = after(&half, &[Event::Aborted { at_ms: 9 }]);
         assert_eq!(marked(&aborted), [""; 0]);

@@ -38,8 +38,9 @@ fn steps_back(plan: &Plan, planned: &PlannedNode) -> Option<Vec<Step>> {
     }
 }
 
-/// The steps of a node's lease and the purpose that its agent gets. If the rollback has steps of
-/// its own, the agent runs them like the steps of an upgrade.
+/// The steps and the purpose that a node's agent gets with its lease. Some rollbacks have steps of
+/// their own. The agent then gets `Purpose::Raise`, so that it runs these steps instead of undoing
+/// its journal.
 pub fn under_lease(plan: &Plan, planned: &PlannedNode, purpose: Purpose) -> (Vec<Step>, Purpose) {
     match steps_back(plan, planned).filter(|_| purpose == Purpose::RollBack) {
         Some(steps) => (steps, Purpose::Raise),
@@ -55,17 +56,17 @@ impl Rollout {
         parts().any(|part| part == (Part::Join, true)) && parts().any(|part| part == (Part::End, false))
     }
 
-    /// Whether this node waits for a retry of its drain, which moves its pods to machines that
-    /// joined. False if the node has started a step that nothing can undo.
+    /// Whether this node waits for a retry of the drain that moves its pods to newly joined
+    /// machines. Returns false if the node has already started an irreversible step.
     pub fn goes_on_again(&self, node: &NodeName) -> bool {
         let Some((planned, state @ NodeState::ToRetry { .. })) = self.node(node) else { return false };
         matches!(planned.part(), Part::Empty | Part::Leave) && final_step(planned, state).is_none()
     }
 
-    /// The nodes that are already drained and leave the cluster only with the next plan of the
-    /// path. If another path replaced the present path now, these nodes would neither leave nor be
-    /// uncordoned. `None` if there are no such nodes, or if the rollout does not wait for its next
-    /// plan.
+    /// Names the nodes that are already drained and leave the cluster only with the next plan of
+    /// the path. If an operator applied another path now, these nodes would stay in the cluster,
+    /// cordoned. Returns `None` if there are no such nodes, or if the rollout does not wait for its
+    /// next plan.
     pub fn nodes_that_wait_emptied(&self) -> Option<String> {
         let waits = matches!(self.phase(), Phase::BetweenStops | Phase::Paused) && self.is_raised();
         let emptied = Membership::of(&self.plan).filter(|_| waits)?.empties;
@@ -77,8 +78,9 @@ impl Rollout {
         self.plan.nodes.iter().find(|planned| planned.part() == Part::End)
     }
 
-    /// Why this node must wait for another one, if there is a reason. No node leaves before every
-    /// machine has joined, and no Node or etcd member is removed before its machine has left.
+    /// The reason why this node must wait for another node; `None` if it need not wait. No node
+    /// leaves before all new machines have joined. No Node or etcd member is removed before its
+    /// machine has left.
     pub(super) fn too_early(&self, planned: &PlannedNode) -> Option<String> {
         let before = match planned.part() {
             Part::Empty | Part::Leave => Part::Join,
@@ -90,13 +92,14 @@ impl Rollout {
         Some(format!("{} comes first", other.name))
     }
 
-    /// The first node that has started a step that nothing can undo, and this step.
+    /// The first node that has started an irreversible step, together with that step.
     fn beyond_return(&self) -> Option<(&PlannedNode, &Step)> {
         self.nodes().find_map(|(planned, state)| final_step(planned, state).map(|step| (planned, step)))
     }
 
-    /// Marks every changed node for a rollback: machines that joined leave again, and emptied nodes
-    /// are uncordoned. If `node` is given, only that node is uncordoned.
+    /// Starts the rollback of a plan that replaces nodes. Machines that have joined will leave
+    /// again, and drained nodes will be uncordoned. If `node` is given, only that node is
+    /// uncordoned.
     pub(super) fn order_way_back(&mut self, node: Option<&NodeName>) -> Result<(), TransitionError> {
         let refused = |why: String| Err(not_to_roll_back(node, why));
         if let Some((planned, step)) = self.beyond_return() {

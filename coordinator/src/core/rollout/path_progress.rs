@@ -1,9 +1,10 @@
 //! The progress of a rollout on its path: the stop that its plan leads to, and the stops that
 //! follow.
 //!
-//! The store keeps the stops of a path, not their plans. Names, roles and a hash are enough to
-//! recognise the next plan and to describe a difference. Each stop keeps the exact version that was
-//! planned, so a patch release that is published later changes nothing.
+//! The store does not keep the plans of later stops. It keeps only their nodes' names and roles,
+//! and hashes. These are enough to recognise the next plan and to describe how it has changed. Each
+//! stop keeps the exact version that was planned, so a patch release that is published later
+//! changes nothing.
 
 use std::collections::BTreeSet;
 
@@ -17,8 +18,8 @@ use sha2::{Digest, Sha256};
 use crate::core::lists::listed_if_any;
 use crate::core::plan::membership::Membership;
 
-/// The length of a node's hash in characters. The hash is short, because a stop may have thousands
-/// of nodes. It only has to detect changes, not attacks.
+/// The number of characters in the hash of a node's entry in a plan. The hash is short, because a
+/// stop may have thousands of nodes. It only has to detect changes, not attacks.
 const SEAL: usize = 16;
 
 /// The progress of a rollout on its path. During the rollout only `next` changes.
@@ -33,7 +34,8 @@ pub struct PathProgress {
     pub next: Next,
 }
 
-/// A later stop, with enough of its plan to recognise that plan and to describe a difference.
+/// A later stop of a path. It keeps enough data about its plan to recognise the plan later, or to
+/// describe how the plan has changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Stop {
@@ -57,11 +59,11 @@ pub struct Passing {
     pub name: NodeName,
     /// The node's role in that plan.
     pub role: Role,
-    /// What happens to the node in that plan.
+    /// The kind of work that this plan does on the node.
     #[serde(default, skip_serializing_if = "Part::is_raise")]
     pub part: Part,
-    /// A hash of everything that the plan contains for this node; empty in records of older
-    /// versions.
+    /// A hash of everything that the plan contains for this node. Empty if an older version of
+    /// Liftlock stored this record.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub seal: String,
 }
@@ -75,9 +77,10 @@ pub enum Next {
     Awaited,
     /// The rollout to the next stop has started.
     Begun,
-    /// The cluster differs from what the path was planned for.
+    /// The next stop cannot start, because the cluster is not in the state that the path's plans
+    /// expect.
     Halted {
-        /// How the cluster differs, and what to do.
+        /// A message that says how the cluster differs from the expected state, and what to do.
         reason: String,
     },
 }
@@ -94,7 +97,7 @@ impl PathProgress {
         Self { onward: onward.iter().map(Stop::of).collect(), ..Self::default() }
     }
 
-    /// The progress with which the rollout to the next stop starts.
+    /// The position on the path at which the next rollout starts: one stop further.
     #[must_use]
     pub fn following(&self) -> Self {
         Self {
@@ -166,9 +169,9 @@ impl Stop {
         })
     }
 
-    /// Compares the new plan `now` with the plan that was made in advance for this stop. Returns
-    /// true if the only difference is that `now` lacks the nodes in `gone`. The policies are not
-    /// compared, because each plan of a path uses the policy of the plan before it.
+    /// Whether the new plan `now` equals the plan that was made in advance for this stop, except
+    /// that `now` lacks the nodes in `gone`. The policies are not compared, because each plan of a
+    /// path uses the policy of the plan before it.
     fn is_but_for(&self, gone: &BTreeSet<NodeName>, now: &Plan) -> bool {
         let left = self.nodes.iter().filter(|node| !gone.contains(&node.name));
         self.from_version == now.from_version

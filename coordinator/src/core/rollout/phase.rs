@@ -16,10 +16,11 @@ pub enum Phase {
     Running,
     /// An operator paused the rollout, or the plan pauses it after a pool.
     Paused,
-    /// The rollout waits for an operator's decision: a node failed, or the cluster differs from
-    /// what the next stop was planned for.
+    /// The rollout waits for an operator's decision. Either a node failed, or the cluster is not in
+    /// the state that the plan of the next stop expects.
     Halted {
-        /// The failed node and its error, or how the cluster differs.
+        /// The reason for the halt: the failed node and its error, or how the cluster differs from
+        /// the expected state.
         reason: String,
     },
     /// An operator aborted the rollout, and a node still holds a lease.
@@ -103,8 +104,9 @@ impl Rollout {
         }
     }
 
-    /// The phase `Halted` if some nodes were rolled back and others are upgraded, or if only nodes
-    /// that could not be drained are left. Then an operator must decide how to continue.
+    /// Returns the phase `Halted` in two cases: some nodes were rolled back while others are
+    /// upgraded, or the only nodes left to upgrade could not be drained. In both cases an operator
+    /// must decide how to continue.
     fn stands_apart(&self) -> Option<Phase> {
         let by_a_word = |name: &NodeName| !self.quarantined.contains_key(name);
         let back = self.nodes().find(|(node, state)| state.is_rolled_back() && by_a_word(&node.name));
@@ -115,7 +117,8 @@ impl Rollout {
         Some(Phase::Halted { reason })
     }
 
-    /// The phase `Halted` if only nodes that could not be drained are left.
+    /// Returns the phase `Halted` if all nodes are upgraded except for those that could not be
+    /// drained.
     fn raised_but_for_some(&self) -> Option<Phase> {
         let is_done = |(planned, state): (&PlannedNode, &NodeState)| {
             state.is_raised() || self.is_passed_over(planned, state)

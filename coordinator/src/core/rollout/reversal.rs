@@ -25,7 +25,7 @@ pub enum PointOfNoReturn {
         node: NodeName,
         /// The step's name.
         step: &'static str,
-        /// Why a rollback is impossible from this step on.
+        /// The reason why a rollback is impossible from this step on.
         cause: Cause,
     },
     /// An earlier rollout has already upgraded the first control plane. So a rollback of the
@@ -74,8 +74,8 @@ pub fn point_of_no_return(plan: &Plan) -> PointOfNoReturn {
     }
 }
 
-/// Why a rollback of the whole cluster was impossible even before this plan started; `None` if it
-/// was possible.
+/// The reason why a rollback of the whole cluster was impossible even before this plan started;
+/// `None` if it was possible.
 pub fn why_not_the_cluster(plan: &Plan) -> Option<String> {
     (point_of_no_return(plan) == PointOfNoReturn::Behind).then(|| {
         format!(
@@ -87,9 +87,10 @@ pub fn why_not_the_cluster(plan: &Plan) -> Option<String> {
     })
 }
 
-/// Whether the plan changes the minor version of etcd, so that the earlier etcd refuses the data.
-/// If the table of minors lacks one of the two Kubernetes minors, the answer is yes. No plan changes
-/// an external etcd.
+/// Whether the plan changes the minor version of etcd, so that the earlier etcd cannot read the
+/// data any more. Also returns true for an upgrade from or to a Kubernetes minor that minors.toml
+/// lacks, unless the minor stays the same. Returns false for an external etcd, which no plan
+/// changes.
 pub fn changes_etcd_minor(plan: &Plan) -> bool {
     let etcd = |version: KubernetesVersion| minors().of(version.minor).and_then(Minor::etcd_minor);
     let (from, to) = (etcd(plan.from_version), etcd(plan.to_version));
@@ -97,10 +98,11 @@ pub fn changes_etcd_minor(plan: &Plan) -> bool {
     differs && !is_for_external_etcd(plan)
 }
 
-/// Whether the node's operating system was replaced, which no rollback can undo. `reached` is the
-/// position of the last step that was started, counted from 0. If this step is the replacement
-/// itself, only the node's agent knows whether the system was replaced. The agent reports this when
-/// it is asked to roll back.
+/// Whether the node's operating system was replaced. No rollback can undo this. `reached` is the
+/// position of the last step that was started, counted from 0.
+///
+/// If the last started step is the one that replaces the system, only the node's agent knows the
+/// answer. The agent reports it when it is asked to roll back.
 pub fn is_replaced(node: &PlannedNode, reached: usize) -> bool {
     let redeploy = node.steps.iter().position(|step| matches!(step, Step::Redeploy { .. }));
     redeploy.is_some_and(|redeploy| reached > redeploy)
@@ -118,9 +120,8 @@ pub fn etcd_has_moved_on(plan: &Plan, node: &PlannedNode, reached: usize) -> boo
     node.steps.iter().position(upgrades).is_some_and(|upgrade| reached >= upgrade) && changes_etcd_minor(plan)
 }
 
-/// The first step that was started on this node and that nothing can undo. While there is one, the
-/// whole cluster cannot be rolled back. `reached` is the position of the last step that was started,
-/// counted from 0.
+/// The first irreversible step that was started on this node. Such a step prevents a rollback of
+/// the whole cluster. `reached` is the position of the last step that was started, counted from 0.
 pub fn irreversible_step<'a>(plan: &Plan, node: &'a PlannedNode, reached: usize) -> Option<&'a Step> {
     let stays = |step: &&Step| match step {
         Step::Redeploy { .. } => is_replaced(node, reached),

@@ -10,21 +10,22 @@ use crate::core::lists::counted;
 use crate::core::plan::membership::Membership;
 use crate::core::plan::sequence::is_for_external_etcd;
 
-/// Limits the stored text about the failures that caused an automatic rollback. The first number is
-/// the total of characters, and the second is the number of nodes that the text names. There may be
-/// hundreds of failures, and the history has all of them in full.
+/// Two limits for the stored text about the failures that caused an automatic rollback: the number
+/// of characters, and the number of nodes that the text names. There may be hundreds of failures.
+/// The history keeps all of them in full.
 const ANSWERED: (usize, usize) = (2000, 3);
 
-/// Why a rollback cannot be ordered a second time.
+/// The error message if an operator orders a rollback that was already ordered.
 const ORDERED: &str =
     "its rollback was ordered already and has not ended; `liftlock status` shows what it waits for";
 
 impl Rollout {
     /// Starts the rollback of one node, or of all changed nodes if `node` is `None`.
     ///
-    /// A control plane can be rolled back only if no later node was changed, because later nodes
-    /// depend on it: an old control plane does not support newer kubelets, and kubeadm-config has
-    /// one version for all control planes. No node depends on a worker.
+    /// A control plane can be rolled back only if no later node in the plan was changed. Later
+    /// nodes depend on it: an old control plane does not support newer kubelets, and kubeadm-config
+    /// has one version for all control planes. Workers have no such limit, because no node depends
+    /// on a worker.
     pub(super) fn order_rollback(&mut self, node: Option<&NodeName>) -> Result<(), TransitionError> {
         if let Some(node) = node
             && self.node(node).is_none()
@@ -142,7 +143,8 @@ impl Rollout {
         if any { Ok(()) } else { Err(not_to_roll_back(node, self.why_nothing_to_roll_back(node).to_owned())) }
     }
 
-    /// Why a rollback of this node, or of all nodes if `node` is `None`, would undo nothing.
+    /// Explains why there is nothing to roll back on this node. If `node` is `None`, the
+    /// explanation is about all nodes.
     fn why_nothing_to_roll_back(&self, node: Option<&NodeName>) -> &'static str {
         let is_any = |wanted: fn(&NodeState) -> bool| {
             self.nodes()
@@ -157,9 +159,9 @@ impl Rollout {
         }
     }
 
-    /// Applies the plan's policy to nodes whose upgrade failed, as soon as no node holds a lease.
-    /// The policy does not act if a rollback failed or if a node's certificate was revoked during
-    /// its lease: then an operator must decide.
+    /// Applies the plan's failure policy to the nodes whose upgrade failed, as soon as no node
+    /// holds a lease. Does nothing if a rollback has failed, or if a node's certificate was revoked
+    /// during its lease. In these cases an operator must decide.
     pub(super) fn answer(&mut self) {
         if self.intent == Intent::Abort || self.leased().next().is_some() || !self.dismissed.is_empty() {
             return;

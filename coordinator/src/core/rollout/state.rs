@@ -25,11 +25,11 @@ pub struct Rollout {
     pub intent: Intent,
     /// The state of each node, in the order of `plan.nodes`.
     pub nodes: Vec<NodeState>,
-    /// When the rollout started, in milliseconds since the Unix epoch.
+    /// The time at which the rollout started, in milliseconds since the Unix epoch.
     pub started_at_ms: u64,
     /// The operator who applied the plan.
     pub started_by: String,
-    /// When the rollout became final, in milliseconds since the Unix epoch.
+    /// The time at which the rollout became final, in milliseconds since the Unix epoch.
     pub ended_at_ms: Option<u64>,
     /// The failure that made the plan's policy start a rollback: the node and the error.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -57,9 +57,9 @@ pub struct Rollout {
     /// `metadata.name` of the document that started the rollout, if it has a name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub document: Option<String>,
-    /// The files that kubeadm overwrites on each node, as they were when the rollout started. A
-    /// node has no entry if its agent did not report the files. Its entry is removed when an
-    /// operator accepts that the node's upgrade loses later changes to these files.
+    /// The state of the files that kubeadm overwrites on each node, at the start of the rollout. A
+    /// node has no entry if its agent did not report the files. A node's entry is removed when an
+    /// operator accepts that the upgrade loses later changes to these files.
     #[serde(default)]
     pub known_files: Arc<BTreeMap<NodeName, RewrittenFiles>>,
 }
@@ -68,7 +68,7 @@ pub struct Rollout {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Intent {
-    /// Continue to the end.
+    /// Continue the rollout to its end.
     Run,
     /// Finish the nodes that hold a lease, then wait.
     Pause,
@@ -95,15 +95,15 @@ pub enum NodeState {
         lease: Lease,
         /// The step that the node reported last.
         progress: Progress,
-        /// The furthest step that the node's earlier leases have started, if the node is retried or
-        /// rolled back.
+        /// The furthest step that was started under an earlier lease of this node. Only a retry or
+        /// a rollback has earlier leases.
         #[serde(default)]
         earlier: Progress,
         /// The purpose of the lease.
         purpose: Purpose,
-        /// The files that kubeadm overwrites, as the coordinator knew them when it granted the
-        /// lease. The agent refuses the upgrade if it would lose settings that were changed after
-        /// that moment. If no files are given, the agent does not check this.
+        /// The state of the files that kubeadm overwrites, at the time when the lease was granted.
+        /// If an operator changes a setting after that time and the upgrade would lose it, the
+        /// agent refuses the upgrade. If this map is empty, the agent skips the check.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         files_before: RewrittenFiles,
     },
@@ -111,23 +111,25 @@ pub enum NodeState {
     Raised {
         /// The lease under which the node was upgraded.
         lease: Lease,
-        /// When the end of the lease was recorded, in milliseconds since the Unix epoch.
+        /// The time at which the end of the lease was recorded, in milliseconds since the Unix
+        /// epoch.
         ended_at_ms: u64,
-        /// How long the parts of the lease took.
+        /// The duration of each part of the lease.
         timings: Timings,
     },
     /// The lease ended before the node was upgraded.
     Failed {
         /// The lease that failed.
         lease: Lease,
-        /// When the end of the lease was recorded, in milliseconds since the Unix epoch.
+        /// The time at which the end of the lease was recorded, in milliseconds since the Unix
+        /// epoch.
         ended_at_ms: u64,
-        /// How long the parts of the lease took.
+        /// The duration of each part of the lease.
         timings: Timings,
         /// The step that failed.
         progress: Progress,
-        /// The furthest step that the node's earlier leases have started, if the node is retried or
-        /// rolled back.
+        /// The furthest step that was started under an earlier lease of this node. Only a retry or
+        /// a rollback has earlier leases.
         #[serde(default)]
         earlier: Progress,
         /// What failed, why, and what to do.
@@ -136,8 +138,9 @@ pub enum NodeState {
         #[serde(default, skip_serializing_if = "is_to_raise")]
         purpose: Purpose,
     },
-    /// The node waits for another lease and keeps the changes of its last lease. An operator
-    /// retried it after a failure, or the store did not know the node's last lease.
+    /// The node waits for another lease and keeps the changes from its last lease. Either an
+    /// operator retried the node after a failure, or its agent reported a lease that was missing
+    /// from the store.
     ToRetry {
         /// The node's last lease.
         lease: Lease,
@@ -148,7 +151,7 @@ pub enum NodeState {
     ToRollBack {
         /// The node's last lease.
         lease: Lease,
-        /// The furthest step that the earlier leases have started, as far as it is known. Zero if
+        /// The furthest step that is known to have started under the node's earlier leases. Zero if
         /// the node was upgraded completely.
         #[serde(default)]
         progress: Progress,
@@ -157,9 +160,10 @@ pub enum NodeState {
     RolledBack {
         /// The lease under which the node was rolled back.
         lease: Lease,
-        /// When the end of the lease was recorded, in milliseconds since the Unix epoch.
+        /// The time at which the end of the lease was recorded, in milliseconds since the Unix
+        /// epoch.
         ended_at_ms: u64,
-        /// How long the parts of the lease took.
+        /// The duration of each part of the lease.
         timings: Timings,
     },
     /// The cluster no longer has this Node, and its agent is not connected. The rollout continues
@@ -173,7 +177,7 @@ pub enum NodeState {
 pub struct Lease {
     /// The fencing token, which is higher than that of every earlier lease.
     pub token: FencingToken,
-    /// When the lease was granted, in milliseconds since the Unix epoch.
+    /// The time at which the lease was granted, in milliseconds since the Unix epoch.
     pub granted_at_ms: u64,
 }
 
@@ -187,7 +191,7 @@ pub struct Progress {
     pub attempt: u32,
 }
 
-/// How long the parts of a lease took, in milliseconds, measured by the agent.
+/// The duration of each part of a lease, in milliseconds, measured by the agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Timings {

@@ -99,7 +99,7 @@ fn disconnected_node_keeps_its_lease() {
 }
 
 #[test]
-fn report_under_a_lease_that_the_node_no_longer_holds_is_refused() {
+fn report_is_refused_if_the_node_no_longer_holds_the_lease() {
     let failed = after(&ready(1), &[granted("n0", 1), ended("n0", 1, Some("no disk"))]);
     assert_eq!(failed.phase(), Phase::Halted { reason: "n0: no disk".to_owned() });
     let again = after(&failed, &[retry("n0"), granted("n0", 2)]);
@@ -188,7 +188,8 @@ fn cluster_is_rolled_back_from_the_last_node_to_the_first() {
     assert!(matches!(back.after(&ROLL_BACK_ALL), Err(TransitionError::Final { .. })));
 }
 
-/// Like [`failed_in_the_middle`], but under this policy. The second node fails at this step.
+/// A rollout of three nodes with this failure policy. The first node is upgraded, and the second
+/// node has failed at `step`.
 fn failed_under(policy: OnFailure, step: &str) -> Rollout {
     let mut start = ready(3);
     Arc::make_mut(&mut start.plan).policy.on_failure = policy;
@@ -293,7 +294,7 @@ fn rollback_cannot_be_paused_or_aborted() {
 
 // Invariant: BACK-4, CRASH-8
 #[test]
-fn rollback_can_be_aborted_only_if_the_next_node_is_lost() {
+fn rollback_can_be_aborted_only_if_the_next_node_to_roll_back_is_lost() {
     let ordered = after(&failed_in_the_middle(), &[ROLL_BACK_ALL]);
     let lost = |rollout: &Rollout, lost: &str| rollout.rolls_back_a_lost_node(|node| node.as_str() == lost);
     assert!(lost(&ordered, "n1") && !lost(&ordered, "n0"), "n1 is next");
@@ -324,7 +325,7 @@ fn rollback_is_not_complete_while_a_node_waits_for_a_retry() {
 
 // Invariant: BACK-1
 #[test]
-fn retry_of_a_node_whose_rollback_failed_rolls_it_back_before_the_remaining_nodes() {
+fn retry_repeats_the_failed_rollback_of_a_node_before_other_nodes_are_rolled_back() {
     let leased = after(&failed_in_the_middle(), &[ROLL_BACK_ALL, granted_back("n1", 3)]);
     let revoked = Event::HolderDismissed { node: name("n1"), token: FencingToken(3), at_ms: 9 };
     for failure in [ended("n1", 3, Some("no files")), revoked] {
@@ -350,7 +351,7 @@ fn rolled_back_node_is_not_retried_before_the_rollback_of_the_cluster_has_ended(
 }
 
 #[test]
-fn refused_rollback_of_an_ended_rollout_says_what_is_still_possible() {
+fn error_for_a_rollback_after_the_end_of_the_rollout_names_a_command_that_still_works() {
     let raised = after(&ready(1), &[granted("n0", 1), ended("n0", 1, None)]);
     let aborted = after(&ready(1), &[Event::Aborted { at_ms: 5 }]);
     for (rollout, command) in [(raised, "`liftlock etcd restore --cluster`"), (aborted, "`liftlock status`")]
@@ -390,7 +391,7 @@ fn nodes_are_rolled_back_only_in_reverse_order_and_not_during_a_lease() {
 }
 
 #[test]
-fn refused_rollback_recommends_a_pause_only_if_the_rollout_can_be_paused() {
+fn error_for_a_refused_rollback_suggests_no_pause_if_the_rollout_is_paused_or_being_aborted() {
     let held = after(&ready(2), &[granted("n0", 1)]);
     for (event, words) in [
         (Event::Aborted { at_ms: 9 }, "the rollout to v1.20.2 is being aborted"),

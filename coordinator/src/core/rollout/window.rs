@@ -212,8 +212,8 @@ impl Window {
 }
 
 impl Opening {
-    /// The earliest moment from `now` on at which the upgrade of a node can start and still end in
-    /// this period.
+    /// The earliest time, `now` or later, at which the upgrade of a node can start and still end in
+    /// this period. `takes` is the duration of the upgrade.
     fn begins(&self, now: Timestamp, takes: SignedDuration) -> Option<Timestamp> {
         let from = self.opens.max(now);
         from.checked_add(takes).ok().filter(|end| *end <= self.closes).map(|_| from)
@@ -263,7 +263,8 @@ pub fn next_begin(
     openings.iter().find_map(fits).ok_or(Shut { takes, ending: None, next: None })
 }
 
-/// Why an upgrade of a node that takes this long may not start now; `None` if it may start.
+/// The reason why an upgrade of a node that takes this long may not start now; `None` if it may
+/// start.
 pub fn shut(windows: &[Window], now: Timestamp, takes: SignedDuration) -> Option<Shut> {
     match next_begin(windows, now, takes) {
         Ok((begins, _)) if begins == now => None,

@@ -10,13 +10,15 @@ use crate::core::fixtures::{blocked, ended_at};
 /// An event, with the position of its node in the plan.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Happens {
-    /// The node has ended its preparation, which failed if the flag is true.
+    /// The node at this position in the plan ends its preparation. The flag is true if the
+    /// preparation fails.
     Prepared(usize, bool),
     /// The coordinator grants a lease to the node that is next.
     Granted,
     /// The coordinator tries to grant the node a lease for this purpose.
     Tried(usize, Purpose),
-    /// The node's lease has ended, and failed if the flag is true.
+    /// The lease of the node at this position in the plan ends. The flag is true if the lease
+    /// fails.
     Ended(usize, bool),
     Blocked(usize),
     Dismissed(usize),
@@ -26,7 +28,7 @@ pub(super) enum Happens {
     Aborted,
     Retried(usize),
     RollBack(Option<usize>),
-    /// This many milliseconds pass.
+    /// The clock advances by this number of milliseconds.
     Later(u64),
 }
 
@@ -38,7 +40,8 @@ pub(super) struct World {
 }
 
 impl World {
-    /// Applies the event, and returns it if it fits the rollout.
+    /// Applies the event to the rollout and returns the event. Returns `None` if the rollout cannot
+    /// take this event in its present state.
     pub(super) fn takes(&mut self, happens: Happens) -> Option<Event> {
         self.now_ms += 1;
         let event = self.event(happens)?;

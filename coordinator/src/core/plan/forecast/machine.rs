@@ -18,7 +18,7 @@ const KEPT_BACK_BYTES: u64 = 100 << 20;
 /// <https://kubernetes.io/docs/reference/config-api/kubelet-config.v1beta1/>.
 const MAX_PODS: u32 = 110;
 
-/// The number of a taint that no pod tolerates. The forecast uses this number if a node will
+/// The ID of an imaginary taint that no pod tolerates. The forecast uses it if a node will
 /// certainly have a taint, but the exact taint is unknown.
 const UNBORNE: u32 = u32::MAX;
 
@@ -34,13 +34,15 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// The room for pods after the machine has joined in this role: the machine's resources minus
-    /// what the kubelet reserves by default, and minus the requests of pods that no drain moves.
-    /// The requests of these pods are not known yet, so the forecast takes the largest such
-    /// requests on any node that leaves (`goers`).
+    /// Predicts the room for pods on this machine after it has joined in this role.
     ///
-    /// A new control plane gets the taints of the control plane that it replaces. If the old one
-    /// has no taint, the new one still gets an unknown taint, because kubeadm sets one.
+    /// The room is the machine's resources minus the kubelet's default reserve, and minus the
+    /// requests of pods that no drain moves, such as `DaemonSet` pods. These requests are not known
+    /// yet. So the forecast uses the largest such requests among the nodes that leave (`goers`).
+    ///
+    /// A new control plane gets the taints of the control plane that it replaces. If the old
+    /// control plane has no taint, the new one still gets a taint that no pod tolerates, because
+    /// kubeadm taints every new control plane.
     pub(super) fn room<'a>(
         &self,
         name: &NodeName,

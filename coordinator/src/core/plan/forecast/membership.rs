@@ -61,7 +61,7 @@ pub(super) fn replaced<'a>(
     all
 }
 
-/// The nodes that this plan empties or removes.
+/// The nodes that this plan drains permanently or removes from the cluster.
 fn goers(plan: &Plan) -> impl Iterator<Item = &NodeName> {
     plan.nodes.iter().flat_map(|planned: &PlannedNode| {
         let goes = matches!(planned.part(), Part::Empty | Part::Leave).then_some(&planned.name);

@@ -10,16 +10,16 @@ use liftlock_proto::plan::Policy;
 
 use super::{Budget, Cause, Forbidden, Lack, PodGroup, Room, What, Workloads};
 
-/// Something that happens during a drain: the workload, the number of its affected pods, and what
-/// happens.
+/// One finding of a simulated drain: the name of the workload, the number of its affected pods, and
+/// what happens to them.
 pub(super) type Met = (String, u32, What);
 
 pub(super) struct Simulation<'a> {
     pub(super) sites: BTreeMap<&'a NodeName, Site<'a>>,
     pub(super) budgets: Vec<Budget>,
-    /// For each budget, the number of its pods that were deleted although the budget allowed no
-    /// eviction. The budget allows another eviction only after the same number of pods has become
-    /// ready again.
+    /// For each `PodDisruptionBudget`, the number of pods that were deleted although the budget
+    /// allowed no eviction. This number of pods must become ready again before the budget allows
+    /// another eviction.
     owed: Vec<u32>,
     pub(super) pods: Vec<Pod<'a>>,
     /// The number of ready pods of each workload.
@@ -170,8 +170,8 @@ impl<'a> Simulation<'a> {
         met
     }
 
-    /// Removes a node and its pods from the cluster, and returns what happens. Controllers start
-    /// their pods elsewhere.
+    /// Removes a node and its pods from the simulated cluster, and returns the findings.
+    /// Controllers start replacement pods on other nodes.
     pub(super) fn remove(&mut self, node: &NodeName) -> Vec<Met> {
         self.cordon(node);
         let mut met = Vec::new();
@@ -405,8 +405,9 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    /// Reports which workloads have no ready pod after the pods in `gone` were evicted together,
-    /// and why. `before` is what [`Self::ready_before`] returned before the eviction.
+    /// Reports the workloads that have no ready pod left after the pods in `gone` were evicted
+    /// together, and gives the cause for each. `before` is the result of [`Self::ready_before`]
+    /// from before the eviction.
     fn tell_downtime(&self, met: &mut Vec<Met>, gone: &[usize], before: &BTreeMap<&str, u32>) {
         for group in gone.iter().filter_map(|&id| self.group(id)) {
             if !group.controlled {
@@ -423,8 +424,8 @@ impl<'a> Simulation<'a> {
     }
 }
 
-/// Why the plan's policy forbids a drain of these pods; `None` if it does not. A forbidden drain
-/// refuses to start.
+/// The reason why the plan's policy forbids a drain of these pods; `None` if it does not. A
+/// forbidden drain refuses to start.
 fn forbidden(group: &PodGroup, policy: &Policy) -> Option<Forbidden> {
     if !group.controlled && !policy.delete_unmanaged_pods {
         Some(Forbidden::Unmanaged)

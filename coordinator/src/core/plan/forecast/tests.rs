@@ -129,7 +129,7 @@ fn forecast_shows_what_happens_after_a_blocked_drain() {
 }
 
 #[test]
-fn forcibly_deleted_pod_also_needs_room_elsewhere() {
+fn forcibly_deleted_pod_also_needs_room_on_another_node() {
     let pods = PodGroup { budgets: vec![0], cpu_m: 500, ..shop(&["w1"]) };
     let mut workloads = on_two_workers(vec![budget(1, 1)], vec![pods]);
     workloads.nodes.insert(node("w2"), Room { cpu_m: 400, ..ENDLESS });
@@ -242,7 +242,7 @@ fn pod_with_a_local_volume_waits_for_its_node() {
 }
 
 #[test]
-fn evicted_pod_prefers_a_node_that_is_already_upgraded() {
+fn evicted_pod_preferably_moves_to_a_node_that_is_already_upgraded() {
     let pods = PodGroup { cpu_m: 10, ..shop(&["w2"]) };
     let mut workloads = Workloads { nodes: workers(3), pods: vec![pods], ..Workloads::default() };
     workloads.nodes.insert(node("w1"), Room { memory_bytes: 1 << 30, ..ENDLESS });
@@ -268,7 +268,7 @@ fn forecast_uses_the_status_of_a_disruption_budget_and_not_its_spec() {
 }
 
 #[test]
-fn unready_pod_with_two_budgets_also_blocks_the_drain() {
+fn unready_pod_blocks_the_drain_if_two_disruption_budgets_select_it() {
     let unready = PodGroup { ready: false, budgets: vec![0, 1], ..shop(&["w1"]) };
     let lenient = || Budget { unhealthy_may_go: true, ..budget(2, 1) };
     let found = findings(&on_two_workers(vec![lenient(), lenient()], vec![unready]));

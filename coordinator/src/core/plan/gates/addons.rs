@@ -94,7 +94,8 @@ mod tests {
         report
     }
 
-    /// The nodes that apply add-ons, each with the first digit of the add-ons' digest: `cp3: a`.
+    /// The nodes that apply add-ons in a plan. Each node is followed by the first character of the
+    /// add-ons' digest: `cp3: a`.
     fn applying(sets: &[(&str, &str, &str)]) -> Vec<String> {
         let plan = make_plan(&with(sets), version(31), &Policy::default()).unwrap();
         let steps = plan.nodes.iter().flat_map(|node| node.steps.iter().map(move |step| (node, step)));

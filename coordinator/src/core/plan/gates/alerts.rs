@@ -1,8 +1,8 @@
-//! The gate for alerts of the coordinator's Prometheus.
+//! The gate that is closed while alerts fire in the Prometheus that the coordinator queries.
 
 use super::{Consent, Gate, Look, When};
 
-/// The name with which an operator accepts all firing alerts.
+/// The name that an operator passes to `--accept` to ignore all firing alerts.
 pub(crate) const CONSENT: &str = "alerts-firing";
 
 /// The gate for firing alerts. It checks nothing itself, because agents do not report alerts, and

@@ -39,8 +39,8 @@ pub(super) static EXPIRING: Gate = Gate {
 
 impl super::Situation<'_> {
     /// The problems that agents reported for the gate `rule`. An operator must fix them before any
-    /// upgrade. `what` completes the phrase "it is unknown …", for agents that could not check
-    /// this.
+    /// upgrade. If an agent could not check for such problems, the finding says "it is unknown",
+    /// followed by the text `what`.
     pub(super) fn obstacles(&self, rule: &str, what: &str) -> Vec<Finding> {
         let agents = self.nodes().filter_map(|node| Some((node.name, node.agent()?)));
         let found = agents.flat_map(|(name, agent)| match &agent.obstacles {

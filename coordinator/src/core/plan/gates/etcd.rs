@@ -186,8 +186,8 @@ pub(super) static API_OUTAGE: Gate = Gate {
     }),
 };
 
-/// Why the etcd members on the control planes did not answer. `None` for an external etcd, because
-/// agents do not query it.
+/// The reason why the etcd members on the control planes did not answer. `None` for an external
+/// etcd, because agents do not query it.
 fn unasked(cluster: &ControlPlaneReport) -> Option<&str> {
     let unread = cluster.findings.etcd.as_ref().err().filter(|why| *why != UNSAID);
     unread.filter(|_| cluster.etcd_members == 0).map(String::as_str)
@@ -198,9 +198,10 @@ pub(in crate::core::plan) fn has_external_etcd(cluster: &ControlPlaneReport) -> 
     cluster.etcd_members == 0 && unasked(cluster).is_none()
 }
 
-/// Checks what a control plane reports about the etcd members. `problem` returns what is wrong with
-/// them. If their state is unknown, the finding says "it is unknown …", followed by `what`. Returns
-/// `None` for an external etcd, because the gate `external-etcd` refuses it.
+/// Checks a control plane's report about the etcd members with the function `problem`, which
+/// returns what is wrong with them. If their state is unknown, the finding says "it is unknown",
+/// followed by the text `what`. Returns `None` for an external etcd, because the gate
+/// `external-etcd` already refuses such a cluster.
 fn check(
     cluster: &ControlPlaneReport,
     what: &str,

@@ -5,8 +5,8 @@
 //!
 //! A kubelet that connects through a load balancer can reach an API server that is older than the
 //! kubelet. A gate checks for this only before an upgrade to 1.31, which is known to break such
-//! kubelets. Before 1.33, kubeadm makes every kubelet use the load balancer. So if the gate checked
-//! every upgrade, it would always be closed, and operators would ignore it.
+//! kubelets. A check before every upgrade would be useless: before 1.33, kubeadm makes every
+//! kubelet use the load balancer, so the gate would always be closed.
 
 use liftlock_proto::version::KubernetesVersion;
 
@@ -108,11 +108,13 @@ pub(crate) fn is_too_old(kubelet: KubernetesVersion, target: KubernetesVersion) 
     target.minor.saturating_sub(kubelet.minor) > kubernetes_allows(kubelet).min(kubeadm_allows(target))
 }
 
-/// Refuses an upgrade if a control plane's kubelet would fail because it connects to an older API
-/// server. The kubelet is upgraded right after the API server on the same node. If it uses a load
-/// balancer, it then also connects to the API servers of the other control planes, which are older.
-/// This always violates the version skew policy. The kubelet fails if it sends requests that the
-/// older API servers do not understand.
+/// Refuses an upgrade in which a control plane's kubelet would fail because it connects to an older
+/// API server.
+///
+/// A kubelet is upgraded right after the API server on its own node. Through a load balancer, the
+/// kubelet then also reaches the other API servers, which are still older. This always violates the
+/// version skew policy. But the kubelet fails only if it sends requests that the older API servers
+/// do not understand.
 pub(super) static AHEAD: Gate = Gate {
     name: "kubelet-ahead",
     about: "during the upgrade, no control plane's kubelet connects to an API server that is too old for it",

@@ -90,7 +90,7 @@ pub(super) static DRIFT: Gate = Gate {
     }),
 };
 
-/// Describes the edits that no patch can keep; `None` if there are none.
+/// Describes the manual edits that no kubeadm patch can keep; `None` if there are none.
 fn lost<'a>(edits: impl IntoIterator<Item = &'a Edit>) -> Option<String> {
     let lost = edits.into_iter().filter(|edit| edit.fate == Fate::Lost).map(|edit| {
         let instead = if edit.instead.is_empty() { "nothing".to_owned() } else { plain(&edit.instead) };

@@ -53,7 +53,7 @@ pub struct Gate {
     pub about: &'static str,
     /// Which findings of the gate an operator can accept.
     pub consent: Consent,
-    /// When the gate is checked.
+    /// The points in a rollout at which the gate is checked.
     pub when: When,
     look: Look,
 }
@@ -61,16 +61,17 @@ pub struct Gate {
 /// Which findings of a gate an operator can accept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Consent {
-    /// An operator can accept no finding, because the upgrade would fail or could break the
-    /// cluster.
+    /// An operator cannot accept any finding of this gate, because the upgrade would fail or could
+    /// break the cluster.
     Never,
-    /// An operator can accept only an unknown state, because they can check it themselves.
+    /// An operator can accept only the finding that a fact is unknown, because the operator can
+    /// check the fact by hand.
     ToTheUnknown,
     /// An operator can accept every finding.
     Always,
 }
 
-/// When a gate is checked.
+/// The points in a rollout at which a gate is checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum When {
     /// Before the rollout starts.
@@ -96,10 +97,11 @@ impl When {
 
 /// What a gate checks.
 enum Look {
-    /// What agents report about their own machines, or what is known without agents.
+    /// The gate needs no report about the cluster. It checks what agents report about their own
+    /// machines, or facts that are known without agents.
     Machines(fn(&Situation<'_>) -> Vec<Finding>),
-    /// What agents report about their machines and about the cluster. The result is unknown until a
-    /// control plane has reported.
+    /// The gate checks what agents report about their machines and about the cluster. Its result is
+    /// unknown until a control plane has reported.
     Cluster(fn(&Situation<'_>, &ControlPlaneReport) -> Vec<Finding>),
     /// The gate checks the reports about the machines and the cluster, and has at most one finding.
     Once(fn(&Situation<'_>, &ControlPlaneReport) -> Option<Finding>),
@@ -116,10 +118,10 @@ enum Look {
 pub struct Finding {
     /// The node that the problem is about; `None` if the problem is not about a particular node.
     pub node: Option<NodeName>,
-    /// What is wrong, why, and what to do. If the gate could not find out whether there is a
-    /// problem, the message says only what is unknown.
+    /// What is wrong, why, and what to do. If the gate could not check its condition, the message
+    /// says only which fact is unknown.
     pub message: String,
-    /// Why the gate could not find out whether there is a problem; `None` if the gate found a
+    /// The reason why the gate could not check its condition; `None` if the gate found a real
     /// problem.
     pub unread: Option<String>,
     /// Whether the upgrade certainly fails because of this problem. Then no operator can accept the
@@ -139,8 +141,8 @@ impl Finding {
         Self::because(format!("it is unknown {what}"), why)
     }
 
-    /// Makes a finding with this message, and records its `cause`. If the same cause prevents the
-    /// checks of other gates, these gates do not explain it again.
+    /// Makes a finding with this message and records its `cause`. Other gates that cannot be
+    /// checked because of the same cause do not explain it again.
     fn because(message: String, cause: &str) -> Self {
         Self { node: None, message, unread: Some(cause.to_owned()), fatal: false }
     }
@@ -150,8 +152,8 @@ impl Finding {
         Self { node: Some(node.clone()), ..self }
     }
 
-    /// Checks a fact: `problem` returns what is wrong with it. If the fact is unknown, returns
-    /// [`Finding::unknown`] with `what`.
+    /// Checks a fact with the function `problem`, which returns what is wrong with the fact. If the
+    /// fact is unknown, returns a [`Finding::unknown`] with the text `what`.
     fn of<T>(what: &str, fact: &Fact<T>, problem: impl FnOnce(&T) -> Option<String>) -> Option<Self> {
         match fact {
             Ok(fact) => problem(fact).map(Self::closed),
@@ -172,8 +174,8 @@ impl Candidate<'_> {
     }
 }
 
-/// The reasons why gates could not be checked. Each reason is stored with the gate whose refusal
-/// explains it, so that later refusals can refer to that gate.
+/// The reasons why gates could not be checked. Each reason maps to the name of the gate whose
+/// refusal explains that reason. Later refusals then refer to that gate.
 pub type Causes = BTreeMap<String, &'static str>;
 
 /// The possible results of a gate, the best first.
@@ -257,7 +259,7 @@ pub fn consents() -> impl Iterator<Item = &'static str> {
     all().filter(|gate| gate.consent != Consent::Never).map(|gate| gate.name)
 }
 
-/// How similar a known name must be to an unknown name to be suggested instead, from 0 to 1.
+/// The minimum similarity, from 0 to 1, at which a known name is suggested for a mistyped name.
 const SIMILAR: f64 = 0.6;
 
 /// A name of this length or more, in bytes, is not compared with the known names, because the time
@@ -297,10 +299,9 @@ impl Gate {
     /// Turns the findings of this gate into refusals of a plan, including the findings that the
     /// operator accepted. Nodes with the same problem share one refusal.
     ///
-    /// A problem can prevent the checks of several gates. If another gate has already reported that
-    /// problem, the refusal only refers to the other gate. If that problem is an unreadable file,
-    /// there is no refusal, because the gate `unreadable-file` tells the operator to repair the
-    /// file.
+    /// One problem can prevent the checks of several gates. Only the first of these gates explains
+    /// the problem, and the later refusals refer to that gate. An unreadable file causes no such
+    /// refusals, because the gate `unreadable-file` already tells the operator to repair it.
     pub fn refusals(&self, situation: &Situation<'_>, policy: &Policy, causes: &mut Causes) -> Vec<Refusal> {
         let findings = self.findings(situation, policy).into_iter();
         let findings = findings.filter(|finding| !self.awaits_repair(finding, causes));
@@ -328,7 +329,7 @@ impl Gate {
         findings.into_iter().map(refusal).collect()
     }
 
-    /// Whether this gate cannot be checked because of a file that an operator has to repair.
+    /// Whether this gate cannot be checked until an operator has repaired an unreadable file.
     fn awaits_repair(&self, finding: &Finding, causes: &Causes) -> bool {
         let told = finding.unread.as_ref().and_then(|cause| causes.get(cause));
         told.is_some_and(|gate| *gate == UNREADABLE_FILE && *gate != self.name)
@@ -382,9 +383,9 @@ impl Gate {
     }
 }
 
-/// The first gate that now prevents the upgrade of nodes of this role, with its finding. Only gates
-/// that are checked again before each node count. The rollout continues as soon as all of these
-/// gates pass again.
+/// The first closed gate that prevents the upgrade of a node with this role: the gate's name and
+/// its finding. Only considers the gates that are checked again before each node. The rollout
+/// continues as soon as all of these gates pass again.
 pub fn closed_before(
     role: Role,
     situation: &Situation<'_>,

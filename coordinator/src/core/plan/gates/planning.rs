@@ -1,6 +1,6 @@
-//! Gates whose conditions are checked by other code, when a plan is made.
-//! [`gates_on_the_way`](crate::core::plan::path::gates_on_the_way) takes their findings from the
-//! refusals of the plan.
+//! Gates that check nothing themselves: the code that makes a plan checks their conditions.
+//! [`gates_on_the_way`](crate::core::plan::path::gates_on_the_way) takes the findings of these
+//! gates from the refusals of the plan.
 
 use super::{Consent, Gate, Look, When};
 use crate::core::plan::refusal;
@@ -23,7 +23,7 @@ pub(in crate::core::plan) static ON_BLOCKED: Gate = of_plans(
 pub(in crate::core::plan) static DOWNGRADE: Gate =
     of_plans("downgrade", "the target version is not older than the version that the cluster runs");
 
-/// Refuses a plan without steps.
+/// Refuses a plan that has no steps.
 pub(crate) static NOTHING_TO_DO: Gate =
     of_plans(refusal::NOTHING_TO_DO, "at least one node does not run the target version yet");
 

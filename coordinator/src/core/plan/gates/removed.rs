@@ -13,8 +13,8 @@ use crate::core::plan::minors::{Removed, Unread, minors};
 /// this file.
 const KUBEADM_FLAGS: &str = "/var/lib/kubelet/kubeadm-flags.env";
 
-/// Refuses a target that the table of minors does not cover completely, because the other gates of
-/// this file would miss features that the target removes.
+/// Refuses a target version that minors.toml does not cover completely. The other gates in this
+/// file would miss features that such a version removes.
 pub(in crate::core::plan) static UNKNOWN_MINOR: Gate = Gate {
     name: "unknown-minor",
     about: "this version of Liftlock knows the changes in the target's minor version",
@@ -236,7 +236,8 @@ fn arguments(situation: &Situation<'_>, cluster: &ControlPlaneReport) -> Fact<Ve
     Ok(arguments)
 }
 
-/// Arguments that the target still knows, but with values that it no longer accepts.
+/// Finds arguments that the target version still knows, but that have a value that this version no
+/// longer accepts.
 fn refused_values(
     situation: &Situation<'_>,
     cluster: &ControlPlaneReport,

@@ -252,7 +252,7 @@ fn release_that_no_repository_offers_causes_one_refusal_for_all_nodes() {
 }
 
 #[test]
-fn refusal_advises_adding_the_repository_of_a_minor_only_if_the_node_lacks_that_repository() {
+fn refusal_says_to_add_the_repository_of_a_minor_only_if_the_node_lacks_that_repository() {
     let (mut report, mut target) = (cluster_at(30), version(31));
     target.patch = 9;
     let refusals = make_plan(&report, target, &Policy::default()).unwrap_err();
@@ -264,7 +264,7 @@ fn refusal_advises_adding_the_repository_of_a_minor_only_if_the_node_lacks_that_
 
 // Invariant: HOLD-2
 #[test]
-fn gate_is_accepted_only_if_all_findings_can_be_accepted() {
+fn gate_counts_as_accepted_only_if_the_operator_can_accept_all_of_its_findings() {
     let mut report = cluster_at(23);
     report.kubelet_mut("w1").flags = vec![flag("--network-plugin", "/etc/default/kubelet")];
     report.agent_mut("w2").findings.kubelet = Err("permission denied".to_owned());
@@ -588,7 +588,7 @@ fn edit_of_a_manifest_is_refused_only_if_no_kubeadm_patch_can_keep_it() {
 }
 
 #[test]
-fn lost_edit_of_kube_proxy_is_reported_once() {
+fn edit_of_kube_proxy_that_would_be_lost_causes_one_refusal_for_all_control_planes() {
     let words = ["env[HTTPS_PROXY]=http://proxy:3128", "would become nothing", "add-on"];
     needs_consent(30, "drift", &words, |report| {
         let file = "DaemonSet kube-system/kube-proxy";
@@ -600,7 +600,7 @@ fn lost_edit_of_kube_proxy_is_reported_once() {
 }
 
 #[test]
-fn argument_in_a_manifest_is_checked_if_the_upgrade_keeps_it() {
+fn argument_that_an_operator_added_to_a_manifest_is_checked_only_if_the_upgrade_keeps_it() {
     let mut report = cluster_at(29);
     let mut set = |fate| {
         let file = "/etc/kubernetes/manifests/kube-apiserver.yaml";
@@ -651,7 +651,7 @@ fn cluster_that_cannot_run_kubeadms_health_check_job_is_refused() {
 }
 
 #[test]
-fn webhook_that_blocks_its_own_pods_is_refused_unless_accepted() {
+fn upgrade_is_refused_unless_accepted_if_a_webhook_would_block_its_own_pods_after_a_drain() {
     let on = |node: &str| {
         let mut report = cluster_at(30);
         let [name, service, node] = ["guard.example", "guard/guard", node].map(str::to_owned);

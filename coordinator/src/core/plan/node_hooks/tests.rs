@@ -11,7 +11,8 @@ fn policy() -> Policy {
     Policy { node_hooks, ..Policy::default() }
 }
 
-/// A cluster whose nodes have these hooks, each with the reason why it cannot run, if any.
+/// A cluster in which every node has these hooks. Each pair is a hook's name and the reason why the
+/// hook cannot run, or `None` if it can run.
 fn with(hooks: &[(&str, Option<&str>)]) -> ClusterReport {
     let mut report = cluster_at(19);
     for agent in report.nodes.values_mut().filter_map(|node| node.agent.as_mut()) {
@@ -21,7 +22,7 @@ fn with(hooks: &[(&str, Option<&str>)]) -> ClusterReport {
 }
 
 #[test]
-fn before_node_hooks_follow_the_backup_and_after_node_hooks_run_last() {
+fn hooks_of_a_node_run_right_after_its_backup_or_as_its_last_step_depending_on_their_kind() {
     let plan =
         make_plan(&with(&[("out", None), ("mute", None), ("in", None)]), version(20), &policy()).unwrap();
     for node in &plan.nodes {
@@ -39,7 +40,7 @@ fn before_node_hooks_follow_the_backup_and_after_node_hooks_run_last() {
 }
 
 #[test]
-fn refusal_of_a_missing_or_unusable_hook_names_the_field_that_lists_it() {
+fn refusal_for_a_missing_or_unusable_hook_names_the_document_field_that_lists_the_hook() {
     let refused =
         make_plan(&with(&[("in", None), ("mute", Some("the program is missing"))]), version(20), &policy())
             .unwrap_err();

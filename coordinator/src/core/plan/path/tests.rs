@@ -47,7 +47,7 @@ fn refusals(report: &ClusterReport, target: KubernetesVersion) -> Vec<Refusal> {
 }
 
 #[test]
-fn every_minor_before_the_target_is_a_stop_for_every_node() {
+fn every_node_is_upgraded_to_each_minor_on_the_way_to_the_target() {
     let path = path(&report(3, 2, minor(19, 7)), minor(21, 2));
     assert_eq!(versions(&path), [(minor(19, 7), minor(20, 7)), (minor(20, 7), minor(21, 2))]);
     assert_eq!(path.last().to_version, minor(21, 2));
@@ -73,7 +73,7 @@ fn stop_uses_a_release_that_every_node_can_get() {
 }
 
 #[test]
-fn minor_without_a_release_for_every_node_is_refused() {
+fn path_is_refused_if_no_release_of_a_minor_is_available_on_every_node() {
     let mut without = report(3, 2, minor(19, 7));
     without.agent_mut("w2").offered.retain(|version| version.minor != 20);
     let against = refusals(&without, minor(22, 2));
@@ -118,7 +118,7 @@ fn refusal_of_a_later_stop_names_the_stop() {
 }
 
 #[test]
-fn edited_manifest_is_reported_only_at_the_first_stop() {
+fn refusal_for_an_edited_manifest_is_not_repeated_at_later_stops() {
     let mut report = report(3, 2, minor(19, 7));
     report.agent_mut("cp2").drift = Ok(vec![Drift { path: "kube-apiserver.yaml".to_owned(), lines: vec![] }]);
     assert_eq!(refusals(&report, minor(21, 2)).len(), 1);
@@ -183,7 +183,7 @@ fn changed_plan_on_a_path_is_detected() {
 }
 
 #[test]
-fn difference_between_a_new_plan_and_the_planned_stop_is_described() {
+fn message_describes_how_a_new_plan_differs_from_the_plan_made_in_advance() {
     let planned = path(&report(3, 3, minor(19, 7)), minor(20, 7)).first;
     let ahead = Stop::of(&planned);
     assert_eq!(ahead.difference(&planned, &BTreeSet::new()), None);
@@ -339,7 +339,7 @@ proptest! {
     /// The keeper plans one stop at a time. Each of its plans must equal the plan that was made
     /// with the whole path.
     #[test]
-    fn stop_that_is_planned_alone_has_the_same_plan_as_on_its_path(from in 24_u16..31, distance in 1_u16..6, skips in any::<bool>()) {
+    fn plan_of_a_stop_is_the_same_whether_it_is_made_alone_or_with_the_whole_path(from in 24_u16..31, distance in 1_u16..6, skips in any::<bool>()) {
         let mut now = report(3, 3, minor(from, 2));
         let policy = Policy { workers_skip_stops: skips, ..Policy::default() };
         let path = make_path(&now, minor(from + distance, 7), &policy, &OPEN).unwrap();
@@ -354,7 +354,7 @@ proptest! {
     }
 }
 
-/// The verdict and the findings of one gate on the way to a target.
+/// The verdict and the findings of one gate, over all stops of the path to `target`.
 fn on_the_way(report: &ClusterReport, target: KubernetesVersion, gate: &str) -> (Verdict, Vec<String>) {
     let all = gates_on_the_way(report, target, &Policy::default(), &OPEN);
     let (_, verdict, messages) = all.into_iter().find(|(asked, ..)| asked.name == gate).unwrap();
@@ -362,7 +362,7 @@ fn on_the_way(report: &ClusterReport, target: KubernetesVersion, gate: &str) -> 
 }
 
 #[test]
-fn gates_that_are_listed_as_closed_are_exactly_the_gates_that_refuse_the_plan() {
+fn list_of_closed_gates_has_exactly_the_gates_that_refuse_the_plan() {
     let sound = report(3, 2, minor(30, 7));
     let (mut unreported, mut annotated) = (sound.clone(), sound.clone());
     unreported.cluster = None;
@@ -419,7 +419,7 @@ fn worker_that_skips_stops_is_checked_for_the_removals_of_every_minor() {
 }
 
 #[test]
-fn too_old_etcd_is_refused_in_a_single_plan_but_not_in_a_path_that_upgrades_etcd_first() {
+fn single_plan_is_refused_if_etcd_is_too_old_but_a_path_upgrades_etcd_first() {
     let mut report = report(3, 2, minor(33, 7));
     report.run_etcd("3.5.12");
     assert!(make_path(&report, minor(34, 2), &Policy::default(), &OPEN).is_ok());

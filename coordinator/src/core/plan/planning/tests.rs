@@ -121,7 +121,7 @@ fn windows_worker_is_left_out_of_the_plan() {
 }
 
 #[test]
-fn api_outage_and_drain_of_the_only_node_must_be_accepted() {
+fn plan_is_refused_unless_the_operator_accepts_an_api_outage_and_the_drain_of_the_only_node() {
     assert_eq!(refused(&report(1, 1), TO), [API_OUTAGE, DRAIN_ONLY_NODE]);
     assert_eq!(refused(&report(2, 2), TO), [API_OUTAGE]);
     assert!(make_plan(&report(1, 1), TO, &accepting(&[API_OUTAGE, DRAIN_ONLY_NODE])).is_ok());
@@ -254,7 +254,7 @@ fn for_node(name: &str, on_blocked: OnBlocked) -> NodePolicy {
 
 // Invariant: DRAIN-2, DRAIN-3
 #[test]
-fn most_specific_setting_decides_about_a_blocked_drain() {
+fn most_specific_on_blocked_setting_decides_what_happens_if_a_drain_is_blocked() {
     let mut report = report(1, 3);
     for (worker, word) in [("w1", "skip"), ("w2", "force")] {
         report.object_mut(worker).on_blocked = Some(word.to_owned());

@@ -77,7 +77,7 @@ fn workers_are_ordered_by_pool_and_zone() {
 }
 
 #[test]
-fn worker_that_two_pools_select_belongs_to_the_first() {
+fn worker_belongs_to_the_first_pool_if_two_pools_select_it() {
     let pools = vec![pool("old", "old"), pool("gpu", "kind in (gpu)")];
     let plan = made(&report(), &two_at_a_time(pools));
     let of = |node: &str| {
@@ -88,7 +88,7 @@ fn worker_that_two_pools_select_belongs_to_the_first() {
 }
 
 #[test]
-fn pool_uses_the_settings_for_all_workers_unless_it_has_its_own() {
+fn pool_inherits_each_worker_setting_that_it_does_not_set_itself() {
     let canary = Some(Canary { nodes: 1, soak_seconds: 60 });
     let none = Some(Canary { nodes: 0, soak_seconds: 0 });
     let gpu = Pool { max_unavailable: Some(Share::Percent(50)), canary: none, ..pool("gpu", "kind=gpu") };
@@ -191,7 +191,7 @@ fn pools_are_refused_if_the_labels_of_a_worker_are_unknown() {
 proptest! {
     // Invariant: LEASE-7
     #[test]
-    fn workers_of_the_same_pool_and_zone_follow_each_other(
+    fn workers_of_the_same_pool_and_zone_are_adjacent_in_the_plan(
         labels in prop::collection::vec((0..3usize, prop::option::of(0..3usize)), 6), coordinator in 0..9usize,
     ) {
         let mut report = cluster(3, 6, version(19));

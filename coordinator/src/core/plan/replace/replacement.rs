@@ -29,11 +29,12 @@ use crate::core::plan::sequence::{
     API_OUTAGE, DRAIN_ONLY_NODE, end_memberships, join, leave, prepare_to_join,
 };
 
-/// The gate that an operator accepts to replace a node whose agent is not connected. The operator
-/// confirms that the machine is off permanently. Otherwise its pods may continue to run.
+/// The name of the gate that refuses to replace a node whose agent is not connected, because the
+/// node's pods may still run. By accepting this gate, the operator confirms that the machine is off
+/// permanently.
 pub const NODE_IS_GONE: &str = "node-is-gone";
 
-/// The gates that an operator can accept when a node is replaced.
+/// The gates whose findings an operator can accept when a node is replaced.
 pub const CONSENTS: [&str; 3] = [API_OUTAGE, DRAIN_ONLY_NODE, NODE_IS_GONE];
 
 /// Makes the plan in which one machine replaces a node, at the version that the cluster runs.
@@ -108,14 +109,14 @@ fn unknown_consents(policy: &Policy) -> Vec<Refusal> {
         .collect()
 }
 
-/// The machines that are in no cluster and whose agents are connected.
+/// The machines that have not joined any cluster and whose agents are connected.
 pub(super) fn fresh(report: &ClusterReport) -> impl Iterator<Item = (&NodeName, &AgentReport)> {
     let agents = report.nodes.iter().filter_map(|(name, node)| Some((name, node.agent.as_ref()?)));
     agents.filter(|(_, agent)| agent.connected && agent.not_joined)
 }
 
-/// Why the machine `with` cannot join; `None` if it can. `old` is the node to replace, if there is
-/// one.
+/// The reason why the machine `with` cannot join; `None` if it can. `old` is the node to replace,
+/// if there is one.
 pub(super) fn new_node(
     report: &ClusterReport,
     version: KubernetesVersion,
@@ -178,8 +179,8 @@ fn silent(old: &NodeName, node: &NodeReport) -> Refusal {
     }
 }
 
-/// Refusals for problems of the nodes that stay in the cluster, and for a target that the cluster
-/// does not run.
+/// Checks the rest of the cluster before nodes are replaced. Returns refusals for problems of the
+/// nodes that stay, and a refusal if `target` is not the version that the cluster runs.
 pub(super) fn others(
     report: &ClusterReport,
     cluster: &ControlPlaneReport,
@@ -274,8 +275,8 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
     refusals
 }
 
-/// The control plane that removes Nodes and etcd members: the first one that is not in
-/// `others_than`, is connected and reaches its API server.
+/// Chooses the control plane that removes Nodes and etcd members. Takes the first control plane
+/// that is connected, reaches its API server and is not listed in `others_than`.
 pub(super) fn actor<'a>(report: &'a ClusterReport, others_than: &[&NodeName]) -> Option<&'a NodeName> {
     let can =
         |agent: &AgentReport| agent.connected && agent.control_plane && agent.control_plane_version.is_some();
@@ -284,8 +285,8 @@ pub(super) fn actor<'a>(report: &'a ClusterReport, others_than: &[&NodeName]) ->
     stay.find(|(_, node)| node.agent.as_ref().is_some_and(can)).map(|(name, _)| name)
 }
 
-/// Why a prepared node of a plan that replaces nodes must wait now, if there is a reason. The
-/// rollout continues as soon as the reason no longer exists.
+/// The reason why a prepared node must wait for its lease, in a plan that replaces nodes; `None` if
+/// it need not wait. The rollout continues as soon as the reason no longer exists.
 pub fn closed_before(
     report: &ClusterReport,
     plan: &Plan,
@@ -322,9 +323,10 @@ pub fn closed_before(
     })
 }
 
-/// Why etcd does not allow a member to be added or removed now. If this plan removes a dead member,
-/// only the machines that join must wait because of that member. They wait because etcd would
-/// otherwise count both the dead member and the new member for its quorum.
+/// The reason why no etcd member may be added or removed now; `None` if there is none.
+///
+/// If the plan removes a dead member, that member delays only the machines that join. If they
+/// joined now, etcd would count both the dead member and the new member for its quorum.
 fn etcd_closed(
     cluster: &ControlPlaneReport,
     plan: &Plan,
@@ -365,9 +367,11 @@ fn servers_closed(report: &ClusterReport, planned: &PlannedNode, membership: &Me
     })
 }
 
-/// Why a node cannot be drained now: a machine that joined cannot take the node's pods. This is the
-/// only check for a node that is retried. The other checks of [`closed_before`] are skipped then,
-/// because the failed node itself may cause the problems that they find.
+/// Checks whether all newly joined machines can take the pods of the node to drain. Returns the
+/// reason if one cannot.
+///
+/// This is the only check before a node is retried. A retry skips the other checks of
+/// [`closed_before`], because the failed node itself may cause the problems that they find.
 pub fn closed_again(
     report: &ClusterReport,
     planned: &PlannedNode,
@@ -378,7 +382,7 @@ pub fn closed_again(
     joins.find_map(|with| takes_no_pods(report, with, &planned.name))
 }
 
-/// Why the pods of a node that leaves cannot move to this machine, if there is a reason.
+/// The reason why the new machine `with` cannot take the pods of the node `old`; `None` if it can.
 pub fn takes_no_pods(report: &ClusterReport, with: &NodeName, old: &NodeName) -> Option<String> {
     let Some(new) = report.object(with) else { return lost(report, with) };
     if !new.ready {
@@ -401,8 +405,9 @@ pub fn takes_no_pods(report: &ClusterReport, with: &NodeName, old: &NodeName) ->
     })
 }
 
-/// Why a machine that has joined cannot take pods: its Node was deleted. A kubelet registers its
-/// Node only when it starts (`registerWithAPIServer` of `kubelet_node_status.go`).
+/// Returns a reason if a newly joined machine cannot take pods because its Node was deleted. The
+/// Node does not come back by itself: a kubelet registers its Node only when it starts
+/// (`registerWithAPIServer` in `kubelet_node_status.go`).
 pub fn lost(report: &ClusterReport, with: &NodeName) -> Option<String> {
     report.object(with).is_none().then(|| {
         format!(

@@ -102,9 +102,9 @@ fn to_replace(report: &ClusterReport, version: KubernetesVersion, workers: &Work
     old.into_iter().map(|node| node.name.clone()).collect()
 }
 
-/// The machines that replace the workers in `old`, in order. These are the machines that the policy
-/// names. If the policy names none, the available machines are used in the order of their names, at
-/// most one for each worker.
+/// The machines that replace the workers in `old`, in order. The policy can name these machines. If
+/// it names none, the function takes the available machines in the order of their names, at most
+/// one for each worker.
 fn machines(
     report: &ClusterReport,
     old: &[NodeName],
@@ -175,8 +175,8 @@ fn turns(old: &[NodeName], machines: Vec<NodeName>, workers: &Workers) -> Vec<Me
     }
 }
 
-/// Makes the plan in which the nodes of one turn join and leave. `version` is the version that the
-/// cluster runs.
+/// Makes the plan for one turn: a group of machines that join the cluster and nodes that leave it.
+/// `version` is the version that the cluster runs.
 ///
 /// # Errors
 /// All closed gates.
@@ -262,8 +262,8 @@ fn nodes(
     nodes
 }
 
-/// Why this node cannot leave the cluster; `None` if it can. Its Node must exist, and its agent
-/// must be connected, because the agent drains and resets the node.
+/// The reason why this node cannot leave the cluster; `None` if it can. Its Node must exist, and
+/// its agent must be connected, because the agent drains and resets the node.
 fn cannot_leave(report: &ClusterReport, name: &NodeName) -> Option<Refusal> {
     if report.object(name).is_none() {
         return Some(refusal!("no-such-node", "the cluster has no Node {name}: see `liftlock nodes`"));
@@ -278,7 +278,7 @@ fn cannot_leave(report: &ClusterReport, name: &NodeName) -> Option<Refusal> {
     })
 }
 
-/// Changes `report` as if the nodes of this turn had joined and left.
+/// Changes `report` as if the new machines of this turn had joined and the old nodes had left.
 fn take_places(report: &mut ClusterReport, version: KubernetesVersion, turn: &Membership) {
     let control_plane = role(report, &turn.leaves).is_control_plane();
     let joins = turn.joins.iter().map(|name| (name, true));

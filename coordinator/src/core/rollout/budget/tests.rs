@@ -20,7 +20,7 @@ fn two_zones() -> Rollout {
 
 // Invariant: WORKER-1
 #[test]
-fn workers_of_one_zone_get_leases_together_but_a_control_plane_gets_one_alone() {
+fn workers_of_one_zone_hold_leases_at_the_same_time_but_control_planes_do_not() {
     let start = two_zones();
     assert_eq!(due(&start), ["cp1"]);
     let control_plane = after(&start, &[granted("cp1", 1)]);
@@ -96,7 +96,7 @@ fn disconnected_worker_does_not_delay_the_next_worker_if_max_unavailable_allows_
 }
 
 #[test]
-fn running_leases_continue_when_a_failure_halts_the_rollout() {
+fn other_leases_continue_when_a_failure_halts_the_rollout() {
     let both = after(
         &pooled(&["w1@w", "w2@w", "w3@w"], vec![pool("w", 2)], 0),
         &[granted("w1", 1), granted("w2", 2)],
@@ -111,7 +111,7 @@ fn running_leases_continue_when_a_failure_halts_the_rollout() {
 
 // Invariant: WORKER-2
 #[test]
-fn rollout_halts_after_the_last_node_if_the_failure_budget_covers_all_failures() {
+fn rollout_with_failures_within_the_failure_budget_halts_only_after_the_last_node() {
     let start = pooled(&["w1@w", "w2@w", "w3@w", "w4@w"], vec![pool("w", 2)], 1);
     let one = after(&start, &[granted("w1", 1), failed("w1", 1)]);
     assert_eq!((one.phase(), due(&one)), (Phase::Running, vec!["w2"]), "w1 is still unavailable");
@@ -130,7 +130,7 @@ fn rollout_halts_after_the_last_node_if_the_failure_budget_covers_all_failures()
 
 // Invariant: WORKER-2
 #[test]
-fn rollout_halts_if_failures_exceed_failure_budget_or_max_unavailable() {
+fn rollout_halts_if_failures_exceed_the_failure_budget_or_use_up_max_unavailable() {
     let start = pooled(&["w1@w", "w2@w", "w3@w"], vec![pool("w", 2)], 1);
     let both = after(&start, &[granted("w1", 1), granted("w2", 2), failed("w1", 1), failed("w2", 2)]);
     assert_eq!(both.phase(), Phase::Halted { reason: "w1: it broke".to_owned() });
@@ -142,7 +142,7 @@ fn rollout_halts_if_failures_exceed_failure_budget_or_max_unavailable() {
 
 // Invariant: WORKER-2
 #[test]
-fn failure_budget_does_not_cover_control_planes_and_canaries() {
+fn failed_control_plane_or_canary_halts_the_rollout_despite_the_failure_budget() {
     let control_plane =
         after(&pooled(&["cp1", "w1@w"], vec![pool("w", 2)], 5), &[granted("cp1", 1), failed("cp1", 1)]);
     assert!(matches!(control_plane.phase(), Phase::Halted { .. }));
@@ -196,7 +196,7 @@ fn pools_are_upgraded_in_order_and_the_rollout_can_pause_after_a_pool() {
 }
 
 #[test]
-fn pause_after_a_pool_waits_until_workers_with_a_blocked_drain_are_rolled_back() {
+fn rollout_pauses_after_a_pool_only_when_workers_with_a_blocked_drain_are_rolled_back() {
     let pools = vec![PlannedPool { pause_after: true, ..pool("gpu", 2) }, pool("others", 2)];
     let start = pooled(&["w8@gpu", "w9@gpu", "w1@others"], pools, 0);
     let both = after(&start, &[granted("w8", 1), granted("w9", 2), blocked("w8", 1), ended("w9", 2, None)]);

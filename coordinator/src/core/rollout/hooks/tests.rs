@@ -86,7 +86,7 @@ fn each_hook_is_called_once_and_in_order() {
 
 // Invariant: HOOK-1
 #[test]
-fn no_node_is_upgraded_before_its_hook_has_succeeded() {
+fn no_node_is_upgraded_until_the_hook_before_its_upgrade_has_succeeded() {
     let rollout = ready(Hooks { before_node: vec![named("bn")], ..Hooks::default() });
     let refused = rollout.after(&granted("n0", 1)).unwrap_err().to_string();
     assert!(refused.contains("the hook bn before n0 has not succeeded"), "{refused}");
@@ -118,7 +118,7 @@ fn message_shows_why_and_how_often_a_hook_failed() {
 }
 
 #[test]
-fn interrupted_hook_is_called_again_and_a_successful_one_is_not() {
+fn interrupted_hook_is_called_again_but_a_successful_hook_is_not() {
     let rollout = ready(Hooks { before_node: vec![named("a"), named("b")], ..Hooks::default() });
     let first = rollout.hook_in_the_way(&name("n0")).unwrap();
     let cut_off = rollout.after(&began(&first)).unwrap();
@@ -141,7 +141,7 @@ fn retries_and_rollbacks_do_not_wait_for_hooks() {
 }
 
 #[test]
-fn after_plan_hook_is_called_after_an_abort_unless_the_rollout_had_done_nothing() {
+fn abort_calls_the_after_plan_hook_unless_the_rollout_had_done_nothing() {
     let hooks = Hooks { after_plan: vec![named("ap")], ..Hooks::default() };
     let untouched = ready(hooks.clone()).after(&Event::Aborted { at_ms: 9 }).unwrap();
     assert_eq!((untouched.phase(), untouched.hook_after()), (Phase::Aborted, None));
@@ -152,7 +152,7 @@ fn after_plan_hook_is_called_after_an_abort_unless_the_rollout_had_done_nothing(
 }
 
 #[test]
-fn coordinator_gives_up_a_failing_hook_after_the_rollout_has_ended() {
+fn coordinator_stops_retrying_a_failing_hook_after_the_rollout_has_ended() {
     let hooks = Hooks { after_node: vec![named("an")], after_plan: vec![named("ap")], ..Hooks::default() };
     let one = after(&ready(hooks), &[granted("n0", 1), ended("n0", 1, None)]);
     let mut rollout = one.after(&Event::Aborted { at_ms: 9 }).unwrap();

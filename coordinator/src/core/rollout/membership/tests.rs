@@ -48,7 +48,8 @@ fn due(rollout: &Rollout) -> Vec<(String, Purpose)> {
     due.into_iter().map(|(planned, purpose)| (planned.name.to_string(), purpose)).collect()
 }
 
-/// Runs the next lease. It ends at the step with this index, and fails if a failure is given.
+/// Grants the next lease and ends it at the step with this index. The lease fails if `failure` is
+/// set.
 fn lease(rollout: &Rollout, failure: Option<&str>, index: u32) -> Rollout {
     let (node, purpose) = due(rollout).into_iter().next().unwrap();
     let token = rollout.nodes.iter().map(token_of).max().unwrap_or(0) + 1;
@@ -107,7 +108,7 @@ fn all_new_machines_of_a_rollout_join_before_an_old_node_leaves() {
 
 // Invariant: REPLACE-3
 #[test]
-fn machine_that_joined_leaves_again_in_a_rollback() {
+fn rollback_removes_a_newly_joined_machine_from_the_cluster() {
     let failed = lease(&after_leases(&surge(), 2), Some("blocked"), 1);
     assert_eq!(way_back(back(&failed).unwrap()), ["w1", "n2", "n1", "cp1"]);
     let (plan, joined) = (&failed.plan, &failed.plan.nodes[0]);
@@ -130,7 +131,7 @@ fn failed_rollback_is_retried_as_a_rollback() {
 
 // Invariant: REPLACE-3
 #[test]
-fn machine_that_left_in_a_rollback_cannot_be_retried() {
+fn machine_that_left_the_cluster_during_a_rollback_cannot_be_retried() {
     let failed = lease(&after_leases(&surge(), 2), Some("blocked"), 0);
     let left = after_leases(&back(&failed).unwrap(), 3);
     assert!(left.after(&retry("n1")).is_err() && left.after(&retry("n2")).is_err());
@@ -149,7 +150,7 @@ fn rollback_is_refused_after_a_node_has_started_to_leave() {
 }
 
 #[test]
-fn drained_node_can_be_rolled_back_alone_but_a_joined_machine_cannot() {
+fn one_drained_node_can_be_rolled_back_alone_but_a_newly_joined_machine_cannot() {
     let failed = lease(&after_leases(&surge(), 2), Some("blocked"), 1);
     let alone = |node: &str| failed.after(&rollback(node));
     assert!(alone("n1").unwrap_err().to_string().contains("--cluster"));
@@ -191,7 +192,7 @@ fn word() -> impl Strategy<Value = Word> {
 proptest! {
     // Invariant: REPLACE-2
     #[test]
-    fn no_node_object_is_deleted_before_kubeadm_reset_and_two_workers_always_run(
+    fn no_node_object_is_deleted_before_kubeadm_reset_and_at_least_two_workers_always_run(
         green in any::<bool>(),
         words in prop::collection::vec(word(), 0..40),
     ) {

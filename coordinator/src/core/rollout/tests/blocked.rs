@@ -1,4 +1,4 @@
-//! Workers that cannot be drained and are skipped.
+//! Tests of rollouts that skip a worker because it cannot be drained.
 
 use super::*;
 
@@ -26,7 +26,7 @@ fn worker_with_a_blocked_drain_is_rolled_back_and_the_others_are_upgraded() {
 
 // Invariant: DRAIN-2
 #[test]
-fn skipped_worker_can_be_retried_and_its_rollout_can_be_aborted() {
+fn after_a_worker_was_skipped_an_operator_can_retry_it_or_abort_the_rollout() {
     let done = after(
         &first_worker_blocked(),
         &[granted_back("n1", 3), ended("n1", 3, None), granted("n2", 4), ended("n2", 4, None)],

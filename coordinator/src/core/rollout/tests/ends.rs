@@ -10,7 +10,7 @@ use crate::core::rollout::world::{Happens, World};
 
 const NODES: [&str; 6] = ["cp1", "cp2", "g1@gpu/a", "g2@gpu/a", "w1@others/a", "w2@others"];
 
-/// Random commands of an operator, such as a pause.
+/// Generates random commands of an operator, such as a pause.
 fn word() -> impl Strategy<Value = Happens> {
     let node = || 0..NODES.len();
     prop_oneof![
@@ -56,7 +56,7 @@ impl World {
     }
 }
 
-/// Checks that a rollout has ended or waits for an operator, if nothing more happens by itself.
+/// Checks that a rollout that no longer advances has either ended or waits for an operator.
 fn came_to_rest(world: &World) -> Result<(), TestCaseError> {
     let rollout = &world.rollout;
     let (phase, nodes) = (rollout.phase(), &rollout.nodes);

@@ -178,7 +178,7 @@ proptest! {
 
     // Invariant: HOLD-4
     #[test]
-    fn reported_opening_of_a_window_is_the_earliest_possible_start(
+    fn reported_opening_time_of_a_window_is_the_earliest_time_at_which_an_upgrade_can_start(
         windows in some_windows(),
         now in 1_267_000_000_i64..1_900_000_000,
         takes in 1_i64..600,

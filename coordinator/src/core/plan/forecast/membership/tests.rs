@@ -189,7 +189,7 @@ fn blue_green_forecast_moves_no_pod_to_an_old_node_that_is_already_drained() {
 }
 
 #[test]
-fn leaving_node_is_not_drained_if_the_policy_forbids_deleting_its_pod() {
+fn drain_of_a_node_that_leaves_is_refused_if_the_policy_forbids_deleting_one_of_its_pods() {
     let lone = PodGroup { workload: "Pod default/debug".to_owned(), controlled: false, ..shop(&["w1"]) };
     let workloads = cluster(1, &[("n1", 4)], vec![lone]);
     let path = surge(&[(&["n1"], &["w1"])]);

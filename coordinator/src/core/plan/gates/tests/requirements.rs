@@ -50,7 +50,7 @@ fn containerd_version_that_kubernetes_plans_to_drop_is_refused_unless_accepted()
     assert_eq!(refused(&report, &accepted), []);
 }
 
-/// A cluster at 1.`minor` whose etcd release prevents no upgrade to a later minor.
+/// A cluster at 1.`minor` whose etcd is new enough for an upgrade to the following minors.
 fn well_at(minor: u16) -> ClusterReport {
     let mut report = cluster_at(minor);
     report.run_etcd(if minor < 37 { "3.6.11" } else { "3.7.0" });

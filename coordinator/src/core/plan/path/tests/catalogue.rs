@@ -149,7 +149,7 @@ fn no_worker_skips_a_required_stop() {
 }
 
 #[test]
-fn catalogue_of_approved_versions_never_refuses_the_version_that_the_cluster_runs() {
+fn request_for_the_present_version_reports_nothing_to_do_even_if_the_catalogue_forbids_it() {
     let report = report(3, 2, minor(19, 7));
     for entries in [&["v1.19.7 bad"][..], &["v1.20.2"]] {
         assert_eq!(refused(&report, minor(19, 7), entries)[0].0, "nothing-to-do");

@@ -91,7 +91,7 @@ fn etcd_upgrade_is_refused_if_an_agent_is_too_old_to_report_the_pinned_etcd_rele
 }
 
 #[test]
-fn upgrade_keeps_a_pinned_etcd_but_is_refused_if_kubeadm_cannot_start_it() {
+fn upgrade_keeps_a_pinned_etcd_but_is_refused_if_the_new_kubeadm_cannot_start_that_etcd() {
     let mut report = with_etcd(minor(33, 7), "3.5.20");
     pin(&mut report, "3.5.20-0", None);
     assert_eq!(brought(&path(&report, minor(35, 2))), ["v1.34.7", "v1.35.2"]);
@@ -126,7 +126,7 @@ proptest! {
     /// with the whole path, even if an earlier upgrade has installed a newer etcd release than
     /// expected.
     #[test]
-    fn etcd_stop_that_is_planned_alone_has_the_same_plan_as_on_its_path(
+    fn plan_of_an_etcd_stop_is_the_same_whether_it_is_made_alone_or_with_the_whole_path(
         from in 30_u16..35, distance in 1_u16..5, skips in any::<bool>(), newer in any::<bool>(),
     ) {
         let mut now = with_etcd(minor(from, 2), if from < 34 { "3.5.12" } else { "3.6.4" });

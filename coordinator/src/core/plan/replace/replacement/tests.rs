@@ -100,7 +100,7 @@ fn dead_worker_is_deleted_after_the_new_one_has_joined() {
 }
 
 #[test]
-fn dead_node_can_be_replaced_by_its_own_reinstalled_machine_without_the_option_accept() {
+fn dead_node_can_be_replaced_by_its_own_reinstalled_machine_without_accepting_a_gate() {
     let mut report = report();
     dead(&mut report, "cp3");
     let agent = report.agent_mut("cp3");
@@ -243,7 +243,7 @@ fn no_control_plane_leaves_while_another_api_server_is_not_ready() {
 
 // Invariant: REPLACE-4
 #[test]
-fn no_worker_is_drained_before_the_new_node_takes_pods() {
+fn no_worker_is_drained_until_the_new_node_can_take_pods() {
     let (mut report, policy) = (report(), policy("w1", &[]));
     let plan = planned(&report, &policy).unwrap();
     let mut object = report.nodes[&name("w2")].object.clone().unwrap();

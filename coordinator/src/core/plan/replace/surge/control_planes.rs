@@ -22,9 +22,11 @@ use crate::core::plan::refusal::Refusal;
 use crate::core::plan::replace::replacement::fresh;
 use crate::core::plan::strategy::{RULE, replaces_control_planes};
 
-/// The plans in which other machines replace control planes, in order. The list is empty if the
-/// cluster already has the wanted control planes. `report` is the cluster after the upgrade. This
-/// function changes it to the cluster after the last plan.
+/// Makes the plans in which other machines replace control planes, in order. Returns no plans if
+/// the cluster already has the wanted control planes.
+///
+/// `report` describes the cluster after the upgrade. This function updates `report`, so that it
+/// describes the cluster after the last plan.
 ///
 /// # Errors
 /// All closed gates.

@@ -80,7 +80,7 @@ fn named_machines_join_in_the_given_order() {
 }
 
 #[test]
-fn path_that_is_planned_after_the_control_planes_are_upgraded_only_replaces_workers() {
+fn path_only_replaces_workers_if_the_control_planes_are_already_upgraded() {
     let mut half = report(&["n1"]);
     let whole = path(&half, 31, surge()).unwrap();
     half.run(&["cp1", "cp2", "cp3"], version(31));
@@ -131,7 +131,7 @@ fn blue_green_takes_no_snapshot_of_an_external_etcd() {
 }
 
 #[test]
-fn refusals_to_replace_workers_say_what_is_allowed() {
+fn refused_replacement_of_workers_says_what_is_allowed() {
     let mut without = report(&["n1"]);
     without.agent_mut("n1").offered.clear();
     let mut silent = report(&["n1"]);

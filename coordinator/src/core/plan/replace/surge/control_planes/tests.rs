@@ -38,7 +38,7 @@ fn control_planes_are_replaced_one_at_a_time_after_the_upgrade() {
 }
 
 #[test]
-fn control_planes_listed_in_the_policy_stay_and_the_coordinators_node_leaves_last() {
+fn control_planes_that_the_policy_lists_stay_and_the_node_with_the_coordinator_leaves_last() {
     let mut report = report(&["n1", "n2"]);
     report.coordinator_on = [name("cp1")].into();
     let way = |nodes: &[&str]| way(&path(&report, &policy(nodes)).unwrap())[1..].to_vec();
@@ -75,7 +75,7 @@ fn plan_made_in_advance_equals_the_plan_made_right_before_its_start() {
 }
 
 #[test]
-fn refusals_to_replace_control_planes_say_what_is_allowed() {
+fn refused_replacement_of_control_planes_says_what_is_allowed() {
     let mut without = report(&["n1"]);
     without.agent_mut("n1").offered.clear();
     let mut alone = report(&["n1"]);
