@@ -1,4 +1,4 @@
-//! `liftlock apply VERSION`, and the code with which every subcommand starts a rollout.
+//! `liftlock apply VERSION`. Other subcommands that start a rollout also use this code.
 
 use clap::Args;
 use liftlock_proto::v1::ApplyRequest;
@@ -59,8 +59,9 @@ pub(crate) async fn run(desk: &Desk, args: ApplyArgs) -> Result<Exit, CliError> 
     args.start.start(desk, client, order, answer, question).await
 }
 
-/// Returns the words about stops in the confirmation prompt, such as ` in 2 stops`. `onward` is the
-/// number of stops after the first one. The result is empty if there is only one stop.
+/// Returns the part of the confirmation prompt that gives the number of stops, such as
+/// ` in 2 stops`. `onward` is the number of stops after the first one. The result is empty if there
+/// is only one stop.
 fn stops(onward: usize) -> String {
     if onward == 0 { String::new() } else { format!(" in {} stops", onward + 1) }
 }

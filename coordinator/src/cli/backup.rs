@@ -76,8 +76,8 @@ fn own_ca(state_dir: &Path) -> Result<KeyAndCertificate, CliError> {
     }
 }
 
-/// Asks the coordinator for all records of its store. Fails if the coordinator that answers has
-/// another CA.
+/// Asks the running coordinator for all records of its store. Fails if this coordinator's CA
+/// differs from `ca`, because it is then not the coordinator that owns `state_dir`.
 async fn records(
     desk: &Desk,
     state_dir: &Path,

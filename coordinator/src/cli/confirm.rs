@@ -29,8 +29,8 @@ impl ConfirmArgs {
     }
 }
 
-/// Replaces the help of `--dry-run`, so that it says what this subcommand would change. Returns
-/// every other option as it is.
+/// If `option` is `--dry-run`, replaces its help text with `help`, which says what the subcommand
+/// would change. Returns any other option unchanged.
 pub fn dry_run_help(option: Arg, help: &'static str) -> Arg {
     if option.get_id() == "dry_run" { option.help(help) } else { option }
 }
@@ -57,7 +57,7 @@ pub async fn confirm(question: String) -> Result<(), CliError> {
     }
 }
 
-/// Asks on the terminal, and returns the answer without blanks around it.
+/// Asks a question on the terminal. Returns the answer without leading and trailing whitespace.
 pub async fn ask(question: String) -> Result<String, CliError> {
     let answer = spawn_blocking(move || {
         let mut stderr = io::stderr().lock();

@@ -42,8 +42,8 @@ pub struct Found {
 }
 
 impl Whereabouts {
-    /// Lists the folders in which to look for an identity: the one that the user named, or else the
-    /// user's own folder and then [`LOCAL_OPERATOR`].
+    /// Lists the folders in which to look for an identity. If the user has named a folder, this is
+    /// the only one. Otherwise the list has the user's own folder and then [`LOCAL_OPERATOR`].
     fn candidates(&self) -> Vec<PathBuf> {
         match &self.identity {
             Some(named) => vec![named.clone()],
@@ -105,7 +105,7 @@ impl Found {
         &self.folder
     }
 
-    /// When the identity's certificate expires, in milliseconds since the Unix epoch.
+    /// The time at which the identity's certificate expires, in milliseconds since the Unix epoch.
     pub(crate) fn ends_at_ms(&self) -> Result<u64, CliError> {
         let peer = Peer::of_pem(&self.identity.certificate_pem);
         let peer = peer.map_err(|error| self.unusable(error.to_string()))?;
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn stored_identity_is_found_again() {
+    fn identity_that_was_stored_in_a_folder_can_be_loaded_from_it() {
         let folder = tempfile::tempdir().unwrap();
         let identity = Identity {
             key_pem: "key".to_owned(),
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_address_in_an_identity_is_reported_with_its_file() {
+    fn error_about_an_invalid_coordinator_address_in_an_identity_names_the_file() {
         let folder = tempfile::tempdir().unwrap();
         for part in [KEY, CERTIFICATE, CA, COORDINATOR] {
             files::write(&folder.path().join(part), "lift.example\n").unwrap();

@@ -22,8 +22,8 @@ pub struct DiffArgs {
     output: OutputArgs,
 }
 
-/// Runs `diff`. Errors get an exit code of their own, so that scripts can tell them from
-/// differences.
+/// Runs `liftlock diff`. Errors have a separate exit code, so that a script can distinguish an
+/// error from a found difference.
 pub(crate) async fn run(desk: &Desk, args: DiffArgs) -> Result<Exit, CliError> {
     diff(desk, args).await.map_err(|error| match error.exit() {
         Exit::Error => CliError::NotCompared(Box::new(error)),

@@ -13,8 +13,8 @@ use crate::identity::files;
 /// The file name that means standard input.
 const STDIN: &str = "-";
 
-/// The maximum size of a document in bytes. Even a document that `liftlock get` has printed for a
-/// very large cluster is smaller.
+/// The maximum size of an `UpgradePlan` document, in bytes. Even the output of `liftlock get` for a
+/// very large cluster is smaller than this limit.
 const LONGEST: u64 = 256 * 1024 * 1024;
 
 /// The document that a verb reads.

@@ -78,7 +78,7 @@ pub enum CliError {
     #[error("cannot read standard input: {0}")]
     Stdin(std::io::Error),
     /// `liftlock diff` failed with the inner error. The exit code is [`Exit::NotCompared`], because
-    /// the usual code for errors means that `diff` found differences.
+    /// `diff` uses the usual error code 1 to report differences.
     #[error(transparent)]
     NotCompared(Box<CliError>),
     /// The coordinator does not answer.
@@ -144,7 +144,7 @@ pub enum CliError {
         /// The coordinator's message.
         message: String,
     },
-    /// The coordinator has another version of Liftlock.
+    /// The coordinator does not know the request, because it runs a different version of Liftlock.
     #[error(
         "the coordinator does not know this command: install the same version of Liftlock on both machines"
     )]

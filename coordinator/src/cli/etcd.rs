@@ -210,8 +210,8 @@ async fn rehearse(client: &mut Client, backup: &Backup) -> Result<Snapshot, CliE
     })
 }
 
-/// Asks every control plane about its etcd member. Fails if a control plane does not answer: a
-/// member that is left out of the restore would keep its old data.
+/// Asks every control plane about its etcd member. Fails if a control plane does not answer,
+/// because the restore would then miss a member, and this member would keep its old data.
 async fn situation(client: &mut Client) -> Result<Situation, CliError> {
     let nodes = client.list_nodes(ListNodesRequest { ask_anew: false }).await?.into_inner().nodes;
     let control_plane = |entry: &v1::NodeEntry| {

@@ -24,7 +24,7 @@ pub enum Exit {
     Unreachable,
     /// The user's certificate has expired or does not permit this command.
     NotPermitted,
-    /// `diff` failed with an error for which other subcommands return [`Exit::Error`].
+    /// `liftlock diff` failed. For the same error, other subcommands return [`Exit::Error`].
     NotCompared,
     /// The user pressed Ctrl-C while a subcommand followed a rollout or a log. The rollout
     /// continues.

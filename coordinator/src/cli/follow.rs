@@ -45,7 +45,8 @@ pub(super) fn stop(phase: RolloutPhase) -> Exit {
     Exit::StoppedFollowing
 }
 
-/// The exit code of a command that has followed a rollout to this state.
+/// Returns the exit code for a subcommand that has followed a rollout. `last` is the last state of
+/// this rollout.
 fn exit(last: &RolloutView) -> Exit {
     if last.phase == RolloutPhase::Raised { Exit::Done } else { Exit::NotRaised }
 }
@@ -87,14 +88,14 @@ pub(super) struct Following<'a> {
     desk: &'a Desk,
     /// The id of the current stop's plan.
     plan: String,
-    /// The phase of the rollout, as it was shown last.
+    /// The phase of the rollout in the last state that the display has shown.
     phase: RolloutPhase,
     display: &'a mut dyn Display,
-    /// When the connection broke; `None` while it works.
+    /// The time at which the connection broke; `None` while it works.
     away_since: Option<Instant>,
 }
 
-/// Why the coordinator's stream of states ended.
+/// The reason why the coordinator stopped streaming the states of the rollout.
 enum Ended {
     AtRest(Box<RolloutView>),
     Broken(Status),

@@ -14,9 +14,9 @@ use clap::{Command, CommandFactory as _, FromArgMatches as _};
 use crate::cli::{Cli, output, wanted};
 use crate::view::wrap::wrapped;
 
-/// Subcommands of other tools that could mean several subcommands of `liftlock`, each with a hint.
-/// If a subcommand of another tool means exactly one subcommand of `liftlock`, it is an alias
-/// instead.
+/// Subcommands of other tools that could correspond to several subcommands of `liftlock`. A user
+/// who types such a subcommand gets its hint. A subcommand with exactly one counterpart in
+/// `liftlock` is an alias and is not listed here.
 const VAGUE: [(&str, &str); 5] = [
     ("stop", "`liftlock pause` stops the rollout until `liftlock resume`, and `liftlock abort` ends it"),
     (
@@ -28,7 +28,8 @@ const VAGUE: [(&str, &str); 5] = [
     ("rollout", "`liftlock status` shows the rollout, and `liftlock rollback` undoes it"),
 ];
 
-/// Options of other tools, each with a hint.
+/// Options that users know from other tools. If a subcommand does not have such an option, a user
+/// who types the option gets its hint.
 const OPTIONS: [(&str, &str); 2] = [("--wait", FOLLOWS), ("--watch", FOLLOWS)];
 
 const FOLLOWS: &str =
@@ -46,8 +47,8 @@ pub fn parse() -> Cli {
     parsed(&arguments).unwrap_or_else(|error| end(&with_hint(error, &arguments)))
 }
 
-/// Parses the arguments. The first one is the name by which the program was called. If this is the
-/// name of a plug-in of kubectl, the usage texts say `kubectl liftlock`.
+/// Parses the command-line arguments. The first argument is the name by which the program was
+/// called. If that name marks a kubectl plug-in, the usage texts say `kubectl liftlock`.
 fn parsed(arguments: &[OsString]) -> Result<Cli, Error> {
     let mut command = Cli::command();
     let called = arguments.first().and_then(|called| Path::new(called).file_name()?.to_str());
@@ -181,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn error_for_an_option_given_with_a_document_names_the_field_to_set() {
+    fn if_an_option_is_combined_with_a_document_the_error_names_the_field_to_set_instead() {
         for (given, field) in [
             (&["--canary", "1"][..], "spec.workers.canary.nodes"),
             (&["--on-failure", "halt"], "spec.policy.onFailure"),

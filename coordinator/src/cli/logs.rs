@@ -110,9 +110,10 @@ struct Following<'a> {
     desk: &'a Desk,
     source: Source,
     format: Format,
-    /// How much of each command's output was shown; `None` before the first answer.
+    /// For each command, how much of its output has been printed; `None` before the agent's first
+    /// answer.
     read: Option<BTreeMap<String, Read>>,
-    /// When the agent or the coordinator stopped answering; `None` while both answer.
+    /// The time at which the agent or the coordinator stopped answering; `None` while both answer.
     away_since: Option<Instant>,
 }
 
@@ -204,9 +205,9 @@ impl Following<'_> {
     }
 
     /// Decides whether to keep following the log after `error`. If the agent or the coordinator
-    /// does not answer, this reconnects and returns `Ok`, because the node's lease continues. It
-    /// returns `error` in three cases: the error is of another kind, there was never an answer, or
-    /// there was no answer for [`PATIENCE`].
+    /// does not answer, tries to reconnect and returns `Ok`, because the node's lease continues.
+    /// Returns `error` if it has another cause, if the agent has never answered, or if there has
+    /// been no answer for [`PATIENCE`].
     async fn wait_or(&mut self, error: CliError) -> Result<(), CliError> {
         let away = matches!(
             error,

@@ -34,7 +34,7 @@ pub const ENVIRONMENT: [(&str, &str); 5] = [
     ("XDG_CONFIG_HOME", "folder that is used instead of ~/.config"),
 ];
 
-/// Files, each with its content.
+/// The files that the manual pages list. Each path comes with a description of the file's content.
 pub const FILES: [(&str, &str); 5] = [
     ("~/.config/liftlock", "identity from `liftlock login`: key.pem, cert.pem, ca.pem, coordinator"),
     (LOCAL_OPERATOR, "identity of root on the coordinator's machine, made by `liftlock serve`"),
@@ -75,8 +75,8 @@ pub(crate) fn run(args: &ManArgs) -> Result<Exit, CliError> {
     Ok(Exit::Done)
 }
 
-/// Finds the definition of a subcommand, such as `token create`. Without a subcommand, returns
-/// `program`.
+/// Finds the definition of a subcommand, such as `token create`. Returns `program` if `verb` is
+/// empty.
 fn find<'a>(program: &'a Command, verb: &[String]) -> Result<&'a Command, CliError> {
     verb.iter().try_fold(program, |command, word| command.find_subcommand(word)).ok_or_else(|| {
         CliError::Usage(format!("there is no verb `{}`: `liftlock --help` lists all verbs", verb.join(" ")))

@@ -43,7 +43,7 @@ pub(super) fn logs(mut logs: LogsView) -> LogsView {
     logs
 }
 
-/// Masks the arguments of operators' own commands in a plan.
+/// Hides the arguments of a plan's custom commands, because they may contain secrets.
 pub(super) fn plan(mut plan: PlanView) -> PlanView {
     let steps = plan.nodes.iter_mut().flat_map(|node| node.prepare.iter_mut().chain(&mut node.steps));
     for command in steps.flat_map(|step| &mut step.commands) {
@@ -70,7 +70,7 @@ mod tests {
     const SECRET: &str = "opensesame";
 
     #[test]
-    fn masked_rollout_and_masked_logs_contain_no_secrets() {
+    fn rollout_and_logs_contain_no_secrets_after_they_are_masked() {
         let node = v1::RolloutNode {
             last_output: SECRET.to_owned(),
             failure: format!("`kubeadm upgrade node` failed: exit status 1; its last output: PIN={SECRET}"),

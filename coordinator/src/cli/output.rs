@@ -64,9 +64,9 @@ pub fn write(text: &str) -> Result<(), CliError> {
     })
 }
 
-/// Fails if a subcommand cannot write its output file at `path`. This includes a path that is a
-/// folder, a link or a device such as /dev/null, because these must not be replaced. Call this
-/// before you start slow work.
+/// Fails if a subcommand cannot write its output file at `path`. Also fails if `path` is a folder,
+/// a link or a device such as /dev/null, because the file must not replace these. Call this before
+/// you start slow work.
 pub(crate) fn check_file(path: &Path) -> Result<(), CliError> {
     if files::found(path)?.is_some() && !files::is_file(path)? {
         let why = "is a folder, a link or a device: give the name of a file with --output";
@@ -87,7 +87,8 @@ pub(crate) fn columns(stream: impl AsFd) -> Option<usize> {
     terminal_size_of(stream).map(|(Width(columns), _)| columns.into())
 }
 
-/// Does the same as [`for_people`], and wraps lines that are wider than `columns`.
+/// Escapes control characters in `text` as [`for_people`] does, and wraps lines that are wider than
+/// `columns`.
 pub(crate) fn for_terminal(text: &str, columns: Option<usize>) -> Cow<'_, str> {
     let text = for_people(text);
     match columns {

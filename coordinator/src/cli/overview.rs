@@ -18,7 +18,7 @@ use crate::view::nodes::{NodeView, NodesView};
 use crate::view::paint::{Paint, Tone};
 use crate::view::rollout::RolloutView;
 
-/// The text that shows a user without an identity (key and certificate) which commands to run
+/// The text for a user who has no identity (key and certificate) yet. It lists the commands to run
 /// first.
 const START: &str = "
 To start, run as root on the coordinator's machine:

@@ -26,8 +26,8 @@ pub(crate) async fn run(desk: &Desk) -> Result<Exit, CliError> {
     Ok(Exit::Done)
 }
 
-/// What the operator should know before they open the link to the web page. `reached` is the host
-/// name or address at which this command reaches the coordinator.
+/// Returns the notes that `liftlock page` prints with the link to the web page. `reached` is the
+/// host name or address at which this command reaches the coordinator.
 fn notes(page: &OpenPageResponse, reached: &str) -> String {
     let OpenPageResponse { url, code, certificate_sha256, host } = page;
     let host = if host.is_empty() { reached } else { host };

@@ -31,8 +31,8 @@ impl PlanOrNode {
 impl FromStr for PlanOrNode {
     type Err = NameError;
 
-    /// Reads `p-` and 12 hexadecimal digits as a plan's id, an empty text as [`Self::Neither`], and
-    /// every other text as a node's name.
+    /// Parses a plan's id or a node's name. A text that consists of `p-` and 12 hexadecimal digits
+    /// is a plan's id. An empty text is [`Self::Neither`]. Every other text is a node's name.
     fn from_str(text: &str) -> Result<Self, NameError> {
         if text.is_empty() {
             return Ok(Self::Neither);
@@ -41,7 +41,8 @@ impl FromStr for PlanOrNode {
     }
 }
 
-/// Reads the argument PLAN. An empty text stays empty and means the newest rollout.
+/// Parses the command-line argument `PLAN`. An empty text is returned unchanged; it stands for the
+/// plan of the newest rollout.
 pub fn plan(text: &str) -> Result<String, String> {
     if text.is_empty() {
         return Ok(String::new());

@@ -11,8 +11,8 @@ use clap::Args;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 
-/// The program with the simulated cluster. It is a package of its own, so that `liftlock` stays
-/// small.
+/// The name of the program that runs the simulated cluster. This program is in a separate package,
+/// so that `liftlock` stays small.
 const PROGRAM: &str = "liftlock-playground";
 
 /// Options of `playground`.

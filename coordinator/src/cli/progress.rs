@@ -27,8 +27,8 @@ pub(crate) trait Display {
     fn ends_with(&self, rollout: &RolloutView) -> bool {
         rollout.is_at_rest()
     }
-    /// Whether every state of the rollout, including the last one, is printed to standard output as
-    /// a JSON or YAML document.
+    /// Whether this display prints every state of the rollout, including the last one, to standard
+    /// output as a JSON or YAML document.
     fn shows_documents(&self) -> bool {
         false
     }
@@ -70,8 +70,8 @@ struct Alarm {
 }
 
 impl Alarm {
-    /// Returns a line if the rollout is stuck and this was not reported yet. A halted rollout gets
-    /// no line, because its failure is already shown.
+    /// Returns a warning line if the rollout is stuck and no earlier call has reported this.
+    /// Returns `None` for a halted rollout, because the display already shows its failure.
     fn check(&mut self, rollout: &RolloutView, now: Timestamp) -> Option<String> {
         let standstill = rollout.standstill(now).filter(|standstill| standstill.stuck);
         let standstill = standstill.filter(|_| rollout.phase != RolloutPhase::Halted);

@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn report_after_a_restore_names_the_paused_upgrade_and_the_next_commands() {
+    fn report_after_a_restore_names_the_paused_upgrade_and_the_commands_to_run_next() {
         let version = KubernetesVersion::new(1, 36, 2);
         let restored =
             Restored { earlier: Some("/state/before".into()), stopped: Some(Stopped::Paused(version)) };

@@ -117,7 +117,7 @@ fn running_version(known: &[NodeEntry], node: &NodeName) -> String {
     facts.map(|facts| facts.agent_version.clone()).unwrap_or_default()
 }
 
-/// The reason why no agent can be upgraded, if all agents have the same reason. Otherwise `None`.
+/// If all agents are skipped for the same reason, returns this reason. Otherwise returns `None`.
 fn same_reason(agents: &[Agent]) -> Option<&str> {
     let AgentState::Skipped(first) = &agents.first()?.state else { return None };
     let is_same = |agent: &Agent| matches!(&agent.state, AgentState::Skipped(why) if why == first);

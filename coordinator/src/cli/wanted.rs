@@ -1,4 +1,5 @@
-//! The version and policy that `plan` and `apply` get from options or from a document.
+//! Reads the target version and the policy for `plan` and `apply`, either from command-line options
+//! or from an `UpgradePlan` document.
 
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -142,7 +143,8 @@ const FIELDS: [(&str, &str); 18] = [
     ("--with", "spec.workers.with"),
 ];
 
-/// The options that cannot be used with a document: every option of a policy.
+/// Lists the options that cannot be combined with `--file`. These are all options that set the
+/// policy of an upgrade.
 fn set_by_documents() -> Vec<Id> {
     let options = PolicyArgs::augment_args(Command::new(""));
     options.get_arguments().map(|option| option.get_id().clone()).collect()
@@ -238,7 +240,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_option_of_a_policy_has_a_field_in_documents() {
+    fn every_policy_option_on_the_command_line_has_a_matching_field_in_an_upgradeplan() {
         let command = PolicyArgs::augment_args(Command::new(""));
         for option in command.get_arguments().filter_map(clap::Arg::get_long) {
             assert!(field_for(&format!("--{option}")).is_some(), "--{option} has no entry in FIELDS");

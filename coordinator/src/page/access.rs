@@ -19,8 +19,8 @@ pub(crate) const CODE_LIFE_MS: u64 = 2 * 60 * 1000;
 /// How long a session lasts, in milliseconds.
 pub(crate) const SESSION_LIFE_MS: u64 = 12 * 60 * 60 * 1000;
 
-/// The maximum number of sign-in codes that one operator has at the same time. The same limit
-/// applies to sessions. At the limit, a new code or session replaces the oldest one.
+/// The maximum number of sign-in codes that one operator can have at the same time. The same limit
+/// applies to sessions. At the limit, a new code or session replaces the operator's oldest one.
 const MOST: usize = 10;
 
 /// The characters of a code. Letters that look like digits are left out.
@@ -36,7 +36,7 @@ pub(crate) struct Access {
 /// Someone who is signed in.
 #[derive(Clone)]
 pub(crate) struct Visitor {
-    /// The certificate whose rights the session has.
+    /// The operator's client certificate. The session has the same rights as this certificate.
     pub(crate) peer: Peer,
     /// The token against cross-site request forgery, which every form must contain. Other sites
     /// cannot know the token, so they cannot send a form in the visitor's name.
@@ -45,9 +45,9 @@ pub(crate) struct Visitor {
 
 /// A new session.
 pub(crate) struct Session {
-    /// The text that identifies the browser.
+    /// The secret of the session, which the browser sends in a cookie.
     pub(crate) secret: String,
-    /// The certificate whose rights the session has.
+    /// The operator's client certificate. The session has the same rights as this certificate.
     pub(crate) peer: Peer,
 }
 
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn sign_in_code_accepts_lower_case_and_letters_that_look_like_digits() {
+    fn sign_in_code_may_be_typed_in_lower_case_or_with_letters_in_place_of_similar_digits() {
         assert_eq!(typed(" oil0-abcde\n"), "0110ABCDE");
         let access = Access::default();
         let code = access.invite(alice(), 0).unwrap();
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn eleventh_session_of_an_operator_ends_the_first_one() {
+    fn eleventh_session_of_an_operator_ends_the_operators_oldest_session() {
         let access = Access::default();
         let open = |peer| access.sign_in(&access.invite(peer, 0).unwrap(), 0).unwrap().unwrap().secret;
         let viewer = open(peer("vera", Role::Viewer));

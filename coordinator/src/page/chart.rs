@@ -14,15 +14,15 @@ use crate::view::time::span;
 /// The width of the narrowest bar, in percent of the scale.
 const NARROWEST: f64 = 0.5;
 
-/// The leases of an upgrade on a common scale of time.
+/// A Gantt chart that shows all leases of an upgrade on one time axis.
 pub(crate) struct Chart {
     /// The leases by fencing token.
     leases: BTreeMap<u64, Lease>,
     scale: Scale,
 }
 
-/// The period that a row of bars shows. The bar of a lease or step that has not ended reaches the
-/// right end.
+/// The time axis of a row of bars. If a lease or step has not ended, its bar extends to the right
+/// end of the axis.
 #[derive(Clone, Copy)]
 struct Scale {
     from: Timestamp,
@@ -41,13 +41,13 @@ struct Bar {
     what: String,
     tone: Tone,
     from: Timestamp,
-    /// When the lease or step ended. `None` if it has not ended.
+    /// The time at which the lease or step ended; `None` if it has not ended.
     to: Option<Timestamp>,
 }
 
 impl Chart {
-    /// Makes the chart from the events of one plan, oldest first. The bars of leases and steps that
-    /// have not ended reach until `now`. `None` if no node has had a lease.
+    /// Makes the chart from the events of one plan, oldest first. If a lease or step has not ended,
+    /// its bar ends at `now`. Returns `None` if no node has had a lease.
     pub(crate) fn of(events: &[HistoryEventView], now: Timestamp) -> Option<Self> {
         let mut leases: BTreeMap<u64, Lease> = BTreeMap::new();
         for event in events {
@@ -74,8 +74,8 @@ impl Chart {
         Some(Self { leases, scale: Scale { from, to: last.max(from) } })
     }
 
-    /// One row for each of these nodes that has had a lease. Each row can be opened to show the
-    /// steps.
+    /// Renders one row of the chart for each of `nodes` that has had a lease. A visitor can expand
+    /// a row to see the node's steps.
     pub(crate) fn rows<'a>(&self, nodes: impl Iterator<Item = &'a str>) -> Markup {
         let mut by_node: BTreeMap<&str, Vec<&Lease>> = BTreeMap::new();
         for lease in self.leases.values() {
@@ -117,8 +117,8 @@ impl Chart {
         }
     }
 
-    /// A table with the steps of a lease. The time axis of its bars covers only this lease, because
-    /// most steps are too short to see on the axis of the whole upgrade.
+    /// Renders a table with the steps of a lease and a bar for each step. The time axis covers only
+    /// this lease, because most steps are too short to be visible on the axis of the whole upgrade.
     fn steps(&self, lease: &Lease) -> Markup {
         let scale = Scale { from: lease.bar.from, to: lease.bar.to.unwrap_or(self.scale.to) };
         html! {
@@ -147,8 +147,8 @@ impl Chart {
 }
 
 impl Scale {
-    /// Draws bars on this scale. They are hidden from screen readers, because the same times are
-    /// shown as text beside them.
+    /// Draws bars on this time axis. The bars are hidden from screen readers, because the page also
+    /// shows the same times as text.
     fn bars<'a>(self, bars: impl Iterator<Item = &'a Bar>) -> Markup {
         html! {
             svg.bars aria-hidden="true" {

@@ -1,4 +1,5 @@
-//! Whole HTML documents: the frame around each page, and reports.
+//! Builds complete HTML documents. Adds the header and the navigation to the content of a page, and
+//! wraps the content of a report.
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
@@ -21,7 +22,7 @@ pub(crate) const POLICY: &str = "default-src 'none'; script-src 'self'; style-sr
 /// other file and run no script.
 const REPORT_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'";
 
-/// The pages that every page links to: the path and the name.
+/// The pages in the navigation bar, each with its URL path and its name.
 const PAGES: [(&str, &str); 3] = [("/", "Upgrade"), ("/forecast", "Forecast"), ("/history", "History")];
 
 /// A page for someone who is signed in.
@@ -30,8 +31,8 @@ pub(crate) struct Page {
     pub(crate) title: String,
     /// Whether the page's script updates the content whenever something changes.
     pub(crate) live: bool,
-    /// Whether an upgrade is running. If so, the warning that the page shows when the coordinator
-    /// does not answer also says that the upgrade will continue later.
+    /// Whether an upgrade is running. The page shows a warning if the coordinator does not answer.
+    /// If this field is true, the warning adds that the upgrade will continue later.
     pub(crate) upgrades: bool,
     /// The content of the page, without its header.
     pub(crate) content: Markup,

@@ -22,9 +22,9 @@ const LIMIT: Duration = Duration::from_secs(20);
 /// everything.
 const SHOWN: usize = 64 * 1024;
 
-/// Reads the output of the newest command on a node. If `step` is not empty, instead reads the
-/// output of all commands of this step, for the newest plan that ran the step. If the output is too
-/// long for the page, its start is cut off.
+/// Reads the output of the newest command on a node. If `step` is not empty, reads the output of
+/// all commands of this step instead, from the newest plan that ran the step. Cuts off the start of
+/// an output that is too long for the page.
 pub(super) async fn read(keeper: &Keeper, node: &NodeName, step: &str) -> Result<LogsView, KeeperError> {
     let wanted = Asked::ListCommands(ListCommands { step: step.to_owned() });
     let Some(Answered::Commands(commands)) = answer(keeper, node, wanted).await? else {

@@ -38,11 +38,12 @@ pub(crate) struct Site {
     keeper: Arc<Keeper>,
     clock: Box<dyn Clock>,
     access: Access,
-    /// Where browsers find the page. Unset until the coordinator has opened the port of the page.
+    /// The address at which browsers reach the page. Unset until the coordinator has opened the
+    /// page's port.
     address: OnceLock<Address>,
 }
 
-/// Where browsers find the page.
+/// The address at which browsers reach the web page.
 #[derive(Debug, Clone)]
 pub(crate) struct Address {
     /// The address on which the coordinator listens for browsers.
@@ -51,8 +52,8 @@ pub(crate) struct Address {
     pub(crate) encrypted: bool,
     /// The configured URL, such as `https://upgrades.example`.
     pub(crate) url: Option<String>,
-    /// SHA-256 of the page's certificate in lower-case hexadecimal, if the coordinator's CA has
-    /// signed it. Empty otherwise.
+    /// The SHA-256 fingerprint of the page's TLS certificate, in lower-case hexadecimal. Empty
+    /// unless the coordinator's CA has signed this certificate.
     pub(crate) certificate_sha256: String,
 }
 
@@ -62,13 +63,15 @@ impl Site {
         Self { keeper, clock, access: Access::default(), address: OnceLock::new() }
     }
 
-    /// Stores where browsers find the page. Does nothing if this is known already.
+    /// Stores the address at which browsers reach the page. Does nothing if an address is already
+    /// stored.
     pub(crate) fn opened_at(&self, address: Address) {
         let _ = self.address.set(address);
     }
 
-    /// Creates a sign-in code for the owner of this certificate. `host` is the name under which the
-    /// caller reaches the coordinator. `None` if no browser can reach the page yet.
+    /// Creates a sign-in code for the owner of the certificate `peer`. `host` is the host name with
+    /// which the caller reaches the coordinator. Returns `None` if the port of the page is not open
+    /// yet.
     pub(crate) fn open(&self, peer: Peer, host: &str) -> Result<Option<v1::OpenPageResponse>, IdentityError> {
         let Some(address) = self.address.get() else { return Ok(None) };
         let code = self.access.invite(peer, self.clock.steady_ms())?;
@@ -78,8 +81,8 @@ impl Site {
     }
 
     /// Returns the host name or address at which other machines reach the coordinator. Normally
-    /// this is `host`. If `host` is empty or works only on the coordinator's own machine, the
-    /// coordinator's first configured name is returned instead.
+    /// this is `host`. If `host` is empty or a loopback address, returns the coordinator's first
+    /// configured name instead.
     fn outside(&self, host: &str) -> String {
         let named = self.keeper.url().parse::<CoordinatorUrl>().ok();
         match named {
@@ -113,9 +116,9 @@ impl Site {
 }
 
 impl Address {
-    /// The URL of the page. `host` is the name under which the caller reaches the coordinator. The
-    /// URL contains this name, unless another URL is configured or the page listens only on a
-    /// loopback address.
+    /// Returns the URL of the page. If a URL is configured, returns that URL. If the page listens
+    /// only on a loopback address, the URL has that address. Otherwise the URL has `host`, the name
+    /// with which the caller reaches the coordinator.
     fn url(&self, host: &str) -> String {
         let scheme = if self.encrypted { "https" } else { "http" };
         match &self.url {
@@ -126,7 +129,8 @@ impl Address {
     }
 }
 
-/// Whether only programs on the same machine reach this host. An IPv6 address may be in brackets.
+/// Whether `host` is a loopback name or address, which only programs on the same machine can reach.
+/// An IPv6 address may be in brackets.
 pub(crate) fn is_loopback(host: &str) -> bool {
     let address = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
     address.map_or(host == "localhost", |address| address.is_loopback())

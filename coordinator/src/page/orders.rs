@@ -90,7 +90,7 @@ pub(super) struct Target {
 pub(super) struct Confirmed {
     /// The form token of the session.
     token: String,
-    /// The plan of the rollout that the operator saw.
+    /// The id of the plan that the page showed when it asked the operator for confirmation.
     plan: String,
     /// The node to retry; empty for other orders.
     #[serde(default)]

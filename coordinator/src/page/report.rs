@@ -21,8 +21,8 @@ pub(crate) fn document(upgrade: &Upgrade, plan: &PlanView) -> String {
     frame::report(&title, &content)
 }
 
-/// What the upgrade has changed: what the agents noted about settings and files, and the commands
-/// of each step.
+/// Renders the section "What was changed" of a report. It shows the agents' remarks about settings
+/// and files, and the commands of each step.
 fn changes(upgrade: &Upgrade, plan: &PlanView) -> Markup {
     let notes: Vec<&str> = upgrade
         .events

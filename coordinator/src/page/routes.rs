@@ -34,7 +34,8 @@ use crate::view::paint::Paint;
 /// The maximum size of a form, in bytes.
 const FORM_BYTES: usize = 4096;
 
-/// How long an answer may take. An agent may have to read its commands' output from a slow disk.
+/// The time limit for answering a browser's request. It is long, because an agent may have to read
+/// command output from a slow disk.
 const LIMIT: Duration = Duration::from_mins(1);
 
 /// The number of events on one page of the history.
@@ -71,7 +72,7 @@ pub(crate) fn router(site: Arc<Site>) -> Router {
         .with_state(site)
 }
 
-/// Finds out who has sent the request, and refuses forms of other sites.
+/// Finds out who has sent the request. Refuses a form that was submitted from another site.
 async fn guard(State(site): State<Arc<Site>>, mut request: Request, next: Next) -> Response {
     let visitor = site.visitor(request.headers());
     let is_stranger = visitor.is_none();
@@ -100,8 +101,8 @@ async fn guard(State(site): State<Arc<Site>>, mut request: Request, next: Next) 
     response
 }
 
-/// Replaces axum's answer to an invalid request, which is plain text, with a page. The pages of
-/// this site send only valid requests.
+/// Replaces axum's plain-text answer to an invalid request with an HTML error page. The links and
+/// forms of this site never cause such a request.
 fn as_page(answer: Response) -> Response {
     let content_type = answer.headers().get(CONTENT_TYPE);
     let is_page = content_type.is_some_and(|content_type| content_type.as_bytes().starts_with(b"text/html"));
@@ -163,8 +164,8 @@ impl IntoResponse for Failure {
 }
 
 impl Site {
-    /// The `ETag` of a page, which changes whenever the visitor could see something new. It also
-    /// changes every minute, because the page shows how many minutes ago something happened.
+    /// Computes the `ETag` of a page. The tag changes whenever the page could have new content for
+    /// the visitor. It also changes every minute, because the page shows elapsed times in minutes.
     fn tag(&self, visitor: &Visitor) -> String {
         let session = visitor.form_token.get(..16).unwrap_or_default();
         let revision = *self.keeper.changes().borrow();
@@ -209,7 +210,7 @@ fn events_of(history: Vec<(u64, HistoryRecord)>) -> Vec<HistoryEventView> {
     HistoryView::from(v1::HistoryResponse { events: events.collect() }).0
 }
 
-/// A page that does not change by itself.
+/// Renders a static page, which the browser's script does not update.
 pub(super) fn still(visitor: &Visitor, title: &str, content: Markup) -> Html<String> {
     Html(frame::Page { title: title.to_owned(), live: false, upgrades: false, content }.document(visitor))
 }

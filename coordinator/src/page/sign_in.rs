@@ -19,7 +19,7 @@ use crate::keeper::KeeperError;
 /// The name of the cookie with the session.
 const SESSION: &str = "liftlock";
 
-/// A sign-in code, from the URL of a link that `liftlock page` prints or from a form.
+/// A sign-in code. The browser sends it in a form, or in the URL that `liftlock page` has printed.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Code {
@@ -94,9 +94,9 @@ pub(super) fn cookie(headers: &HeaderMap) -> Option<&str> {
     pairs.find_map(|pair| pair.strip_prefix(SESSION)?.strip_prefix('='))
 }
 
-/// Makes the cookie that holds a session for this many seconds. Browsers send the cookie only to
-/// this site, and only with requests from this site. If the browser got the cookie over HTTPS, it
-/// never sends the cookie without encryption.
+/// Makes the session cookie, which is valid for `seconds`. Browsers send the cookie only to this
+/// site, and only with requests from this site. If the browser got the cookie over HTTPS, it never
+/// sends the cookie without encryption.
 fn session_cookie(headers: &HeaderMap, secret: &str, seconds: u64) -> String {
     let uses_https = headers.get(ORIGIN).is_some_and(|origin| origin.as_bytes().starts_with(b"https://"));
     let secure = if uses_https { "; Secure" } else { "" };

@@ -166,7 +166,7 @@ async fn unchanged_page_is_not_sent_again() {
 }
 
 #[test]
-fn link_to_the_page_has_the_coordinators_host_unless_a_url_is_configured() {
+fn link_to_the_page_uses_the_configured_url_or_else_the_coordinators_address() {
     let url = |bound: &str, encrypted, url: Option<&str>| {
         let (bound, url) = (bound.parse().unwrap(), url.map(str::to_owned));
         Address { bound, encrypted, url, certificate_sha256: String::new() }.url("lift.example")
@@ -178,7 +178,7 @@ fn link_to_the_page_has_the_coordinators_host_unless_a_url_is_configured() {
 }
 
 #[test]
-fn link_created_on_the_coordinators_machine_contains_the_machines_name_instead_of_localhost() {
+fn link_to_the_page_names_the_coordinators_host_if_the_caller_connected_through_loopback() {
     let folder = tempfile::tempdir().unwrap();
     let keeper = Arc::into_inner(keeper(folder.path(), SystemClock)).unwrap();
     let keeper = Arc::new(keeper.reached_at("https://lift.example:7443".to_owned()));
@@ -202,8 +202,8 @@ fn link_created_on_the_coordinators_machine_contains_the_machines_name_instead_o
 /// A name that would start a script if it were not escaped.
 const NASTY: &str = "\"><script>alert('w1')</script>";
 
-/// An upgrade in which every text that comes from another machine is [`NASTY`], an attempt to
-/// inject a script.
+/// Returns an upgrade for tests of escaping. Every text that comes from another machine is
+/// [`NASTY`], which tries to inject a script.
 fn nasty() -> Upgrade {
     let node = v1::RolloutNode {
         name: NASTY.to_owned(),
@@ -312,12 +312,12 @@ fn page_of_a_failed_node_shows_the_failure_only_once() {
 }
 
 #[test]
-fn page_shows_how_long_an_upgrade_is_stuck() {
+fn page_shows_for_how_long_an_upgrade_has_been_stuck() {
     assert_has(&page(v1::RolloutPhase::Halted), &["STUCK for "]);
 }
 
 #[test]
-fn page_shows_only_once_how_to_retry_a_failed_node() {
+fn page_does_not_repeat_the_advice_on_how_to_retry_a_failed_node() {
     let page = page(v1::RolloutPhase::Halted);
     assert_eq!(page.matches("liftlock retry w1").count(), 1, "{page}");
 }

@@ -22,8 +22,8 @@ use crate::view::standstill::Standstill;
 use crate::view::time::{elapsed, span};
 use crate::view::{Named as _, counted};
 
-/// The maximum number of nodes on the page. There is a limit because a browser loads the whole page
-/// again after every change.
+/// The maximum number of nodes that the page lists. The limit keeps the page small, because a
+/// browser loads the whole page again after every change.
 const NODES: usize = 200;
 
 /// The number of events on the page.
@@ -65,8 +65,9 @@ impl Medium {
 }
 
 impl Upgrade {
-    /// Collects what is shown about a rollout, without the output of failed steps. `history` has
-    /// the events of the rollout's plan. Events of earlier rollouts of this plan are left out.
+    /// Collects the data that the page or a report shows about a rollout, except the output of
+    /// failed steps. `history` has the events of the rollout's plan. Events of earlier rollouts of
+    /// this plan are left out.
     pub(crate) fn new(rollout: RolloutView, history: HistoryView, now: Timestamp) -> Self {
         let HistoryView(events) = history.since(rollout.started_at);
         Self { rollout, events, outputs: BTreeMap::new(), now }
@@ -82,7 +83,7 @@ impl Upgrade {
         !self.rollout.is_at_rest() && self.rollout.phase != RolloutPhase::Paused
     }
 
-    /// The state in a few words, such as `STUCK for 30 min` or `Running`.
+    /// Describes the state of the upgrade in a few words, such as `STUCK for 30 min` or `Running`.
     pub(crate) fn state(&self, medium: Medium) -> String {
         self.state_and_tone(self.rollout.standstill(self.now).as_ref(), medium).0
     }
@@ -138,7 +139,8 @@ impl Upgrade {
         }
     }
 
-    /// Whether the upgrade makes progress, and what helps if it does not.
+    /// Renders the top section of the page. It says whether the upgrade makes progress and, if not,
+    /// what an operator can do.
     fn headline(&self, medium: Medium) -> Markup {
         let rollout = &self.rollout;
         let standstill = rollout.standstill(self.now);
@@ -174,16 +176,16 @@ impl Upgrade {
         }
     }
 
-    /// Explains why the upgrade makes no progress. In a report, the explanation leaves out the
-    /// remaining waiting time, because it already says at which time the upgrade continues.
+    /// Explains why the upgrade makes no progress. A report leaves out the remaining waiting time,
+    /// because the explanation also gives the time at which the upgrade continues.
     fn why<'a>(&'a self, standstill: &'a Standstill, medium: Medium) -> &'a str {
         let reason = self.rollout.reason.as_deref().filter(|_| self.rollout.held_until.is_some());
         let reason = reason.filter(|reason| !medium.is_page() && standstill.why.starts_with(reason));
         reason.unwrap_or(&standstill.why)
     }
 
-    /// What an operator can do if the upgrade makes no progress. If the upgrade is halted, this
-    /// lists all ways to continue or to end it.
+    /// Returns advice for the operator if the upgrade makes no progress. For a halted upgrade, the
+    /// advice lists all ways to continue or to end the upgrade.
     fn help(&self, standstill: &Standstill) -> Option<String> {
         let advice = Some(self.rollout.advice()).filter(|_| self.rollout.phase == RolloutPhase::Halted);
         let is_given = |help: &String| !help.is_empty();

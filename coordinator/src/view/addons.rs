@@ -13,7 +13,7 @@ use crate::view::paint::{Paint, Tone};
 /// listed.
 const SHOWN: usize = 40;
 
-/// What the add-ons of one stop would change in the cluster as it is now.
+/// The changes that applying the add-ons of one stop would make to the current cluster.
 #[derive(Debug, Serialize)]
 pub struct AddonsView {
     /// The version of the stop.
@@ -40,7 +40,7 @@ pub struct AddonChangeView {
     pub file: Option<String>,
     /// The fields that change, without their values.
     pub fields: Vec<String>,
-    /// How many more fields change.
+    /// The number of changed fields that are not listed in `fields`.
     pub more_fields: u32,
     /// The message of the API server, or why the change is unknown; null if there is none.
     pub message: Option<String>,

@@ -12,14 +12,14 @@ use crate::view::table::{Cell, Table};
 use crate::view::time::{clock, moment};
 use crate::view::{View, counted, said};
 
-/// The backups of a node, and the folders that kubeadm left beside them.
+/// The backups of a node, and the folders that kubeadm has left behind in the same directory.
 #[derive(Debug, Serialize)]
 pub struct BackupsView {
     /// The node's name.
     pub node: String,
     /// One entry per backup, oldest first.
     pub backups: Vec<BackupView>,
-    /// The folders that kubeadm left beside the backups.
+    /// The folders that kubeadm has left behind in the directory that also holds the backups.
     pub kubeadm_leftovers: Vec<LeftoverView>,
     /// The size of all of kubeadm's folders.
     pub kubeadm_leftovers_bytes: u64,
@@ -30,9 +30,10 @@ pub struct BackupsView {
 pub struct BackupView {
     /// The name of the backup's folder in /etc/kubernetes/tmp.
     pub name: String,
-    /// The plan for which the backup was taken, before the plan's first change on the node.
+    /// The id of the plan for which the backup was taken. The agent takes the backup before the
+    /// plan changes the node.
     pub plan: String,
-    /// When the backup was started.
+    /// The time at which the agent started to take the backup.
     pub taken_at: Option<Timestamp>,
     /// The size of all files in the backup.
     pub bytes: u64,
@@ -43,13 +44,13 @@ pub struct BackupView {
     /// Whether the backup is complete and its index is valid. Only `backups verify` reads the other
     /// files.
     pub whole: bool,
-    /// Whether the node was rolled back from this backup.
+    /// Whether this backup was used to roll the node back.
     pub closed: bool,
     /// What is wrong with the backup's index; null if the index is valid.
     pub flaw: Option<String>,
 }
 
-/// A folder that kubeadm left beside the backups.
+/// A folder that kubeadm has left behind in the directory that also holds the backups.
 #[derive(Debug, Serialize)]
 pub struct LeftoverView {
     /// The folder's name.
@@ -72,7 +73,7 @@ pub struct VerdictsView {
 pub struct VerdictView {
     /// The name of the backup's folder.
     pub name: String,
-    /// When the backup was started.
+    /// The time at which the agent started to take the backup.
     pub taken_at: Option<Timestamp>,
     /// Whether the backup is intact. If it is, `findings` is empty.
     pub whole: bool,
@@ -106,8 +107,8 @@ pub struct PrunedBackupView {
     pub name: String,
     /// The size of all files in the folder.
     pub bytes: u64,
-    /// Why the folder is removed: either the backup exceeds a limit, which this text names, or the
-    /// folder is a leftover of kubeadm.
+    /// The reason for removing the folder. The text names the limit that the backup exceeds, or
+    /// says that kubeadm left the folder behind.
     pub reason: String,
 }
 

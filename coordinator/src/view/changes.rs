@@ -15,7 +15,7 @@ pub struct Change {
     pub tone: Tone,
     /// The line, without a newline at its end.
     pub text: String,
-    /// When this happened; `None` if the coordinator does not report it.
+    /// The time at which the change happened; `None` if the coordinator does not report it.
     pub at: Option<Timestamp>,
 }
 

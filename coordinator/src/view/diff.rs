@@ -14,8 +14,8 @@ use crate::view::upgrade_plan::UpgradePlanView;
 /// The result of `liftlock diff`.
 #[derive(Debug, Serialize)]
 pub struct DiffView {
-    /// The plan of the current rollout. If there is no rollout, this is null, and the document is
-    /// compared with the nodes.
+    /// The plan of the current rollout, with which the document is compared. Null if there is no
+    /// rollout; the document is then compared with the nodes.
     pub rollout: Option<String>,
     /// The differences, sorted by field, then by node; empty if nothing differs.
     pub differences: Vec<DifferenceView>,
@@ -28,11 +28,13 @@ pub struct DifferenceView {
     pub field: String,
     /// The value in the document.
     pub document: Value,
-    /// The value in the rollout or on the node; null if it is unknown.
+    /// The actual value, which the rollout or the node has; null if it is unknown.
     pub runs: Value,
-    /// The node with this value; null if the value is from the rollout.
+    /// The node on which the differing value was found; null if the document was compared with a
+    /// rollout.
     pub node: Option<String>,
-    /// `kubelet` or `control-plane`; null if the value is from the rollout.
+    /// The component whose version differs: `kubelet` or `control-plane`. Null if the document was
+    /// compared with a rollout.
     pub component: Option<&'static str>,
 }
 

@@ -45,7 +45,7 @@ pub enum Place {
     Node(String),
 }
 
-/// The result of a check, best first.
+/// The result of a check. The variants are ordered from best to worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum State {
@@ -79,7 +79,7 @@ impl fmt::Display for Place {
 }
 
 impl Place {
-    /// Combines the result of a check with the place that was checked (`self`), for the output.
+    /// Converts the result of a check for the output. `self` is the place that was checked.
     pub fn checked(self, check: Check) -> CheckView {
         let state = match check.result() {
             CheckResult::Passed => State::Fine,
@@ -109,7 +109,8 @@ impl DoctorView {
         self.checks.iter().find(|check| check.state == State::Failed)
     }
 
-    /// The last lines of the output: the number of problems, and the one to solve first.
+    /// Returns the last lines of the output. They give the number of problems, and name the problem
+    /// to solve first.
     fn summary(&self, paint: Paint) -> String {
         let count = |state| self.checks.iter().filter(|check| check.state == state).count();
         let warnings = counted(count(State::Warning), "warning");

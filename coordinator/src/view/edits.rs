@@ -15,10 +15,10 @@ const SHOWN: usize = 100;
 /// The largest number of nodes that the table names for a setting.
 const NAMED: usize = 5;
 
-/// One setting, and the nodes that have it.
+/// A setting that an operator has changed, and the nodes that have this change.
 #[derive(Debug, Serialize)]
 pub struct EditView {
-    /// The setting, and what happens to it.
+    /// The setting that an operator has changed, and what the upgrade does to this setting.
     #[serde(flatten)]
     pub edit: Edit,
     /// The nodes that have the setting, in the order of their leases.
@@ -31,7 +31,8 @@ impl From<v1::PlannedEdit> for EditView {
     }
 }
 
-/// A setting as one line of the table, shortened. JSON has the whole value.
+/// Shortens a setting so that it fits on one line of the table. The JSON output has the whole
+/// value.
 fn short(text: &str) -> String {
     let text = printable::line(text);
     match text.char_indices().nth(SHOWN) {

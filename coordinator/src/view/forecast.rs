@@ -16,29 +16,31 @@ use crate::view::time::{seconds, span};
 const BLOCKED: &str = "blocked";
 const REFUSED: &str = "refused";
 
-/// The largest number of findings that the table lists for each of the kinds `downtime` and
-/// `no-room`.
+/// The maximum number of findings of the kind `downtime` that the table lists. The same limit
+/// applies to the kind `no-room`.
 const SHOWN: usize = 10;
 
 /// The forecast for all rollouts of a path.
 #[derive(Debug, Serialize)]
 pub struct ForecastView {
-    /// Why the effect on workloads is unknown; null if it is known.
+    /// The reason why the forecast cannot tell how the drains affect workloads; null if it can
+    /// tell.
     pub unknown: Option<String>,
     /// The findings, in the order of the drains.
     pub findings: Vec<FindingView>,
     /// How many findings the coordinator has left out of its answer. It leaves out only findings of
     /// the kinds `downtime` and `no-room`.
     pub left_out: u32,
-    /// The number of pods that have scheduling rules, such as affinities, that the forecast
-    /// ignores.
+    /// The number of pods whose scheduling rules, such as affinities, the forecast does not take
+    /// into account.
     pub bound_otherwise: u32,
     /// How long earlier leases took in this cluster, by role.
     pub leases: Vec<RoleDurationView>,
-    /// The expected duration of all leases of the path together, in seconds; null if, for one of
-    /// the node roles, there is no earlier lease to estimate from.
+    /// The expected total duration of all leases of the path, in seconds. The estimate is based on
+    /// earlier leases of nodes with the same role. Null if one of the roles has no earlier lease.
     pub duration_s: Option<f64>,
-    /// How the leases fit into the maintenance windows; omitted if there are no windows.
+    /// A text that says whether the upgrades of the nodes fit into the maintenance windows; omitted
+    /// if there are no windows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub windows: Option<String>,
 }
@@ -92,8 +94,8 @@ pub struct RoleDurationView {
     pub lease_s: f64,
     /// The number of leases.
     pub leases: u32,
-    /// The kind of work under the leases, such as `join`; omitted if nodes were upgraded in place.
-    /// docs/json.md explains each kind.
+    /// The kind of work that was done under these leases, such as `join`; omitted if the nodes were
+    /// upgraded in place. docs/json.md explains each kind.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub part: Option<String>,
 }
@@ -220,7 +222,7 @@ impl ForecastView {
         text
     }
 
-    /// Sums up the findings if none of them halts the rollout.
+    /// Summarizes the findings of a forecast in which no finding halts the rollout.
     fn without_a_halt(&self) -> String {
         let at =
             |word: OnBlocked| self.findings.iter().filter(move |finding| finding.on_blocked == Some(word));

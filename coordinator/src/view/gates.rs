@@ -26,8 +26,8 @@ pub struct GateView {
     pub name: String,
     /// The condition that the gate checks.
     pub about: String,
-    /// Whether `--accept` can open the gate: `always`, `never` or `unknown`. `unknown` means that
-    /// the gate can be accepted only if its check has the result `unknown`.
+    /// Says when an operator can override this gate with `--accept`: `always`, `never` or
+    /// `unknown`. The value `unknown` means only when the gate's check has the result `unknown`.
     pub consent: &'static str,
     /// Whether the gate is checked again before the upgrade of each node.
     pub between_nodes: bool,
@@ -68,7 +68,8 @@ impl GatesView {
     }
 }
 
-/// The order of the gates in the table. Gates that need an operator come first.
+/// The order of the gates in the table. Closed gates come first, then accepted gates, then gates
+/// that have passed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
     Closed,

@@ -21,7 +21,7 @@ pub struct HistoryView(pub Vec<HistoryEventView>);
 pub struct HistoryEventView {
     /// The event's number, counted from 1. It is never used twice.
     pub sequence: u64,
-    /// When the event happened.
+    /// The time at which the event happened.
     pub time: Option<Timestamp>,
     /// What happened, as a fixed name for programs: `plan-applied`, `lease-granted`, …
     pub kind: String,
@@ -59,8 +59,9 @@ impl From<v1::HistoryEvent> for HistoryEventView {
 }
 
 impl HistoryView {
-    /// Leaves out the events before `start`, the time at which a rollout started. They can belong
-    /// to an earlier rollout of the same plan, because a plan that is applied again keeps its id.
+    /// Removes the events that happened before `start`, the time at which a rollout started. Such
+    /// events can belong to an earlier rollout of the same plan, because a plan that is applied
+    /// again keeps its id.
     #[must_use]
     pub(crate) fn since(self, start: Option<Timestamp>) -> Self {
         // If the clock is set back during the rollout, its later events must stay.
@@ -69,7 +70,8 @@ impl HistoryView {
 }
 
 impl HistoryEventView {
-    /// What happened, as a text that is clear without the event's kind.
+    /// Returns a sentence that describes the event. A reader does not need the field `kind` to
+    /// understand it.
     pub(crate) fn sentence(&self) -> Cow<'_, str> {
         match self.kind.as_str() {
             "plan-applied" => format!("started an upgrade: {}", self.text).into(),

@@ -16,7 +16,7 @@ use crate::view::{View, said};
 pub struct LogsView {
     /// The node's name.
     pub node: String,
-    /// The current lease of the node, or null.
+    /// The fencing token of the node's current lease; null if the node has no lease.
     pub fencing_token: Option<u64>,
     /// The commands, oldest first.
     pub commands: Vec<CommandView>,
@@ -32,15 +32,17 @@ pub struct CommandView {
     pub plan: String,
     /// The name of the step that ran the command.
     pub step: String,
-    /// How many times the step had started this command, including this time.
+    /// The number of this attempt: 1 if the step ran the command for the first time, 2 for the
+    /// second time, and so on.
     pub attempt: u32,
-    /// The lease under which the command ran; null if it ran before the lease, to prepare the node.
+    /// The fencing token of the lease under which the command ran. Null if the command ran before
+    /// the lease, to prepare the node.
     pub fencing_token: Option<u64>,
     /// The command with its arguments.
     pub command: String,
-    /// When the command started.
+    /// The time at which the command started.
     pub started_at: Option<Timestamp>,
-    /// When the command ended; null while it runs.
+    /// The time at which the command ended; null while it runs.
     pub ended_at: Option<Timestamp>,
     /// How the command ended, such as `exit status 0`; null while it runs.
     pub result: Option<String>,
@@ -54,9 +56,9 @@ pub struct CommandView {
 }
 
 impl LogsView {
-    /// Selects the commands whose output is shown. Normally this is only the newest command.
-    /// `of_step` is true if the user named a step. Then the view lists only the step's commands for
-    /// the newest plan that ran it, and shows the output of all of them.
+    /// Selects the commands whose output is shown. By default, only the output of the newest
+    /// command is shown. If the user named a step (`of_step`), the view keeps only the commands
+    /// from the newest plan that ran this step, and shows the output of each.
     pub fn new(node: &NodeName, message: v1::Commands, of_step: bool) -> Self {
         let mut commands: Vec<CommandView> = message.commands.into_iter().map(Into::into).collect();
         if of_step && let Some(plan) = commands.last().map(|newest| newest.plan.clone()) {
@@ -184,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn logs_of_a_step_show_all_its_commands_for_the_newest_plan() {
+    fn logs_of_a_step_show_all_commands_that_the_step_ran_in_the_newest_plan() {
         let commands = ["p-1", "p-2", "p-2"].map(|plan| entry("install-kubeadm", plan, 1, 1_767_268_861_000));
         let view = view(commands.into(), true);
         assert_eq!(view.commands.len(), 2);

@@ -1,5 +1,6 @@
-//! Makes output from gRPC messages: fields for programs, and texts and tables for people. The command
-//! line, the web page, notifications and metrics use it. This module makes no requests.
+//! Converts gRPC messages to output: fields for programs, and texts and tables for people. The
+//! command line, the web page, the notifications and the metrics use this module. It sends no
+//! requests itself.
 
 pub mod addons;
 pub mod agents;
@@ -42,7 +43,7 @@ pub trait View: Serialize {
     fn table(&self, paint: Paint) -> String;
 }
 
-/// Converts an optional text of a message: an empty text becomes `None`.
+/// Converts a string field of a gRPC message to an `Option`. An empty string becomes `None`.
 fn said(text: String) -> Option<String> {
     Some(text).filter(|text| !text.is_empty())
 }

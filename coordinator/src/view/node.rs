@@ -61,8 +61,8 @@ impl RolloutNodeDetails {
         text
     }
 
-    /// A table of the events of the node's last lease. The start of a step is listed only if it is
-    /// the newest event about any step.
+    /// Makes a table of the events of the node's last lease. The start of a step is listed only if
+    /// no step has started or ended since then.
     fn steps(&self) -> Table {
         let is_of_step =
             |event: &HistoryEventView| event.kind.starts_with("step-") && event.kind != "step-remarked";
@@ -78,8 +78,9 @@ impl RolloutNodeDetails {
 }
 
 impl RolloutView {
-    /// Why a node failed; `None` if it did not fail. The coordinator reports no failure for a node
-    /// that is rolled back. The reason then comes from `events`, the events of this rollout.
+    /// Returns the reason why a node failed; `None` if it did not fail. For a node that is rolled
+    /// back, the coordinator no longer reports the failure. This function then finds the reason in
+    /// `events`, the events of this rollout.
     pub(crate) fn failure_of(&self, node: &RolloutNodeView, events: &[HistoryEventView]) -> Option<String> {
         let is_rolled_back = match node.phase {
             NodePhase::ToRollBack | NodePhase::RolledBack => true,

@@ -29,7 +29,8 @@ pub struct NodeView {
     pub enrolled: bool,
     /// Whether the node's agent is connected.
     pub connected: bool,
-    /// When the agent last sent a message or disconnected; null if never.
+    /// The time at which the agent last sent a message or disconnected; null if it has done
+    /// neither.
     pub last_seen: Option<Timestamp>,
     /// Whether the cluster has a Node object with this name.
     pub in_cluster: bool,
@@ -44,7 +45,8 @@ pub struct NodeView {
     pub kubeadm_version: Option<String>,
     /// The version of the node's kube-apiserver; null on workers.
     pub control_plane_version: Option<String>,
-    /// Versions for which the repositories have kubeadm, kubelet and kubectl, oldest first.
+    /// The Kubernetes versions for which the node's package repositories offer kubeadm, kubelet and
+    /// kubectl, oldest first.
     pub offered_versions: Vec<String>,
     /// Where the node gets its packages from: `apt`, `dnf, split by minor`, `files in
     /// /var/lib/liftlock/offline`.
@@ -53,7 +55,7 @@ pub struct NodeView {
     pub agent_version: Option<String>,
     /// The agent's resident memory in bytes.
     pub agent_memory_bytes: Option<u64>,
-    /// What the agent could not read, and why.
+    /// One message for each fact that the agent could not read, with the reason.
     pub errors: Vec<String>,
     /// True if the machine has not joined any cluster, otherwise omitted.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

@@ -26,7 +26,7 @@ pub struct DestinationView {
     /// The type of the destination: `webhook`, `slack` or `email`.
     #[serde(rename = "type")]
     pub kind: String,
-    /// The events that the destination gets.
+    /// The kinds of events about which this destination is notified.
     pub events: Vec<String>,
     /// The number of notifications that the destination has not accepted yet.
     pub waiting: u32,

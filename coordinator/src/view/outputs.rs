@@ -66,7 +66,8 @@ mod tests {
         assert_eq!(last_lines("one\ntwo\nthree", 6), "three");
     }
 
-    /// Reads an output of 100 lines from an agent that ignores `last`.
+    /// Reads a command's output of 100 lines from a fake agent. The fake agent ignores the limit
+    /// `last`, which asks for only the end of the output.
     async fn output(last: usize) -> String {
         let commands = Commands { commands: vec![CommandEntry::default()], fencing_token: 0 };
         let mut view = LogsView::new(&"w1".parse().unwrap(), commands, false);

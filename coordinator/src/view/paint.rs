@@ -62,7 +62,8 @@ impl Paint {
         Self { columns, ..self }
     }
 
-    /// The same colours for a full screen of this width. Every table must fit into it.
+    /// Returns a copy with the same colours for the full-screen view. Every table must then fit
+    /// into a width of `columns`.
     #[must_use]
     pub fn on_screen(self, columns: usize) -> Self {
         Self { on: self.on, ..Self::OFF }.within(Some(columns))

@@ -1,5 +1,5 @@
-//! A plan for people: which nodes are upgraded in which order, until when a rollback is possible,
-//! and which commands run where.
+//! Shows a plan to operators: the order in which the nodes are upgraded, the point up to which a
+//! rollback is possible, and the commands that run on each node.
 
 use std::fmt::Write as _;
 
@@ -63,7 +63,7 @@ pub struct RefusalView {
     pub rule: String,
     /// What is wrong, why, and what to do.
     pub message: String,
-    /// Whether `--accept NAME` overrides the refusal.
+    /// Whether the operator can override this refusal with `--accept NAME`.
     pub acceptable: bool,
 }
 
@@ -82,8 +82,8 @@ pub struct PlanView {
     pub policy: PolicyView,
     /// The nodes, in the order of their leases.
     pub nodes: Vec<PlannedNodeView>,
-    /// The pools of workers, in the order of the upgrade; omitted if workers are upgraded one at a
-    /// time, by name.
+    /// The pools of workers, in the order in which they are upgraded. Omitted if workers are
+    /// upgraded one at a time, in the order of their names.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pools: Vec<PoolView>,
     /// The step after which the cluster cannot be rolled back. Null if a rollback is possible until
@@ -91,7 +91,7 @@ pub struct PlanView {
     pub point_of_no_return: Option<PointOfNoReturnView>,
     #[serde(skip)]
     way_back: PointOfNoReturn,
-    /// Which nodes join and leave; omitted if all nodes stay.
+    /// A text that says which nodes join the cluster and which leave it; omitted if all nodes stay.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub membership: Option<String>,
     /// The new release of etcd, if the plan upgrades only etcd; otherwise omitted.
@@ -119,16 +119,19 @@ pub struct PolicyView {
     /// Whether workers are upgraded only at the last stop of a path. Workers whose kubelet would
     /// become too old are upgraded earlier.
     pub workers_skip_stops: bool,
-    /// How many workers may fail while other nodes are still upgraded; omitted if 0.
+    /// The number of workers that may fail without stopping the upgrade of the other nodes; omitted
+    /// if 0.
     #[serde(skip_serializing_if = "is_none")]
     pub failure_budget: u32,
     /// The node that is replaced, and the machine that replaces it; omitted in upgrades.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replacement: Option<Replacement>,
-    /// The control planes after the upgrade; omitted if the current ones stay.
+    /// The nodes that will be the control planes after the upgrade; omitted if the current control
+    /// planes stay.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub control_planes: Vec<String>,
-    /// How workers reach the target version; omitted if they are upgraded in place.
+    /// The strategy by which workers reach the target version; omitted if they are upgraded in
+    /// place.
     #[serde(skip_serializing_if = "Strategy::is_in_place")]
     pub strategy: Strategy,
     /// What to do when a worker cannot be drained; omitted if it is `pause`.
@@ -152,12 +155,12 @@ pub struct PlannedNodeView {
     /// The worker's zone; omitted if it has none, or the plan has no pools.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// The steps before the lease.
+    /// The steps that prepare the node before it gets its lease.
     pub prepare: Vec<StepView>,
-    /// The steps under the lease.
+    /// The steps that the node runs while it holds its lease.
     pub steps: Vec<StepView>,
-    /// Where the node gets its packages from; omitted if the node uses apt and its repositories
-    /// have all minor versions.
+    /// The source of the node's packages. Omitted in the default case: the node uses apt, and its
+    /// repositories have all minor versions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub packages: Option<String>,
 }
@@ -181,7 +184,7 @@ pub struct StepView {
 pub enum Reversal {
     /// There is nothing to undo.
     Nothing,
-    /// The agent restores what it saved before.
+    /// To undo the step, the agent restores what it saved before the step.
     Automatic,
     /// The agent runs `kubeadm upgrade apply --force` with the earlier version.
     KubeadmForce,
@@ -403,8 +406,8 @@ impl View for PlanView {
 }
 
 impl PlanView {
-    /// The steps of each node with their commands. Nodes that follow each other in the plan and
-    /// have the same steps share a list.
+    /// Lists the steps of each node with their commands. Consecutive nodes that have the same steps
+    /// share one list.
     fn commands(&self, paint: Paint) -> String {
         let mut text = String::new();
         let prepare = groups(&self.nodes, |node| &node.prepare);
@@ -534,7 +537,7 @@ impl PlanView {
         }
     }
 
-    /// A sentence that says until when the plan can be rolled back.
+    /// Returns a sentence that says up to which point the upgrade can be rolled back.
     pub(super) fn way_back_text(&self, paint: Paint) -> String {
         match (&self.way_back, &self.point_of_no_return) {
             (way_back, Some(end)) => {
@@ -606,7 +609,7 @@ fn no_way_back(cause: Cause, to: KubernetesVersion) -> String {
     }
 }
 
-/// Groups nodes that follow each other and have the same steps.
+/// Groups consecutive nodes that have the same steps.
 fn groups(
     nodes: &[PlannedNodeView],
     steps: fn(&PlannedNodeView) -> &Vec<StepView>,
@@ -640,7 +643,8 @@ fn write_step(text: &mut String, number: usize, step: &StepView, undone: Option<
 }
 
 /// Quotes an argument if it has spaces or control characters. Some commands come from a node's
-/// configuration; they must not look like other commands or control the terminal.
+/// configuration. Without quotes, such a command could imitate another command or control the
+/// terminal.
 pub(super) fn word(argument: &str) -> String {
     let quoted = format!("{argument:?}");
     let is_plain = quoted.len() == argument.len() + 2 && !argument.contains(char::is_whitespace);
@@ -651,8 +655,8 @@ fn write_point(text: &mut String, paint: Paint) {
     let _ = writeln!(text, "      {}", paint.paint(Tone::Notice, "── point of no return ──"));
 }
 
-/// Describes a step that gets its packages from a local directory or from plain files. `None` if
-/// the step does not handle packages, or if the packages come from repositories.
+/// Describes a step that gets its packages from a local directory or from plain files. Returns
+/// `None` if the step does not handle packages, or if the packages come from repositories.
 fn out_of_directory(step: &Step, source: &PackageSource) -> Option<String> {
     let directory = source.directory.as_deref().unwrap_or("the folder in its configuration");
     let listed = format!("in {directory}, verified with SHA256SUMS there");

@@ -14,12 +14,13 @@ use crate::view::time::span;
 pub struct PoolView {
     /// The pool's name.
     pub name: String,
-    /// How many of the pool's workers may be unavailable at once. If this is null, one worker is
-    /// upgraded at a time, even if others are unavailable.
+    /// The maximum number of the pool's workers that may be unavailable at once. If this is null,
+    /// one worker is upgraded at a time, even if other workers are unavailable.
     pub max_unavailable: Option<u32>,
     /// How many workers are upgraded first, one at a time, as canaries.
     pub canary_nodes: u32,
-    /// How long the canaries are observed before the other workers follow, in seconds.
+    /// The time for which the rollout watches the upgraded canary nodes before it upgrades the
+    /// pool's other workers, in seconds.
     pub soak_s: u32,
     /// Whether the rollout pauses after this pool, until `liftlock resume`.
     pub pause_after: bool,

@@ -106,7 +106,8 @@ impl Preview {
         format!("{}\n{}{until}\n", paint.paint(Tone::Strong, &heading), numbered(&next))
     }
 
-    /// Says until when the cluster can be rolled back, or that this is no longer possible.
+    /// Returns a text that says up to which point the cluster can be rolled back, or that a
+    /// rollback is no longer possible.
     fn way_back(&self, paint: Paint) -> String {
         let stays = self
             .begun()
@@ -125,8 +126,8 @@ impl Preview {
         }
     }
 
-    /// The nodes that have started a step, each with the position of its newest started step,
-    /// counted from 0.
+    /// Returns the nodes that have started at least one step. Each node comes with the index of the
+    /// last step that it started, counted from 0.
     fn begun(&self) -> impl Iterator<Item = (&PlannedNode, usize)> {
         self.plan.nodes.iter().zip(&self.rollout.nodes).filter_map(|(planned, now)| {
             let is_done = now.phase == NodePhase::Raised;
@@ -178,8 +179,8 @@ impl Preview {
         text
     }
 
-    /// Whether the rollback undoes every change of the rollout, so that the rollout ends when the
-    /// rollback is complete. This is false if the rollback covers only workers that could not be
+    /// Whether the rollback undoes every change of the rollout. If so, the rollout ends when the
+    /// rollback is complete. Returns false if the rollback covers only workers that could not be
     /// drained.
     fn leaves_no_change(&self) -> bool {
         use NodePhase::{Gone, Leased, Quarantined, RolledBack, ToRollBack};
@@ -294,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn preview_of_resume_during_a_rollback_lists_the_leased_node_first() {
+    fn preview_of_resuming_a_rollback_first_lists_the_node_that_holds_a_lease() {
         use NodePhase::{Leased, Prepared, Raised, ToRollBack};
         let one = preview(RolloutPhase::RollingBack, [Raised, Leased, Prepared]).continuation(Paint::OFF);
         assert!(one.starts_with("Rolls back 1 node, v1.31.2 → v1.30.4\n   1  w1, worker\n"), "{one}");

@@ -33,7 +33,7 @@ pub struct ProtectedPathView {
     /// The class of the path, which decides what may change: `sealed`, `managed`, `live` or
     /// `except`.
     pub class: String,
-    /// Where the path is defined as protected, such as a file and its line.
+    /// The place that declares this path as protected, such as a file name with a line number.
     pub source: String,
     /// Whether the path exists now.
     pub exists: bool,
@@ -53,7 +53,7 @@ pub struct SealView {
     pub backup: String,
     /// The id of the plan to which the lease belongs.
     pub plan: String,
-    /// When the backup was started.
+    /// The time at which the agent started to take the backup.
     pub taken_at: Option<Timestamp>,
 }
 
@@ -62,7 +62,8 @@ pub struct SealView {
 pub struct ProtectionVerdictView {
     /// The node's name.
     pub node: String,
-    /// The recorded state with which the paths were compared.
+    /// The recorded (sealed) state of the protected paths. The agent compared their current state
+    /// with this record.
     pub seal: Option<SealView>,
     /// The number of compared paths.
     pub paths: u32,
@@ -77,11 +78,11 @@ pub struct ProtectionVerdictView {
 pub struct FindingView {
     /// The absolute path.
     pub path: String,
-    /// What has changed.
+    /// Describes each change of the path.
     pub differences: Vec<String>,
     /// Whether the agent would restore the path if a lease ended now.
     pub curable: bool,
-    /// Why the agent could not restore the path at the end of a lease.
+    /// The reason why the agent would be unable to restore the path at the end of a lease.
     pub why_not: Option<String>,
 }
 
@@ -110,8 +111,8 @@ impl From<v1::ProtectedPath> for ProtectedPathView {
 }
 
 impl ProtectedPathView {
-    /// Describes the recorded content of the path. `sealed` is false if nothing was recorded on the
-    /// node yet.
+    /// Makes the table cell that describes what the agent has recorded about the content of this
+    /// path. `sealed` is false if the agent has not yet recorded the state of any protected path.
     fn state(&self, sealed: bool) -> Cell {
         match (self.files, self.bytes) {
             _ if !self.exists => Cell::new(Tone::Faint, "missing"),

@@ -18,7 +18,7 @@ pub struct RestorationView {
     pub member: Option<String>,
     /// The snapshot from which etcd is restored; null if one member is replaced.
     pub snapshot: Option<SnapshotView>,
-    /// What is lost, as a sentence.
+    /// A sentence that says which data the restore loses.
     pub loss: Option<String>,
     /// The number of lost revisions; null if it is unknown.
     pub lost_revisions: Option<u64>,
@@ -26,7 +26,7 @@ pub struct RestorationView {
     pub stages: Vec<StageView>,
 }
 
-/// The snapshot from which etcd is restored. Liftlock has tested that this works.
+/// The snapshot from which etcd is restored. Liftlock has tested that the snapshot can be restored.
 #[derive(Debug, Serialize)]
 pub struct SnapshotView {
     /// The node on which the backup is.
@@ -37,7 +37,7 @@ pub struct SnapshotView {
     pub path: String,
     /// etcd's revision in the snapshot.
     pub revision: u64,
-    /// When the snapshot was taken.
+    /// The time at which the snapshot was taken.
     pub taken_at: String,
 }
 
@@ -52,15 +52,17 @@ pub struct StageView {
     pub instructions: Vec<InstructionView>,
 }
 
-/// One instruction. Either `run` or `do` is null.
+/// One instruction for the operator. It is either a command (`run`) or a manual task (`do`); the
+/// other field is null.
 #[derive(Debug, Serialize)]
 pub struct InstructionView {
     /// The command with its arguments.
     pub run: Option<Vec<String>>,
-    /// How long to repeat the command: until it `succeeds`, or until it succeeds and
-    /// `prints-nothing`. Null if the command runs once.
+    /// The condition until which the operator repeats the command. `succeeds` means until the
+    /// command succeeds. `prints-nothing` means until it succeeds without output. Null if the
+    /// command runs once.
     pub until: Option<&'static str>,
-    /// A task without a command.
+    /// The description of a manual task; null if the instruction is a command.
     pub r#do: Option<String>,
 }
 

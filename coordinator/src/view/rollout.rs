@@ -29,12 +29,13 @@ pub struct RolloutView {
     pub phase: RolloutPhase,
     /// Why the rollout halted or waits, or null.
     pub reason: Option<String>,
-    /// When the rollout continues without an operator; omitted if this is unknown.
+    /// The time at which the waiting rollout will continue by itself; omitted if this time is
+    /// unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_until: Option<Timestamp>,
-    /// When the plan was applied.
+    /// The time at which the plan was applied.
     pub started_at: Option<Timestamp>,
-    /// When the rollout ended; null while it runs.
+    /// The time at which the rollout ended; null while it runs.
     pub ended_at: Option<Timestamp>,
     /// The operator who applied the plan.
     pub started_by: String,
@@ -46,9 +47,10 @@ pub struct RolloutView {
     pub stops: u32,
     /// The next stops, in order.
     pub onward: Vec<StopView>,
-    /// Why an `UpgradePlan` document that the coordinator watches was not applied, or null.
+    /// The reason why the coordinator has not applied the `UpgradePlan` document that it watches;
+    /// null if there is no such reason.
     pub plans: Option<String>,
-    /// Which nodes join and leave; omitted if all nodes stay.
+    /// A text that says which nodes join the cluster and which leave it; omitted if all nodes stay.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub membership: Option<String>,
     /// The new release of etcd, if the plan upgrades only etcd; otherwise omitted.
@@ -57,20 +59,20 @@ pub struct RolloutView {
     /// The name of the document that was applied; omitted if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub document: Option<String>,
-    /// Why Liftlock could not update its taint on the nodes that are not upgraded yet; omitted if
-    /// the taint is up to date.
+    /// The reason why Liftlock could not update the taint that it sets on nodes that are not
+    /// upgraded yet. Omitted if the taint is up to date.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub taint: Option<String>,
-    /// What an abort left unfinished, with the commands that clean it up; omitted if there is
-    /// nothing to do.
+    /// Describes what `liftlock abort` left unfinished, and gives the commands to clean up. Omitted
+    /// if there is nothing to clean up.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub left_behind: Vec<String>,
-    /// Problems that do not block the rollout now, and changes such as restored files; omitted if
-    /// there are none.
+    /// Warnings about problems that do not block the rollout now, and about changes such as
+    /// restored files; omitted if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// When the rollout last made progress, or an operator last gave a command for it; `None` if
-    /// this is unknown.
+    /// The time of the rollout's last progress or of the last operator command for the rollout,
+    /// whichever is later; `None` if this time is unknown.
     #[serde(skip)]
     pub progressed_at: Option<Timestamp>,
     /// What the rollout waits for; `None` if it does not wait, or if an older coordinator does not
@@ -81,7 +83,7 @@ pub struct RolloutView {
     /// is unknown or the rollout waits.
     #[serde(skip)]
     pub expected_end: Option<Timestamp>,
-    /// Which commands, such as `liftlock resume`, the coordinator would accept now.
+    /// The operator commands, such as `liftlock resume`, that the coordinator would accept now.
     #[serde(skip)]
     pub accepted: v1::AcceptedOrders,
 }
@@ -93,7 +95,7 @@ pub struct StopView {
     pub plan: String,
     /// The version of the stop.
     pub to_version: String,
-    /// Which nodes join and leave; omitted if all nodes stay.
+    /// A text that says which nodes join the cluster and which leave it; omitted if all nodes stay.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub membership: Option<String>,
 }
@@ -105,7 +107,7 @@ pub struct RolloutNodeView {
     pub name: String,
     /// The node's role: `first-control-plane`, `control-plane` or `worker`.
     pub role: &'static str,
-    /// How far the node is in the rollout, such as `prepared` or `leased`.
+    /// The node's phase in the rollout, such as `prepared` or `leased`.
     #[serde(serialize_with = "by_name")]
     pub phase: NodePhase,
     /// The fencing token of the last lease; null if there was none.
@@ -114,25 +116,27 @@ pub struct RolloutNodeView {
     pub step: Option<String>,
     /// The step's number, counted from 1; 0 before the first lease.
     pub step_number: u32,
-    /// The number of steps under the lease.
+    /// The number of steps that the node runs under its lease.
     pub steps_total: u32,
     /// What failed on the node, why, and what to do; null if nothing failed.
     pub failure: Option<String>,
-    /// When the last lease was granted.
+    /// The time at which the node's last lease was granted.
     pub leased_at: Option<Timestamp>,
-    /// When the last lease ended; null while it lasts.
+    /// The time at which the node's last lease ended; null while the node still holds it.
     pub lease_ended_at: Option<Timestamp>,
-    /// The times of the last lease; all null until it ends.
+    /// The duration of the node's last lease, and its parts. All values are null until the lease
+    /// ends.
     #[serde(flatten)]
     pub time: LeaseTime,
     /// Whether the node's agent is connected.
     pub connected: bool,
     /// The last line that a command printed, or null.
     pub last_output: Option<String>,
-    /// When the node last made progress under its current lease; `None` without a lease.
+    /// The time at which the node last made progress under its current lease; `None` if it has no
+    /// lease.
     #[serde(skip)]
     pub progressed_at: Option<Timestamp>,
-    /// When the agent disconnected; `None` while it is connected.
+    /// The time at which the agent disconnected; `None` while it is connected.
     #[serde(skip)]
     pub absent_since: Option<Timestamp>,
     /// Whether the agent is not connected because its certificate was revoked.
@@ -143,13 +147,13 @@ pub struct RolloutNodeView {
 /// How long a lease took, and how this time was spent, in seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
 pub struct LeaseTime {
-    /// From the arrival of the lease to the end of the last step.
+    /// The time from the arrival of the lease at the agent to the end of the last step, in seconds.
     pub lease_s: Option<f64>,
-    /// The time in which commands ran.
+    /// The part of the lease during which commands such as kubeadm ran, in seconds.
     pub child_s: Option<f64>,
-    /// The time in which steps waited for Kubernetes.
+    /// The part of the lease during which steps waited for Kubernetes, in seconds.
     pub wait_s: Option<f64>,
-    /// The time for the snapshot of etcd.
+    /// The time that the snapshot of etcd took, in seconds.
     pub snapshot_s: Option<f64>,
     /// The rest of `lease_s`: the time that Liftlock itself needed.
     pub overhead_s: Option<f64>,
@@ -204,7 +208,8 @@ impl From<v1::Rollout> for RolloutView {
     }
 }
 
-/// Guesses which commands an older coordinator accepts, because it does not report them.
+/// Guesses which operator commands the coordinator would accept now. This is needed for older
+/// coordinators, which do not report the accepted commands.
 fn likely_orders(phase: RolloutPhase, nodes: &[RolloutNodeView]) -> v1::AcceptedOrders {
     use RolloutPhase::{BetweenStops, Halted, Paused, Preparing, Running};
     let changed = |node: &&RolloutNodeView| node.phase == NodePhase::Failed && node.fencing_token.is_some();
@@ -299,8 +304,9 @@ impl RolloutView {
         self.raised() == self.total()
     }
 
-    /// Whether the rollout has ended, or has halted and no node is changing. This is false between
-    /// two stops, because the next stop starts by itself.
+    /// Whether nothing more happens without an operator: the rollout has ended, or it has halted
+    /// and no node is changing. Returns false between two stops, because the next stop starts by
+    /// itself.
     pub fn is_at_rest(&self) -> bool {
         match self.phase {
             // A worker that still holds a lease will finish.
@@ -331,8 +337,8 @@ impl RolloutView {
         if self.stops > 1 { format!(", stop {} of {}", self.stop, self.stops) } else { String::new() }
     }
 
-    /// The name of the phase in tables. If the plan replaces machines or upgrades only etcd,
-    /// `upgraded` becomes `done`.
+    /// Returns the name of the phase for tables. If the plan replaces machines or upgrades only
+    /// etcd, a completed rollout is called `done` instead of `upgraded`.
     pub fn phase_name(&self) -> String {
         match self.phase {
             RolloutPhase::Raised if self.membership.is_some() || self.etcd.is_some() => "done".to_owned(),
@@ -369,9 +375,9 @@ impl RolloutView {
         Some(format!("{what} {}{left}", clock(Some(end))))
     }
 
-    /// Whether `liftlock retry` helps this node. It helps if the node has failed or was rolled
-    /// back. It also helps if the node waits because its upgrade would lose settings that an
-    /// operator has changed.
+    /// Whether `liftlock retry` is useful for this node. This is true if the node has failed or was
+    /// rolled back. It is also true if the node waits because its upgrade would lose settings that
+    /// an operator has changed.
     pub fn can_retry(&self, node: &RolloutNodeView) -> bool {
         use NodePhase::{Failed, Quarantined, RolledBack};
         // A rollback that has failed at another node has not ended.
@@ -465,13 +471,13 @@ impl RolloutView {
     }
 }
 
-/// Lists one `liftlock` command for each node. If `verb` is `retry`, the result names
-/// `liftlock retry w1` and `liftlock retry w2`, for example.
+/// Lists the command `liftlock VERB NODE` for each node, such as `liftlock retry w1` and
+/// `liftlock retry w2`.
 fn commands<'a>(verb: &str, nodes: impl Iterator<Item = &'a str>) -> String {
     nodes.map(|node| format!("`liftlock {verb} {node}`")).collect::<Vec<_>>().join(" and ")
 }
 
-/// Starts the words with a capital letter, and ends them with a full stop.
+/// Turns `words` into a sentence: makes the first letter a capital, and adds a full stop.
 pub(super) fn sentence(words: &str) -> String {
     let mut rest = words.chars();
     let first: String = rest.next().into_iter().flat_map(char::to_uppercase).collect();

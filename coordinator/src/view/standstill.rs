@@ -1,4 +1,5 @@
-//! Decides whether a rollout makes progress. If it does not, says since when, why, and what helps.
+//! Decides whether a rollout makes progress. For a rollout that makes none, this module reports
+//! since when it has waited, why it waits, and what an operator can do.
 
 use jiff::{SignedDuration, Timestamp};
 use liftlock_proto::blocked::NOT_EVICTED;
@@ -16,22 +17,23 @@ use crate::view::time::{clock, elapsed};
 /// less time.
 const ABSENT: SignedDuration = SignedDuration::from_mins(5);
 
-/// How long pods may block a drain before the rollout counts as stuck. Most disruption budgets
-/// block a drain for less time, only until the pods that were already moved are ready.
+/// The time for which pods may block a drain before the rollout counts as stuck. Most disruption
+/// budgets block a drain only briefly, until the replacements of the evicted pods are ready.
 const BLOCKED: SignedDuration = SignedDuration::from_mins(2);
 
-/// How long a step may take before the rollout counts as stuck. For nearly every command, the
-/// agent's own time limit is shorter.
+/// The time after which an unfinished step makes the rollout count as stuck. For nearly every
+/// command, the agent has a shorter time limit.
 const STEP: SignedDuration = SignedDuration::from_mins(30);
 
 /// Why a rollout makes no progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Standstill {
-    /// Whether an operator must act. If not, the rollout only waits.
+    /// Whether the rollout is stuck, which means that an operator must act. If this is false, the
+    /// rollout is only waiting.
     pub stuck: bool,
-    /// When the standstill started, if this is known.
+    /// The time since which the rollout has made no progress, if it is known.
     pub since: Option<Timestamp>,
-    /// The node that blocks the rollout, if one does.
+    /// The node that blocks the rollout; `None` if no node blocks it.
     pub node: Option<String>,
     /// Why the rollout makes no progress, in one word.
     pub cause: Cause,
@@ -76,8 +78,8 @@ impl RolloutView {
         }
     }
 
-    /// Describes why the rollout makes no progress if the coordinator cannot write to its store.
-    /// The coordinator then refuses every change of the rollout.
+    /// Describes the standstill of a rollout whose coordinator cannot write to its store. Such a
+    /// coordinator refuses every change of the rollout.
     fn without_store(&self) -> Standstill {
         Standstill {
             stuck: true,
@@ -117,7 +119,7 @@ impl RolloutView {
         node.stuck(cause, node.lease_ended_at.or(self.progressed_at), why, help)
     }
 
-    /// The node with which the rollout continues next. `None` while any node holds a lease.
+    /// The node that gets the next lease; `None` while any node holds a lease.
     pub(super) fn next(&self) -> Option<&RolloutNodeView> {
         if self.nodes.iter().any(|node| node.phase == NodePhase::Leased) {
             return None;
@@ -134,7 +136,7 @@ impl RolloutView {
         }
     }
 
-    /// Finds the agent that the rollout waits for. Returns the time at which it disconnected.
+    /// Returns the time at which the agent that the rollout waits for disconnected.
     fn absent_since(&self) -> Option<Timestamp> {
         let holder = self.nodes.iter().find(|node| node.phase == NodePhase::Leased && !node.connected);
         let next = || self.next().filter(|node| !node.connected);
@@ -241,8 +243,8 @@ mod tests {
         v1::RolloutNode { connected: false, absent_since_ms: minutes_ago(minutes), ..node }
     }
 
-    /// The line with which `liftlock status` reports that a rollout with this node makes no
-    /// progress; empty if it makes progress.
+    /// Builds a rollout with this node, and returns the line in which `liftlock status` says why
+    /// the rollout makes no progress. The result is empty if the rollout makes progress.
     fn line(phase: v1::RolloutPhase, reason: &str, node: v1::RolloutNode) -> String {
         let rollout = v1::Rollout {
             phase: phase.into(),
@@ -257,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn leased_node_counts_as_stuck_only_after_a_time_limit() {
+    fn node_with_a_lease_counts_as_stuck_only_after_a_time_limit() {
         let running = |node| line(v1::RolloutPhase::Running, "", node);
         assert_eq!(running(at("kubeadm-upgrade-node", 29)), "");
         assert_eq!(
@@ -291,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn command_that_still_runs_after_its_lease_has_ended_is_shown_with_its_systemd_unit() {
+    fn if_a_command_still_runs_after_its_lease_has_ended_the_status_names_its_systemd_unit() {
         let waits = |minutes| {
             let last_output = left_running("liftlock-kubeadm.service");
             line(v1::RolloutPhase::Running, "", v1::RolloutNode { last_output, ..at("", minutes) })
@@ -303,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn rollout_is_stuck_if_the_next_node_has_no_agent() {
+    fn rollout_is_stuck_if_the_agent_of_the_next_node_stays_disconnected() {
         for (rollout, node_phase) in [
             (v1::RolloutPhase::Preparing, v1::NodePhase::Pending),
             (v1::RolloutPhase::Running, v1::NodePhase::Prepared),
@@ -316,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn automatic_rollback_is_on_hold_only_if_it_waits_for_something() {
+    fn automatic_rollback_is_shown_as_on_hold_only_if_the_coordinator_reports_a_cause_for_waiting() {
         let rollout = |waits_for: &str| v1::Rollout {
             phase: v1::RolloutPhase::RollingBack.into(),
             reason: "w2: step drain: a budget allows none".to_owned(),
@@ -333,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn waiting_time_for_an_agent_starts_when_the_agent_disconnects() {
+    fn time_spent_waiting_for_an_agent_is_counted_from_when_the_agent_disconnected() {
         let rollout = v1::Rollout {
             phase: v1::RolloutPhase::Running.into(),
             reason: "w1 is next, but no agent is connected there".to_owned(),
@@ -348,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn revoked_certificate_is_named_with_the_command_that_enrols_the_node_again() {
+    fn if_a_nodes_certificate_was_revoked_the_status_says_so_and_shows_how_to_enrol_again() {
         let revoked = |phase| v1::RolloutNode { revoked: true, ..absent(6, node("w1", phase)) };
         let enrols = "Run the command on w1 that `liftlock token create --nodes w1` prints";
         let next = line(v1::RolloutPhase::Running, "", revoked(v1::NodePhase::Prepared));
@@ -378,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn full_disk_of_the_coordinator_is_reported_instead_of_a_failed_node() {
+    fn if_the_coordinators_disk_is_full_the_status_names_the_disk_and_not_the_failed_node() {
         let why = "the store /var/lib/liftlock/store cannot be written: No space left on device; make room";
         let halted = v1::Rollout {
             phase: v1::RolloutPhase::Halted.into(),

@@ -284,7 +284,7 @@ fn refused_plan_says_which_closed_gates_the_operator_can_accept() {
     assert_snapshot!(render(&answer, Format::Yaml, Paint::OFF).unwrap());
 }
 
-/// v1.19.7 → v1.20.2 → v1.21.1, on a cluster of two nodes.
+/// Returns the plans for an upgrade of two nodes from v1.19.7 through v1.20.2 to v1.21.1.
 fn path() -> PlanAnswerView {
     let stop = |from, to| {
         let mut plan = plan_between(from, to, Policy::default());
@@ -398,7 +398,7 @@ fn forecast_table_lists_blocked_drains_first() {
 }
 
 #[test]
-fn forecast_depends_on_the_policy_for_blocked_drains() {
+fn summary_of_a_forecast_says_whether_a_blocked_drain_is_skipped_or_forced_or_halts_the_rollout() {
     let verdict = |words: &[v1::OnBlocked]| {
         let blocked = forecast().findings.pop().unwrap();
         let of = |word: &v1::OnBlocked| v1::ForecastFinding { on_blocked: (*word).into(), ..blocked.clone() };
@@ -637,7 +637,7 @@ fn saturday_nights() -> Conduct {
 }
 
 #[test]
-fn reason_for_waiting_is_shown_with_the_remaining_time_and_logged_once() {
+fn status_shows_why_and_how_long_a_rollout_waits_and_the_log_gives_the_reason_once() {
     let until = Timestamp::now() + SignedDuration::from_secs(3 * 3600 + 10 * 60 - 5);
     let reason = "waits for the window that opens Sat 2026-11-28 22:00 Europe/Berlin".to_owned();
     let held_until_ms = until.as_millisecond().try_into().unwrap();
@@ -729,7 +729,7 @@ fn log_lists_each_change_once() {
 }
 
 #[test]
-fn log_has_the_times_at_which_leases_started_and_ended() {
+fn progress_log_shows_the_times_at_which_leases_started_and_ended() {
     let log = changes(None, &halted().into());
     let at = |text: &str| clock(log.iter().find(|change| change.text.starts_with(text)).unwrap().at);
     assert_eq!(at("rollout "), "2026-01-01T12:00:00Z");

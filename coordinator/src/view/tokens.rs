@@ -23,11 +23,11 @@ pub struct TokensView(pub Vec<TokenView>);
 pub struct TokenView {
     /// The token's id, for `liftlock token revoke`.
     pub id: String,
-    /// Who may use the token: `node`, `operator` or `viewer`.
+    /// The role of the token's user: `node`, `operator` or `viewer`.
     pub subject: String,
     /// The node's or the operator's name.
     pub name: String,
-    /// When the token expires.
+    /// The time at which the token expires.
     pub expires_at: Option<Timestamp>,
     /// Whether the token was exchanged for a certificate, or was revoked.
     pub used: bool,
@@ -40,7 +40,7 @@ pub struct NewTokenView {
     pub id: String,
     /// The token with its secret.
     pub token: String,
-    /// When the token expires.
+    /// The time at which the token expires.
     pub expires_at: Option<Timestamp>,
 }
 
@@ -60,13 +60,14 @@ pub struct JoinCommandView {
     pub id: String,
     /// The token with its secret.
     pub token: String,
-    /// When the token expires.
+    /// The time at which the token expires.
     pub expires_at: Option<Timestamp>,
 }
 
 impl JoinCommandView {
-    /// The command for this node. The token is on the standard input of `liftlock-agent`, because
-    /// all users of the node can see the arguments of a program.
+    /// Makes the command that enrols the agent on `node`. The command passes the token to
+    /// `liftlock-agent` on standard input, because all users of a node can see a program's
+    /// arguments.
     pub fn new(node: &NodeName, token: &JoinToken, coordinator: &CoordinatorUrl, expires_at_ms: u64) -> Self {
         let coordinator = quoted(&coordinator.to_string());
         Self {

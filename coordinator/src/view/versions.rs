@@ -45,9 +45,9 @@ pub struct VersionView {
     /// The version's status in the catalogue: `approved`, `known-bad` or `off-catalogue`. Null if
     /// there is no valid catalogue.
     pub standing: Option<String>,
-    /// Whether every path to a later version must stop at this version.
+    /// Whether an upgrade to a later version must first upgrade the cluster to this version.
     pub required_stop: bool,
-    /// The notes in the catalogue, or why the version is bad.
+    /// The catalogue's notes on this version, or the reason why the catalogue lists it as bad.
     pub text: Option<String>,
 }
 

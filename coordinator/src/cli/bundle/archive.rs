@@ -1,5 +1,5 @@
-//! The archive that `liftlock bundle` writes. This module masks the secrets in every file, so that
-//! no caller can forget to do it.
+//! The archive that `liftlock bundle` writes. This module masks the secrets in every file that is
+//! added, so callers cannot forget to mask them.
 
 use std::fmt::Write as _;
 
@@ -51,8 +51,8 @@ impl Archive {
         self.add(name, about, &format!("{value:#}\n"))
     }
 
-    /// Adds a text file, such as a log, and masks its secrets. The function `starts` says whether a
-    /// line is the first line of a log message.
+    /// Adds a text file, such as a log, and masks its secrets. The callback `starts` returns
+    /// whether a line is the first line of a log message.
     pub(super) fn text(
         &mut self,
         name: &str,

@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn message_about_a_missing_log_does_not_tell_the_user_root_to_run_the_command_as_root() {
+    fn hint_about_a_missing_log_suggests_running_as_root_only_if_the_user_is_not_root() {
         assert!(why_no_log(false).contains("as root on the coordinator's machine"));
         assert!(why_no_log(true).contains("if the coordinator runs on another machine"));
     }

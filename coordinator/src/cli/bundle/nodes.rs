@@ -30,7 +30,8 @@ const AT_ONCE: usize = 8;
 /// chosen.
 const COMMANDS: usize = 100;
 
-/// After an agent has sent this many bytes of command output, it is asked for no more.
+/// The limit for the command output that a bundle collects from one agent, in bytes. When an agent
+/// has sent this much, no more output is requested from it.
 const OUTPUT: usize = 2 * 1024 * 1024;
 
 /// What an agent has answered.

@@ -1,16 +1,17 @@
 //! Compares the clocks of machines. As in NTP, each machine reports when it got a question and when
-//! it answered, so the time that it needed for the answer does not count.
+//! it answered. So a slow answer does not distort the comparison.
 
 use liftlock_proto::v1::{Check, Checkup};
 
 use crate::clock::{Clock as _, SystemClock};
 
-/// `liftlock doctor` warns if two clocks differ by more milliseconds than this. Liftlock tolerates
-/// larger differences, but logs become hard to compare, and the new certificate of an agent may not
-/// be valid yet on its machine.
+/// The largest difference between two clocks that `liftlock doctor` accepts without a warning, in
+/// milliseconds. Liftlock also works with larger differences. But then logs are hard to compare,
+/// and an agent's new certificate may not be valid yet on the agent's machine.
 const LARGEST_MS: u64 = 10_000;
 
-/// When this machine asked and when it got the answer, in milliseconds since the Unix epoch.
+/// The times at which this machine sent a question and got the answer, in milliseconds since the
+/// Unix epoch.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Exchange {
     asked_ms: u64,
@@ -18,13 +19,14 @@ pub(super) struct Exchange {
 }
 
 impl Exchange {
-    /// Notes the time. Call this before you send the question.
+    /// Records the current time as the start of the exchange. Call this before you send the
+    /// question.
     pub(super) fn begin() -> Self {
         let now_ms = SystemClock.unix_ms();
         Self { asked_ms: now_ms, answered_ms: now_ms }
     }
 
-    /// Notes the time again. Call this when the answer has arrived.
+    /// Records the current time as the end of the exchange. Call this when the answer has arrived.
     pub(super) fn end(self) -> Self {
         Self { answered_ms: SystemClock.unix_ms(), ..self }
     }

@@ -43,9 +43,9 @@ pub(super) fn identity(whereabouts: &Whereabouts) -> Check {
     }
 }
 
-/// Finds out why no coordinator answered: checks the user's identity, and the coordinator's host
-/// name and port. `error` is the error of the failed attempt. If all checks pass, the result also
-/// contains a failed check that shows `error`.
+/// Finds out why no coordinator answered. Checks the user's identity, and the coordinator's host
+/// name and port. If all these checks pass, adds a failed check that shows `error`, the error of
+/// the attempt to connect.
 pub(super) async fn explain(whereabouts: &Whereabouts, error: &CliError) -> Vec<CheckView> {
     let mut checks = vec![identity(whereabouts)];
     let address = whereabouts.coordinator.clone();

@@ -61,8 +61,8 @@ pub(super) struct Examination {
     /// What the coordinator reports about itself. `None` if the coordinator does not answer, or if
     /// its version is too old to make this report.
     pub(super) coordinator: Option<CheckCoordinatorResponse>,
-    /// The exit code of `liftlock doctor` if no coordinator answers. It is the code that other
-    /// subcommands return for the same failure. `None` if a coordinator answers.
+    /// The exit code of `liftlock doctor` if no coordinator answers; `None` if a coordinator
+    /// answers. Other subcommands return the same code for this failure.
     failure: Option<Exit>,
 }
 
@@ -148,7 +148,7 @@ fn of_coordinator(checkup: Option<&Checkup>) -> Vec<CheckView> {
     [version].into_iter().chain(others).map(|check| Place::Coordinator.checked(check)).collect()
 }
 
-/// Lets an agent check its machine, and compares its clock with that of the coordinator.
+/// Asks an agent to check its machine, and compares the agent's clock with the coordinator's clock.
 async fn of_agent(mut client: Client, entry: &NodeEntry, coordinator_ahead_ms: i64) -> Vec<Check> {
     const NAME: &str = "agent-checks";
     let Ok(node) = entry.name.parse::<NodeName>() else { return Vec::new() };

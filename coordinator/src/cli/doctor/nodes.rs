@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn node_without_an_agent_and_agent_without_a_node_are_reported() {
+    fn doctor_reports_a_node_that_has_no_agent_and_an_agent_that_has_no_node() {
         assert_eq!(problems(&node()), [""; 0]);
         let without_agent = NodeEntry { enrolled: false, connected: false, facts: None, ..node() };
         one_problem(&without_agent, &["no agent", "`liftlock token create --node w1`"]);
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn agent_with_another_version_than_the_coordinator_is_reported() {
+    fn agent_whose_version_differs_from_the_coordinators_is_reported() {
         let mut old = node();
         old.facts.as_mut().unwrap().agent_version = "1.1.0".to_owned();
         one_problem(&old, &["version 1.1.0", "1.2.0", "install the same version"]);

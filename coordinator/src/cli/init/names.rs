@@ -5,10 +5,11 @@ use toml::{Spanned, Value};
 
 use crate::serve::Names;
 
-/// The start of the line with an example of `names` in the packaged coordinator.toml.
+/// The start of the commented-out line that shows an example of the setting `names` in the packaged
+/// coordinator.toml.
 const EXAMPLE: &str = "#names = ";
 
-/// The only setting that this module reads.
+/// The part of coordinator.toml that this module reads: only the setting `names`.
 #[derive(Deserialize)]
 struct File {
     names: Option<Spanned<Names>>,
@@ -54,8 +55,9 @@ fn list(names: impl IntoIterator<Item = String>) -> Value {
     Value::Array(names.into_iter().map(Value::String).collect())
 }
 
-/// The text before and after the line with the example of `names`. `None` if this line is missing
-/// or belongs to a section.
+/// Finds the line of coordinator.toml that has the commented-out example of `names`. Returns the
+/// text before and the text after this line. Returns `None` if the line is missing or is inside a
+/// TOML section.
 fn example(text: &str) -> Option<(&str, &str)> {
     let start = text.find(EXAMPLE)?;
     let (before, rest) = text.split_at_checked(start)?;
@@ -72,7 +74,7 @@ mod tests {
     const PACKAGED: &str = include_str!("../../../../deploy/config/coordinator.toml");
 
     #[test]
-    fn setting_the_coordinators_name_replaces_the_example_line_in_the_packaged_configuration() {
+    fn setting_a_name_in_the_packaged_configuration_replaces_the_line_with_the_example() {
         let text = with_name(PACKAGED, "lift.example").unwrap();
         assert!(text.contains("\nnames = [\"lift.example\"]\n"), "{text}");
         assert!(is_set(&text).unwrap() && !is_set(PACKAGED).unwrap());

@@ -19,13 +19,13 @@ use crate::view::time::{elapsed, time_of_day};
 /// The width of the progress bar, in characters.
 const BAR: usize = 10;
 
-/// The maximum number of lines in which the view explains why the rollout makes no progress.
-/// `liftlock status` shows a longer explanation in full.
+/// The maximum number of lines in which the view explains why the rollout makes no progress. A
+/// longer explanation is cut off; `liftlock status` shows all of it.
 const REASON: usize = 5;
 
-/// How many lines a long table of nodes leaves free for command output and events. If the page has
-/// fewer than 20 lines, the table leaves half of them free instead. On such a page, events are
-/// shown only if the command output leaves room for them.
+/// The number of lines that a long table of nodes leaves free for command output and events. If the
+/// page has fewer than 20 lines, the table leaves half of the page free instead. Command output
+/// then takes precedence over events.
 const DETAILS: usize = 10;
 
 /// The line that replaces the rest of a text if there is no room for it.
@@ -107,7 +107,7 @@ fn progress(rollout: &RolloutView, now: Timestamp, paint: Paint) -> String {
     format!("{bar} {}", times.join(", "))
 }
 
-/// The messages and the keys at the bottom of the screen.
+/// Draws the bottom of the screen: the messages and the list of keyboard shortcuts.
 fn foot(model: &Model, now: Timestamp, paint: Paint) -> Vec<Line<'static>> {
     const ANSWERS: &str = "y: yes. Any other key: no";
     let closes = model.closes_at.map(|at| {
@@ -139,8 +139,9 @@ fn fits(text: &str, paint: Paint) -> bool {
     paint.columns().is_none_or(|columns| text.chars().count() <= columns)
 }
 
-/// The line that lists the keys that the operator can use now. If the line is too wide for the
-/// terminal, the node's name is left out. If it is still too wide, keys are dropped from its start.
+/// Returns the line that lists the keyboard shortcuts that the operator can use now. If the line is
+/// too wide for the terminal, the selected node's name is left out. If the line is still too wide,
+/// the first shortcuts are left out.
 fn keys(model: &Model, paint: Paint) -> String {
     let rollout = &model.rollout;
     let mut keys = Vec::new();
@@ -164,7 +165,8 @@ fn keys(model: &Model, paint: Paint) -> String {
     keys.join("   ")
 }
 
-/// The page with the nodes, the output of the selected one, and the newest events.
+/// Draws the page that shows the nodes, the command output of the selected node, and the newest
+/// events.
 fn nodes(model: &Model, now: Timestamp, paint: Paint, room: usize) -> Vec<Line<'static>> {
     let mut page = table(model, now, paint, room.saturating_sub(DETAILS).max(room.div_ceil(2)));
     let room = room.saturating_sub(page.len());
@@ -178,8 +180,8 @@ fn nodes(model: &Model, now: Timestamp, paint: Paint, room: usize) -> Vec<Line<'
     page
 }
 
-/// The table of the nodes in at most this many lines. A mark shows the selected node. If there is
-/// no room for all nodes, [`most_urgent`] chooses those that are shown.
+/// Draws the table of the nodes in at most `height` lines, and marks the selected node. If there is
+/// no room for all nodes, [`most_urgent`] chooses which nodes are shown.
 fn table(model: &Model, now: Timestamp, paint: Paint, height: usize) -> Vec<Line<'static>> {
     const MARK: &str = "> ";
     let rollout = &model.rollout;
@@ -224,7 +226,8 @@ fn most_urgent(rollout: &RolloutView, selected: usize, count: usize) -> BTreeSet
     nodes.into_iter().take(count).map(|(number, _)| number).collect()
 }
 
-/// Why the selected node has failed. If there is not enough room, the end is left out.
+/// Draws the reason why the selected node has failed. Cuts off the end of the text if it needs more
+/// than `room` lines.
 fn failure(model: &Model, paint: Paint, room: usize) -> Vec<Line<'static>> {
     let failure = model.focus().and_then(|node| node.failure_line(paint));
     let mut shown = failure.map(|failure| lines(&failure, paint.columns())).unwrap_or_default();
@@ -235,7 +238,8 @@ fn failure(model: &Model, paint: Paint, room: usize) -> Vec<Line<'static>> {
     shown
 }
 
-/// The newest lines of the command that the selected node runs, or what its step waits for.
+/// Draws the newest output lines of the command that runs on the selected node, or a message that
+/// says what the node's step waits for.
 fn output(model: &Model, now: Timestamp, paint: Paint, room: usize) -> Vec<Line<'static>> {
     let Some(node) = model.focus() else { return Vec::new() };
     let output = &model.output;
@@ -278,8 +282,9 @@ fn events(model: &Model, paint: Paint, room: usize) -> Vec<Line<'static>> {
     section("Events (UTC)", shown.collect(), paint, room)
 }
 
-/// A section of the screen: an empty line, the title, and as many of the last lines of `shown` as
-/// there is room for. Empty if there is nothing to show.
+/// Draws a section of the screen: an empty line, the title, and the lines in `shown`. If there is
+/// too little room, only the last lines of `shown` are drawn. Returns no lines if there is nothing
+/// to show.
 fn section(title: &str, mut shown: Vec<Line<'static>>, paint: Paint, room: usize) -> Vec<Line<'static>> {
     let room = room.saturating_sub(2);
     if room == 0 || shown.is_empty() {
@@ -317,7 +322,8 @@ fn log(model: &Model, below: usize, paint: Paint, room: usize) -> Vec<Line<'stat
     [Line::default()].into_iter().chain(title).chain(shown).collect()
 }
 
-/// A text without its first `above` lines. Marks show which keys scroll to the rest.
+/// Draws `text` without its first `above` lines. If lines are hidden, a hint names the keys that
+/// scroll to them.
 fn scrolled(text: &str, above: usize, paint: Paint, room: usize) -> Vec<Line<'static>> {
     let rest: Vec<&str> = text.lines().skip(above).collect();
     let mut shown = lines(&rest.join("\n"), paint.columns());

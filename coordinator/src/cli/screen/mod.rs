@@ -139,7 +139,8 @@ async fn show(desk: &Desk, client: Client, rollout: RolloutView) -> Result<Rollo
     }
 }
 
-/// Tells the module [`reader`] which node's output to read, and whether there are new events.
+/// Tells the tasks in [`reader`] which node is selected and when the rollout last made progress.
+/// The tasks then read that node's output and any new events.
 fn tell_reader(
     model: &Model,
     node: &watch::Sender<Option<NodeName>>,

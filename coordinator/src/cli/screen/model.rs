@@ -68,14 +68,16 @@ pub(super) struct Model {
 /// A message at the bottom of the screen.
 struct Notice {
     text: String,
-    /// When the message disappears; `None` if it stays until the coordinator sends something.
+    /// The time at which the message disappears. If this is `None`, the message stays until the
+    /// coordinator sends something.
     until: Option<Timestamp>,
 }
 
 /// What fills the middle of the screen.
 #[derive(Debug, PartialEq)]
 pub(super) enum Page {
-    /// The nodes, the output of the selected one, and the newest events.
+    /// The page that shows the nodes, the command output of the selected node, and the newest
+    /// events.
     Nodes,
     /// The whole output of the selected node's newest command.
     Log {
@@ -93,7 +95,7 @@ pub(super) enum Page {
         /// screen.
         above: usize,
     },
-    /// The keys and their meanings.
+    /// The help page, which explains the keyboard shortcuts.
     Help {
         /// How far the operator has scrolled down: the number of lines that are hidden above the
         /// screen.
@@ -118,7 +120,7 @@ pub(super) struct Piece {
     pub(super) node: String,
     /// The command; `None` if the node has no output, or if it could not be read.
     pub(super) command: Option<CommandView>,
-    /// Whole lines, or the reason why the output could not be read.
+    /// The next complete lines of the output, or the reason why the output could not be read.
     pub(super) text: String,
     /// Whether this piece is the beginning of the command's output.
     pub(super) is_first: bool,
@@ -191,7 +193,8 @@ impl Model {
         selected.or_else(urgent).or(nodes.last())
     }
 
-    /// The result of the last key press, or a message about the connection.
+    /// Returns the message for the bottom of the screen, unless it has expired. The message is the
+    /// result of the last key press, or is about the connection.
     pub(super) fn notice(&self, now: Timestamp) -> Option<&str> {
         let notice = self.notice.as_ref()?;
         notice.until.is_none_or(|until| now < until).then_some(notice.text.as_str())

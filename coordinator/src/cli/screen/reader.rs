@@ -17,10 +17,11 @@ use crate::cli::logs::Source;
 use crate::cli::screen::model::Piece;
 use crate::view::history::{HistoryEventView, HistoryView};
 
-/// The time between two requests of the same kind.
+/// The time between two polls for events, and between two polls for command output.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The number of events to ask for. A screen has room for fewer.
+/// The number of events that the view requests from the coordinator. This is more than fit on a
+/// screen.
 const EVENTS: u32 = 100;
 
 /// The id of the plan whose events are read, and the time at which its rollout last made progress.
@@ -56,8 +57,8 @@ pub(super) fn output(client: Client, node: watch::Receiver<Option<NodeName>>) ->
     unfold(reader, |mut reader| async move { Some((reader.next().await?, reader)) })
 }
 
-/// The position up to which output was read: the node, the command's name, and the offset in its
-/// output.
+/// The position up to which the view has read a command's output: the node, the command's name, and
+/// the offset in the output.
 type End = (NodeName, String, u64);
 
 struct OutputReader {

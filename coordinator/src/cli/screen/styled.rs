@@ -34,7 +34,7 @@ fn styled(line: &str, style: &mut Style) -> Line<'static> {
     Line::from(spans)
 }
 
-/// The style after an escape sequence with this code.
+/// Returns `style`, changed by the ANSI escape sequence that has this `code`.
 fn after(style: Style, code: &str) -> Style {
     match code {
         "1" => style.add_modifier(Modifier::BOLD),
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn every_colour_is_shown_on_the_full_screen() {
+    fn full_screen_view_supports_every_colour_that_liftlock_prints() {
         for tone in [Tone::Strong, Tone::Faint, Tone::Good, Tone::Notice, Tone::Bad] {
             let painted = lines(&Paint::ON.paint(tone, "word"), None);
             let [line] = painted.as_slice() else { panic!("{tone:?}: {painted:?}") };

@@ -4,7 +4,7 @@ use std::{io, thread};
 
 use ratatui::{DefaultTerminal, Frame};
 
-/// The terminal while it shows the full screen. It is restored when this is dropped.
+/// The terminal in full-screen mode. Dropping this value restores the terminal's normal mode.
 pub(super) struct Terminal(DefaultTerminal);
 
 impl Terminal {

@@ -91,7 +91,7 @@ fn output(model: &mut Model, text: &str, is_first: bool) {
 }
 
 #[test]
-fn running_upgrade_is_shown_completely_on_80_columns() {
+fn running_upgrade_fits_completely_on_a_screen_of_80_columns() {
     let nodes = vec![node("cp1", NodePhase::Raised), at("cp2", "kubeadm-upgrade-node")];
     let message = rollout(RolloutPhase::Running, nodes);
     let expected_end_ms = NOON + 45 * MINUTE;
@@ -122,7 +122,7 @@ fn running_upgrade_is_shown_completely_on_80_columns() {
 }
 
 #[test]
-fn stuck_drain_is_shown_first_with_its_pods_and_a_command_that_helps() {
+fn stuck_drain_is_shown_at_the_top_with_the_blocking_pods_and_a_suggested_command() {
     let last_output = format!("waiting for 1 pods; {NOT_EVICTED}: web/app-1: its budget allows none");
     let drain = v1::RolloutNode { last_output, ..at("w1", "drain") };
     let model = model(RolloutPhase::Running, vec![drain]);
@@ -247,7 +247,7 @@ fn node_with_a_lease_stays_visible_if_another_node_is_selected() {
 }
 
 #[test]
-fn node_that_was_rolled_back_is_selected_first() {
+fn in_a_halted_rollout_the_view_initially_selects_the_node_that_was_rolled_back() {
     let nodes = vec![
         node("cp1", NodePhase::Raised),
         node("w1", NodePhase::Prepared),
@@ -257,7 +257,7 @@ fn node_that_was_rolled_back_is_selected_first() {
 }
 
 #[test]
-fn node_with_a_lease_cannot_be_retried() {
+fn view_does_not_offer_to_retry_a_node_that_has_a_lease() {
     let message = rollout(RolloutPhase::Running, vec![at("w1", "drain")]);
     let waits = v1::Rollout { reason: "a gate is closed".to_owned(), ..message };
     let lines = shown(&Model::new(waits.into(), now()), 80, 24);

@@ -25,8 +25,8 @@ use crate::view::counted;
 use crate::view::time::{clock, moment};
 use crate::view::tokens::{JoinCommandView, JoinCommandsView};
 
-/// Creates a token for each node, and prints the command with which the node's agent enrols. If a
-/// token cannot be printed, it is revoked, because nobody could use it.
+/// Creates a token for each node, and prints the command with which the node's agent enrols.
+/// Revokes any token that cannot be printed, because nobody could use that token.
 pub(super) async fn invite(
     desk: &Desk,
     NodeList(nodes): NodeList,
