@@ -14,15 +14,15 @@ pub trait Clock: Send + Sync {
     /// Milliseconds since the Unix epoch.
     fn unix_ms(&self) -> u64;
 
-    /// The current time, or [`Timestamp::MAX`] if the clock shows a later one.
+    /// Returns the current time, but at most [`Timestamp::MAX`].
     fn now(&self) -> Timestamp {
         let ms = i64::try_from(self.unix_ms()).ok();
         ms.and_then(|ms| Timestamp::from_millisecond(ms).ok()).unwrap_or(Timestamp::MAX)
     }
 
-    /// Milliseconds since some moment in this process, for measuring durations. They do not jump if
-    /// someone changes the system time. The default implementation returns [`Clock::unix_ms`]. This
-    /// is enough for a clock that nobody changes.
+    /// Returns the milliseconds since an arbitrary moment in this process, for measuring durations.
+    /// The value does not jump if someone changes the system time. The default implementation
+    /// returns [`Clock::unix_ms`], which is sufficient for a clock that nobody changes.
     fn steady_ms(&self) -> u64 {
         self.unix_ms()
     }

@@ -22,18 +22,18 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::identity::files::{self, FileError};
 
-/// How many bytes of an answer with an error status are read.
+/// The maximum number of bytes that are read from an answer with an error status.
 const MAX_ANSWER: usize = 4096;
 
 /// The minimum length of a secret in characters. Shorter parts of a URL are not treated as secrets.
 const SECRET: usize = 6;
 
-/// How many characters of an answer's first line are shown.
+/// The maximum number of characters that are shown from the first line of an answer.
 const SHOWN: usize = 200;
 
 pub(crate) type HttpsClient = Client<HttpsConnector<HttpConnector>, String>;
 
-/// Why a request has failed.
+/// The reason why a request has failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HttpsError {
     #[error(
@@ -158,8 +158,8 @@ pub(crate) async fn refusal(
 }
 
 /// Lists the parts of a request that may be secrets: the URL's path with its query, each long
-/// segment of these, and the bearer token. They must not be shown if the server repeats them in its
-/// answer.
+/// segment of the path or query, and the bearer token. If the server repeats these parts in its
+/// answer, they must not be shown.
 fn secrets(request: &Request<String>) -> Vec<String> {
     let path = request.uri().path_and_query().map(PathAndQuery::as_str).unwrap_or_default();
     let parts = path.split(['/', '?', '&', '=']).filter(|part| part.len() >= SECRET);

@@ -21,19 +21,20 @@ use crate::identity::token::TokenRecord;
 mod conduct;
 mod edits;
 
-/// What the coordinator knows about a node but does not store.
+/// The information about a node that the coordinator keeps only in memory.
 #[derive(Debug, Clone, Default)]
 pub struct Live {
-    /// Whether the agent is connected.
+    /// True if the agent is connected.
     pub connected: bool,
-    /// When the agent disconnected, in milliseconds since the Unix epoch; 0 while it is connected.
+    /// The time at which the agent disconnected, in milliseconds since the Unix epoch; 0 while it
+    /// is connected.
     pub absent_since_ms: u64,
-    /// Whether the agent is not connected because its certificate was revoked.
+    /// True if the agent is not connected because its certificate was revoked.
     pub revoked: bool,
     /// The last line that a command printed on the node.
     pub last_output: String,
-    /// When the node last made progress under its lease, in milliseconds since the Unix epoch; 0
-    /// without a lease.
+    /// The time at which the node last made progress under its lease, in milliseconds since the
+    /// Unix epoch; 0 without a lease.
     pub progressed_at_ms: u64,
 }
 
@@ -124,15 +125,15 @@ pub fn rollout(
     }
 }
 
-/// Makes a message with the operators' commands that a rollout would accept now.
+/// Makes a gRPC message with the commands that an operator can give to the rollout now.
 pub fn accepted_orders(orders: AcceptedOrders) -> v1::AcceptedOrders {
     let AcceptedOrders { pause, resume, abort, rollback, rollback_of_all } = orders;
     let rollback = rollback.into_iter().map(String::from).collect();
     v1::AcceptedOrders { pause, resume, abort, rollback, rollback_of_all }
 }
 
-/// Makes the note for a paused rollout that names the nodes that Liftlock still finishes, because
-/// they hold a lease. `None` if no node holds a lease.
+/// Makes a note for a paused rollout. The note names the nodes that hold a lease, because their
+/// upgrade continues despite the pause. `None` if no node holds a lease.
 fn finishes_first(rollout: &Rollout) -> Option<String> {
     let names: Vec<&str> = rollout.leased().map(|(planned, _)| planned.name.as_str()).collect();
     match names.as_slice() {
@@ -153,7 +154,7 @@ fn stop(ahead: &Stop) -> v1::Stop {
     }
 }
 
-/// Describes the machines that join and leave. Empty if there are none.
+/// Describes the machines that join or leave the cluster. Returns an empty text if there are none.
 fn words(membership: Option<Membership>) -> String {
     membership.map(|membership| membership.to_string()).unwrap_or_default()
 }
@@ -229,7 +230,7 @@ fn purpose(state: &NodeState) -> v1::Purpose {
 struct Last {
     lease: Option<Lease>,
     /// The number of the newest step that has started, counted from 0. `None` before the first
-    /// step, and while the node waits for its rollback or has been rolled back.
+    /// step. Also `None` if the node waits for its rollback or has been rolled back.
     step: Option<u32>,
     ended_at_ms: u64,
     timings: Option<Timings>,
@@ -274,8 +275,8 @@ pub fn refusal(refusal: Refusal) -> v1::Refusal {
     v1::Refusal { rule: rule.to_owned(), message, acceptable }
 }
 
-/// Makes the message with the forecast and the expected duration of a path. `met` is the forecast,
-/// or the reason why there is none.
+/// Makes the gRPC message with the forecast and the expected duration of a path. `met` is the
+/// forecast, or the reason why there is no forecast.
 pub fn forecast(met: Result<Forecast, String>, durations: Durations) -> v1::Forecast {
     let (unknown, Forecast { mut findings, bound_otherwise, .. }) = match met {
         Ok(forecast) if !forecast.unmeasured.is_empty() => (unmeasured(&forecast.unmeasured), forecast),
@@ -365,8 +366,8 @@ pub fn history_event(sequence: u64, record: HistoryRecord) -> v1::HistoryEvent {
     }
 }
 
-/// Converts a join token to its entry in a list. A revoked token counts as used, because neither
-/// can be used again.
+/// Converts a join token to its entry in the list of tokens. The entry shows a revoked token as
+/// used, because neither a revoked nor a used token can be used again.
 pub fn token_entry(id: String, token: TokenRecord) -> v1::TokenEntry {
     v1::TokenEntry {
         id,

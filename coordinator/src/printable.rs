@@ -31,7 +31,7 @@ pub fn but_for<'a>(text: &'a str, kept: &[&str]) -> Cow<'a, str> {
     Cow::Owned(shown)
 }
 
-/// Whether a character controls a terminal, is invisible or changes the direction of text
+/// Returns whether a character controls a terminal, is invisible or changes the direction of text
 /// (<https://www.unicode.org/reports/tr36/#Bidirectional_Text_Spoofing>).
 fn acts(character: char) -> bool {
     let turns_or_hides = matches!(

@@ -8,7 +8,7 @@ use tokio::process::Command;
 /// The unit of `liftlock serve`.
 const UNIT: &str = "liftlock.service";
 
-/// Why the service does not run. The text says what to do.
+/// The reason why the service does not run. The text says what to do.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ServiceError {
     #[error(

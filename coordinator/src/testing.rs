@@ -51,7 +51,7 @@ pub(crate) fn plan(nodes: Vec<PlannedNode>) -> Plan {
     }
 }
 
-/// A node of a plan with nothing to prepare.
+/// Returns a planned node that needs no preparation before its upgrade.
 pub(crate) fn planned(name: &str, role: Role, steps: Vec<Step>) -> PlannedNode {
     PlannedNode {
         name: name.parse().unwrap(),

@@ -119,15 +119,16 @@ fn written_files_are_synced_before_a_commit_is_acknowledged() {
 
 // Invariant: CRASH-6
 #[test]
-fn trace_of_system_calls_reveals_a_store_that_does_not_sync() {
+fn tracing_system_calls_detects_a_store_that_does_not_sync_its_files() {
     let trace = follow("flush-only");
     assert_eq!(trace.acknowledgements, COMMITS);
     let found = trace.unsynced.get("db").copied().unwrap_or(0);
     assert!(found >= COMMITS - 5, "detected at only {found} of {COMMITS} acknowledgements");
 }
 
-/// Loads the records of a store. Checks the number of its newest commit: it must be `last`, the
-/// last acknowledged number, or the next one, which was stored but not acknowledged.
+/// Loads the records of a store, and checks the number of the newest commit. This number must be
+/// `last`, the number of the last acknowledged commit, or `last + 1`. It is `last + 1` if one more
+/// commit was stored but not acknowledged.
 fn loaded(store: &SledStore, last: u32) -> BTreeMap<String, Vec<u8>> {
     let entries = store.load().unwrap();
     let fence: u32 = std::str::from_utf8(entries.get("fence").unwrap()).unwrap().parse().unwrap();
@@ -175,14 +176,14 @@ fn full_disk_is_reported_and_loses_no_acknowledged_commit() {
     reopened.commit(&batch(last + 2)).unwrap();
 }
 
-/// What the trace of a child has recorded.
+/// The writes and commits that the test has recorded while it traced a child process.
 #[derive(Default)]
 struct Trace {
     acknowledgements: u32,
     /// All files of the store that were written.
     written: BTreeSet<String>,
-    /// The files of the store that had unsynced writes when a commit was acknowledged. For each
-    /// file, how often this happened.
+    /// The files of the store that had unsynced writes when a commit was acknowledged. The value
+    /// says how often this happened to the file.
     unsynced: BTreeMap<String, u32>,
     dirty: BTreeSet<String>,
 }
@@ -275,7 +276,7 @@ fn entry(call: &libc::ptrace_syscall_info) -> (u64, u64) {
     (entry.nr, entry.args[0])
 }
 
-/// Whether the system call from which the traced process is returning has succeeded.
+/// Returns whether the system call from which the traced process is returning has succeeded.
 #[expect(unsafe_code, reason = "the kernel returns a union")]
 fn succeeded(call: &libc::ptrace_syscall_info) -> bool {
     // SAFETY: the kernel fills this arm of the union when `op` says exit.

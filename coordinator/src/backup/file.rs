@@ -75,7 +75,7 @@ impl Backup {
         })
     }
 
-    /// Makes the text of the backup file, which ends with the checksum.
+    /// Returns the text of the backup file. The text ends with the checksum.
     pub fn to_text(&self) -> Result<String, serde_json::Error> {
         let mut text = serde_json::to_string(self)?;
         let checksum = checksum(text.as_bytes());
@@ -107,7 +107,7 @@ impl Backup {
         serde_json::from_slice(content).map_err(|_| damaged())
     }
 
-    /// When the backup was made, in milliseconds since the Unix epoch.
+    /// The time at which the backup was made, in milliseconds since the Unix epoch.
     pub fn taken_at_ms(&self) -> u64 {
         self.taken_at_ms
     }
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn backup_from_a_newer_liftlock_is_refused_with_an_error_that_names_this_version() {
+    fn backup_from_a_newer_liftlock_is_refused_and_the_error_names_the_newer_version() {
         let newer = "{\"liftlockBackup\":2,\"version\":\"9.1.0\",\"parts\":[]}";
         let text = format!("{newer}{}", checksum(newer.as_bytes()));
         assert_fails(parse(text.as_bytes()), &["Liftlock 9.1.0 has made the backup /backup"]);

@@ -13,7 +13,7 @@ pub use file::Backup;
 pub use restore::{Restored, install_ca, restore};
 pub use settle::Stopped;
 
-/// Why the coordinator cannot be backed up or restored.
+/// The reason why the coordinator cannot be backed up or restored.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// The backup file does not exist.
@@ -84,8 +84,8 @@ pub enum BackupError {
 }
 
 impl BackupError {
-    /// Whether the command was refused for a reason that the user can remove, such as a running
-    /// coordinator.
+    /// Returns whether the command was refused for a reason that the user can fix, such as a
+    /// running coordinator.
     pub fn is_refusal(&self) -> bool {
         matches!(self, Self::NotOwner(_) | Self::Running(_) | Self::Occupied(_))
     }

@@ -14,11 +14,11 @@ use crate::identity::authority::{read_ca, remove_ca, write_ca};
 use crate::identity::files::{self, FileError};
 use crate::store::{Batch, Exchange, SledStore, Store as _, StoreError};
 
-/// The folders of the store and of the CA in the state folder.
+/// `STORE` and `CA` name the folders of the store and of the CA within the state folder.
 const STORE: &str = "store";
 const CA: &str = "ca";
 
-/// How many records are written in one batch.
+/// The number of records that are written in one batch.
 const RECORDS_A_BATCH: usize = 500;
 
 /// The result of a restore.
@@ -26,7 +26,8 @@ const RECORDS_A_BATCH: usize = 500;
 pub struct Restored {
     /// The folder with the state that was replaced; `None` if there was none.
     pub earlier: Option<PathBuf>,
-    /// What happened to a rollout that had not ended when the backup was made.
+    /// The action that the restore has taken on a rollout that had not ended when the backup was
+    /// made.
     pub stopped: Option<Stopped>,
 }
 
@@ -87,8 +88,8 @@ fn fill(folder: &Path, backup: &Backup, now_ms: u64) -> Result<Option<Stopped>, 
     settle(&store, now_ms)
 }
 
-/// Installs the CA that a restore has left in the folder of the store. Does nothing if there is
-/// none. Call this only while the store is locked, and before the CA is opened.
+/// Installs the CA that a restore has left in the store's folder. Does nothing if that folder
+/// contains no CA. Call this function only while the store is locked, and before the CA is opened.
 pub fn install_ca(state_dir: &Path) -> Result<(), FileError> {
     let store = state_dir.join(STORE);
     let Some(ca) = read_ca(&store)? else { return Ok(()) };

@@ -1,8 +1,8 @@
 //! Makes the records of an old backup safe to use.
 //!
-//! The cluster may have changed since the backup, and the records do not say how. So a restored
-//! coordinator upgrades no node by itself. It also avoids all fencing tokens and join tokens that
-//! may have been used since the backup.
+//! The cluster may have changed since the backup, and the records do not show these changes. So a
+//! restored coordinator upgrades no node until an operator tells it to. It also does not reuse any
+//! fencing token or join token that may have been used since the backup.
 
 use liftlock_proto::name::FencingToken;
 use liftlock_proto::version::KubernetesVersion;
@@ -17,8 +17,8 @@ use crate::store::{Store, StoreError};
 /// coordinator grants that many leases between a backup and its restore.
 const SKIPPED_TOKENS: u64 = 1_000_000;
 
-/// What happened to a rollout that had not ended when the backup was made. Each variant contains
-/// the target version of the rollout.
+/// The action that a restore has taken on a rollout that had not ended when the backup was made.
+/// Each variant contains the target version of the rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stopped {
     /// The rollout is paused.
@@ -26,8 +26,9 @@ pub enum Stopped {
     /// The rollout was already halted, for example because a node had failed. The restore has also
     /// paused it.
     Halted(KubernetesVersion),
-    /// The restore has ended the rollout, because the rollout was rolling back nodes. If these
-    /// nodes have been upgraded since the backup, the rollback would damage them.
+    /// The rollout was rolling back nodes when the backup was made, so the restore has ended it.
+    /// These nodes may have been upgraded since the backup, and continuing the rollback would then
+    /// damage them.
     Ended(KubernetesVersion),
 }
 
@@ -71,8 +72,9 @@ pub(super) fn settle(store: &dyn Store, now_ms: u64) -> Result<Option<Stopped>, 
     Ok(stopped)
 }
 
-/// Pauses a rollout that was restored from a backup. A rollback cannot be paused, so a rollout that
-/// rolls back nodes is ended instead. Returns `None` if the rollout has ended or is ending.
+/// Pauses a rollout that was restored from a backup. If the rollout is rolling back nodes, ends it
+/// instead, because a rollback cannot be paused. Returns `None` if the rollout has ended or is
+/// ending.
 fn stop(rollout: &Rollout, now_ms: u64) -> Option<(Stopped, Rollout)> {
     let version = rollout.plan.to_version;
     if rollout.intent == Intent::Abort {

@@ -91,12 +91,12 @@ struct HookWords {
 }
 
 named! {
-    /// Who calls a hook.
+    /// The program that calls a hook: the coordinator or the node's agent.
     pub(super) enum CalledOn {
-        /// The coordinator, with the command in its own configuration.
+        /// The coordinator runs the hook, with a command from the coordinator's own configuration.
         Coordinator = "coordinator",
-        /// The node's agent, with the command in its own configuration. Only for hooks before and
-        /// after nodes.
+        /// The node's agent runs the hook, with a command from the agent's own configuration. This
+        /// is allowed only for hooks that run before or after the upgrade of a node.
         Node = "node",
     }
 }
@@ -106,7 +106,7 @@ fn timeout() -> Seconds {
 }
 
 impl HooksSpec {
-    /// Sets the hooks that nodes call.
+    /// Sets the hooks that run on nodes.
     #[must_use]
     pub fn on_nodes(mut self, NodeHooks { before, after }: NodeHooks) -> Self {
         self.before_node.node = before;
@@ -114,7 +114,7 @@ impl HooksSpec {
         self
     }
 
-    /// The hooks that nodes call.
+    /// Returns the hooks that run on nodes.
     pub fn of_nodes(&self) -> NodeHooks {
         NodeHooks { before: self.before_node.node.clone(), after: self.after_node.node.clone() }
     }

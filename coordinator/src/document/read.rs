@@ -12,11 +12,11 @@ use crate::printable;
 /// The maximum length of a value in an error message, in characters.
 const SHOWN: usize = 60;
 
-/// How many characters from the start of a long error message are kept. The start names the invalid
-/// value.
+/// The number of characters that are kept from the start of a long error message. The start names
+/// the invalid value.
 const HEAD: usize = 200;
-/// How many characters from the end of a long error message are kept. The end lists the expected
-/// values.
+/// The number of characters that are kept from the end of a long error message. The end lists the
+/// expected values.
 const TAIL: usize = 1200;
 
 /// The text is not a valid document. Lines and columns are counted from 1.
@@ -25,7 +25,7 @@ const TAIL: usize = 1200;
 pub struct DocumentError {
     /// Line and column, if they are known.
     pub place: Option<(u64, u64)>,
-    /// The field, its value and the expected values.
+    /// The description of the error. It names the field, its value and the expected values.
     pub what: String,
 }
 
@@ -141,7 +141,7 @@ fn what(error: &Error, field: &str, value: Option<String>) -> String {
     }
 }
 
-/// Whether the parser has refused a value, for example because of its type.
+/// Returns whether the parser has refused a value, for example because of its type.
 fn is_of_a_value(error: &Error) -> bool {
     matches!(
         error,

@@ -1,5 +1,5 @@
-//! Values of a document that need a check. Each value is checked while it is parsed, so that an
-//! error has the line of the value.
+//! The values in a document that must be validated. Each value is validated while it is parsed, so
+//! that an error can name the value's line.
 
 use std::fmt;
 
@@ -66,9 +66,9 @@ pub struct PoolName(#[serde(deserialize_with = "pool_name")] String);
 #[schemars(with = "String", extend("examples" = ["pool=gpu"]))]
 pub struct SelectorText(#[serde(deserialize_with = "selector")] String);
 
-/// Implements `From` in both directions between a value in a document and the same value in a
-/// stored policy. The conversions check nothing. A stored value was checked earlier, perhaps by a
-/// newer coordinator that knows more gates.
+/// Implements `From` in both directions between a value's type in a document and its type in a
+/// stored policy. The conversions validate nothing, because a stored value was validated before it
+/// was stored. A newer coordinator that knows more gates may have validated it.
 macro_rules! unchecked {
     ($($Type:ident: $Value:ty),+) => {$(
         impl From<$Value> for $Type {

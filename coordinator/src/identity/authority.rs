@@ -19,20 +19,20 @@ use super::token::hex;
 use crate::clock::Clock;
 
 const DAY: i64 = 24 * 3600;
-/// How many seconds the certificates of agents and operators are valid. Agents renew their
+/// The lifetime of the certificates of agents and operators, in seconds. Agents renew their
 /// certificate after half of this time. Operators need a new join token when their certificate has
 /// expired.
 const CLIENT_LIFE: i64 = 30 * DAY;
-/// How many seconds the coordinator's own certificates are valid. When the coordinator starts, it
-/// renews them if half of this time is over. A shorter time would not be safer: whoever can steal
-/// the keys of these certificates can also steal the CA's key.
+/// The lifetime of the coordinator's own certificates, in seconds. When the coordinator starts, it
+/// renews them if half of this time is over. A shorter lifetime would not be safer: whoever can
+/// steal the keys of these certificates can also steal the CA's key.
 const OWN_LIFE: i64 = 5 * 365 * DAY;
 const CA_LIFE: i64 = 20 * 365 * DAY;
-/// The coordinator's own certificates are already valid this many seconds before their creation,
-/// because the clock of a node can be behind.
+/// The coordinator's own certificates are backdated by this many seconds, because the clock of a
+/// node can be behind.
 const CLOCK_SKEW: i64 = 3600;
 
-/// Why a certificate cannot be created or used.
+/// The reason why a certificate cannot be created or used.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// A file cannot be read or written.
@@ -47,7 +47,7 @@ pub enum IdentityError {
     Damaged {
         /// The CA's folder.
         path: PathBuf,
-        /// What is wrong with the CA.
+        /// A description of the damage to the CA.
         why: String,
     },
     /// The certificate request is invalid, or is not signed with the key that it contains.
@@ -177,8 +177,9 @@ impl Authority {
         &self.fingerprint
     }
 
-    /// Signs a client certificate that is valid for 30 days from `from_s` (seconds since the Unix
-    /// epoch). Only the key comes from the request; the coordinator sets the subject.
+    /// Signs a client certificate that is valid for 30 days, starting at `from_s` (seconds since
+    /// the Unix epoch). Only the public key is taken from the request; the coordinator sets the
+    /// subject.
     pub fn sign(
         &self,
         request: &CheckedRequest,
@@ -243,8 +244,9 @@ impl Authority {
         Ok(made)
     }
 
-    /// Whether a stored certificate can still be used: this CA signed it, it matches its key, it
-    /// has these names, and less than half of its life is over. `None` if it is damaged.
+    /// Checks whether a stored certificate can still be used. This CA must have signed it, it must
+    /// match its key and have these names, and less than half of its life may be over. Returns
+    /// `None` if the certificate is damaged.
     fn still_good(&self, found: &KeyAndCertificate, names: &[SanType], now: i64) -> Option<bool> {
         let key = KeyPair::from_pem(&found.key_pem).ok()?;
         let der = CertificateDer::from_pem_slice(found.certificate_pem.as_bytes()).ok()?;

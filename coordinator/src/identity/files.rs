@@ -20,8 +20,8 @@ use rustix::fs::Access;
 pub struct FileError {
     /// The file or folder.
     pub path: PathBuf,
-    /// What could not be done: `read`, `found`, `written`, `created`, `removed`, `used`, `checked for
-    /// free space`.
+    /// The operation that failed, as a past participle for the error message: `read`, `found`,
+    /// `written`, `created`, `removed`, `used`, `checked for free space`.
     pub what: &'static str,
     /// The error from the system.
     pub source: io::Error,
@@ -71,17 +71,17 @@ pub fn first_bytes(path: &Path, most: u64) -> Result<Option<Vec<u8>>, FileError>
     Ok(if_exists(path, "read", read)?.map(|_| bytes))
 }
 
-/// Whether only the owner may read or write the file. This must be true for every file with a
-/// private key.
+/// Returns whether only the owner may read or write the file. Every file with a private key must be
+/// protected in this way.
 pub fn is_owners_only(path: &Path) -> Result<bool, FileError> {
     let failed = |source| FileError { path: path.to_owned(), what: "read", source };
     let others = fs::metadata(path).map_err(failed)?.permissions().mode() & 0o077;
     Ok(others == 0)
 }
 
-/// Checks that only root and this process's user can change the file, replace a folder above it, or
-/// change a link in its path. Returns `None` if this is true. Otherwise returns a message that
-/// names the problem and how to fix it.
+/// Checks that nobody except root and this process's user can change the file. This includes
+/// replacing a parent folder or changing a link in the file's path. Returns `None` if the file is
+/// safe. Otherwise returns a message that describes the problem and how to fix it.
 pub fn distrust(path: &Path) -> Result<Option<String>, FileError> {
     let own = geteuid().as_raw();
     let real = real_path(path)?;
@@ -135,7 +135,7 @@ pub fn free_bytes(path: &Path) -> Result<u64, FileError> {
     Ok(space.f_bavail.saturating_mul(space.f_frsize))
 }
 
-/// Whether there is a regular file with this path.
+/// Returns whether there is a regular file with this path.
 pub fn is_file(path: &Path) -> Result<bool, FileError> {
     let found = if_exists(path, "read", fs::symlink_metadata(path))?;
     Ok(found.is_some_and(|found| found.is_file()))
@@ -181,7 +181,8 @@ pub fn rewrite(path: &Path, content: &str) -> Result<(), FileError> {
     })
 }
 
-/// The path of a temporary file beside a file whose name a user has chosen.
+/// Returns the path of a temporary file in the same folder as `path`. It is used to write a file
+/// whose name a user has chosen.
 fn hidden(path: &Path) -> PathBuf {
     let mut name = OsString::from(".");
     name.push(path.file_name().unwrap_or_default());
@@ -213,9 +214,9 @@ fn replace(
     })
 }
 
-/// If the process runs as root, switches it to the user that owns `folder`. As root, the process
-/// would create files that this user cannot read, and would follow links that this user has made.
-/// Returns false if the process runs neither as root nor as the owner of the folder.
+/// If the process runs as root, switches the process to the user who owns `folder`. As root, the
+/// process would create files that this user cannot read. It would also follow links that this user
+/// has made. Returns false if the process runs neither as root nor as the owner of the folder.
 pub fn act_as_owner(folder: &Path) -> Result<bool, FileError> {
     let failed = |source| FileError { path: folder.to_owned(), what: "used", source };
     let owner = fs::metadata(folder).map_err(failed)?;

@@ -4,20 +4,20 @@ use serde::{Deserialize, Serialize};
 
 use super::subject::{Peer, Subject};
 
-/// The revocation of all certificates that a subject had at one moment. The subject needs a new
-/// join token to get another certificate.
+/// A revocation of all certificates that an agent or a user had at a certain time. Their owner
+/// needs a new join token to get another certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Revocation {
     /// The owner of the certificates.
     pub subject: Subject,
-    /// Certificates are revoked if their validity started at this second (since the Unix epoch) or
-    /// earlier.
+    /// The revocation covers every certificate that became valid at or before this time, in seconds
+    /// since the Unix epoch.
     pub up_to_s: i64,
 }
 
 impl Revocation {
-    /// Whether this certificate is revoked.
+    /// Returns whether this certificate is revoked.
     pub fn covers(&self, peer: &Peer) -> bool {
         peer.subject == self.subject && peer.not_before_s <= self.up_to_s
     }

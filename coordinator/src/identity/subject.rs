@@ -9,7 +9,7 @@ use rustls_pki_types::pem::PemObject as _;
 use serde::{Deserialize, Serialize};
 use x509_parser::prelude::{AttributeTypeAndValue, FromDer, X509Certificate};
 
-/// What the owner of a certificate may do.
+/// The role of a certificate's owner, which decides what the owner may do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
@@ -27,7 +27,7 @@ pub enum Role {
 /// name as its common name (CN).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Subject {
-    /// What the owner may do.
+    /// The role of the certificate's owner, which decides what the owner may do.
     pub kind: Role,
     /// The node's or the operator's name.
     pub name: String,
@@ -37,7 +37,7 @@ pub struct Subject {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the client certificate names no valid role or owner ({why}): enrol again with a join token")]
 pub struct ForeignCertificate {
-    /// What is wrong with the certificate.
+    /// A description of the error in the certificate.
     pub why: &'static str,
 }
 
@@ -46,9 +46,9 @@ pub struct ForeignCertificate {
 pub struct Peer {
     /// The owner of the certificate.
     pub subject: Subject,
-    /// When the certificate becomes valid, in seconds since the Unix epoch.
+    /// The time at which the certificate becomes valid, in seconds since the Unix epoch.
     pub not_before_s: i64,
-    /// When the certificate expires, in seconds since the Unix epoch.
+    /// The time at which the certificate expires, in seconds since the Unix epoch.
     pub not_after_s: i64,
 }
 

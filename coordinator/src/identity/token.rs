@@ -24,16 +24,16 @@ pub struct TokenRecord {
     pub subject: Subject,
     /// SHA-256 of the secret, lower-case hexadecimal.
     pub secret_sha256: String,
-    /// When the token expires, in milliseconds since the Unix epoch.
+    /// The time at which the token expires, in milliseconds since the Unix epoch.
     pub expires_at_ms: u64,
     /// SHA-256 of the public key that was certified with the token, in lower-case hexadecimal.
     /// `None` if the token is unused.
     pub used_for: Option<String>,
-    /// Whether an operator has revoked the token.
+    /// True if an operator has revoked the token.
     pub revoked: bool,
 }
 
-/// Why a token is refused.
+/// The reason why a token is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenRefused {
     /// The token is unknown or was revoked, or its secret is wrong. All these cases have the same
@@ -49,7 +49,7 @@ pub enum TokenRefused {
         /// The token's id.
         id: String,
     },
-    /// The token was used for another key.
+    /// The token was already used to get a certificate for another key.
     #[error(
         "join token {id} was used already: create a new one with `liftlock token create`. If someone other than {subject} \
          has used it, also revoke it with `liftlock token revoke {id}`"
@@ -124,8 +124,9 @@ impl TokenRecord {
         Ok(())
     }
 
-    /// Whether the token may be used for this key. The same key is accepted again until the token
-    /// expires, because the client may not have received its certificate.
+    /// Checks whether the token may be used to get a certificate for this key. A used token works
+    /// again for the same key until it expires, because the client may not have received its
+    /// certificate.
     pub fn check_key(&self, id: &str, key_sha256: &str) -> Result<(), TokenRefused> {
         match &self.used_for {
             Some(earlier) if earlier != key_sha256 => {
@@ -145,8 +146,8 @@ pub fn hex(bytes: &[u8]) -> String {
     })
 }
 
-/// Whether two texts are equal. The comparison takes the same time for all texts of a length, so
-/// the time reveals no part of a secret.
+/// Returns whether two texts are equal. The comparison takes the same time for all texts of the
+/// same length, so its duration reveals no part of a secret.
 pub(crate) fn same(left: &str, right: &str) -> bool {
     let differences = left.bytes().zip(right.bytes()).fold(0, |all, (l, r)| black_box(all | (l ^ r)));
     left.len() == right.len() && differences == 0

@@ -12,7 +12,7 @@ use crate::core::plan::addons::applied_by;
 use crate::core::plan::path::Path;
 use crate::core::plan::refusal::Refusal;
 
-/// How long one control plane may take to find out what its add-ons would change.
+/// The time that one control plane may take to find out what its add-ons would change.
 const LIMIT: Duration = Duration::from_mins(2);
 
 impl Keeper {
@@ -51,9 +51,9 @@ impl Keeper {
     }
 }
 
-/// Checks the add-ons of the first stop. Returns a refusal for each object in them that the API
-/// server would refuse now. With such an object, the upgrade would halt halfway. For later stops
-/// the answer is unknown, because the API server will then have another version.
+/// Checks the add-ons of the path's first stop. Returns a refusal for each add-on object that the
+/// API server would reject now, because such an object would halt the upgrade halfway. The add-ons
+/// of later stops cannot be checked, because the API server will have another version by then.
 pub fn refused(path: &Path, previews: &[v1::StopAddons]) -> Vec<Refusal> {
     let first = path.first.to_version.to_string();
     let of_first = previews.iter().filter(|stop| stop.to_version == first);

@@ -2,8 +2,8 @@
 //! coordinator only tells the agent to start the upgrade, and grants the node no lease until the
 //! new agent has connected.
 //!
-//! Before the coordinator tells the agent to upgrade, it stores the new version. Until the new
-//! agent has connected, the coordinator upgrades no other agent, even after a restart.
+//! The coordinator stores the new version before it tells the agent to upgrade. It upgrades no
+//! other agent until the new agent has connected, even if the coordinator restarts.
 //!
 //! If the coordinator restarts during an upgrade, it may grant a lease to the agent's node. But the
 //! old agent does not start this lease while the package manager works.
@@ -37,8 +37,9 @@ impl Keeper {
         self.set_next_agent(&mut state, node, Some(version), Some(operator), text)
     }
 
-    /// Records that the upgrade of an agent is complete, if the connected agent has the new
-    /// version. `version` may leave out the package's revision.
+    /// Records that an agent's upgrade is complete if `version` is the version to which the agent
+    /// is being upgraded. `version` is the version that the agent reports; it may lack the
+    /// package's revision.
     pub(super) fn agent_has_version(&self, state: &mut State, node: &NodeName, version: &str) -> Result<()> {
         let Some(next) = state.next_agent(node).filter(|next| is_version(next, version)) else {
             return Ok(());
@@ -87,9 +88,9 @@ impl Keeper {
 }
 
 impl State {
-    /// Refuses to send the question `asked` to this node's agent if the question is part of an
-    /// agent upgrade and the agent must not be upgraded now. Two questions are part of an upgrade:
-    /// the search for a newer version, and the request to install it.
+    /// Fails if the question `asked` is part of an agent upgrade and this node's agent must not be
+    /// upgraded now. Two questions are part of an agent upgrade: the search for a newer version,
+    /// and the request to install that version.
     pub(super) fn refuse_agent_upgrade(&self, node: &NodeName, asked: &v1::Asked) -> Result<()> {
         let belongs_to_an_upgrade = match &asked.kind {
             Some(Asked::UpgradeAgent(_)) => true,
@@ -99,8 +100,9 @@ impl State {
         if belongs_to_an_upgrade { self.may_upgrade_agent(node) } else { Ok(()) }
     }
 
-    /// Refuses to upgrade the agent on this node while a rollout changes nodes, while an agent is
-    /// being upgraded, and while an upgraded agent has not connected again.
+    /// Fails if the agent on this node must not be upgraded now. This is the case while a rollout
+    /// changes nodes, while any agent is being upgraded, and while an upgraded agent has not
+    /// connected again.
     fn may_upgrade_agent(&self, node: &NodeName) -> Result<()> {
         let other = self.sessions.keys().find(|node| self.upgrades_agent(node)).map(|node| {
             format!("the agent on {node} is being upgraded: try again when it is connected, which `liftlock nodes` shows")
@@ -109,8 +111,9 @@ impl State {
         why.map_or(Ok(()), |why| Err(KeeperError::NotNow(why)))
     }
 
-    /// Returns a refusal if an upgraded agent has not connected with its new version, because this
-    /// version could also fail on other nodes. Agents whose certificate was revoked do not count.
+    /// Returns a refusal if an upgraded agent has not connected with its new version yet. No other
+    /// agent may be upgraded then, because the new version could fail on other nodes too. Agents
+    /// whose certificate was revoked do not count.
     fn lost_agent(&self) -> Option<String> {
         let mut away = self.saved.enrolled.keys().filter(|node| !self.sessions.contains_key(*node));
         let (node, version) = away.find_map(|node| Some((node, self.next_agent(node)?)))?;
@@ -127,8 +130,8 @@ impl State {
         enrolled.next_agent.as_deref()
     }
 
-    /// Whether a node's lease must wait because the node's agent is being upgraded. Stores this
-    /// reason for operators.
+    /// Returns whether a node's lease must wait because the node's agent is being upgraded. If so,
+    /// also remembers this reason, so that operators can see it.
     pub(super) fn awaits_new_agent(&mut self, node: &NodeName) -> bool {
         let waits = self.upgrades_agent(node);
         if waits {
@@ -139,9 +142,9 @@ impl State {
         waits
     }
 
-    /// Whether the agent on this node is being upgraded, which means that it has not answered the
-    /// request to upgrade itself. If the upgrade fails, the agent answers with the error. If it
-    /// succeeds, the agent restarts, and the request ends with the agent's session.
+    /// Returns whether the agent on this node is being upgraded. This is the case while the request
+    /// to upgrade the agent is unanswered. If the upgrade fails, the agent answers with the error.
+    /// If the upgrade succeeds, the agent restarts, which ends its session and the request.
     fn upgrades_agent(&self, node: &NodeName) -> bool {
         let unanswered = self.sessions.get(node).map(|session| &session.unanswered);
         unanswered.is_some_and(|all| all.values().any(|waiting| matches!(waiting, Waiting::Upgrade(_))))

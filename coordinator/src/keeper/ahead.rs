@@ -36,7 +36,8 @@ impl Keeper {
 }
 
 impl State {
-    /// Why the upgrade of a waiting node would not start now. `None` if it would.
+    /// Returns the reason why the files on a waiting node would prevent its upgrade. `None` if they
+    /// would not prevent it.
     fn trouble_ahead(&self, node: &NodeName) -> Option<Hold> {
         let rollout = self.rollout().filter(|rollout| !rollout.is_final())?;
         let (planned, _) = rollout.node(node).filter(|(_, state)| waits(state))?;
@@ -45,8 +46,8 @@ impl State {
         Hold::by_files(rollout, planned, &ClusterReport { nodes, ..ClusterReport::default() })
     }
 
-    /// Texts for operators about problems that do not block the newest rollout now, and about
-    /// changes such as restored files.
+    /// Returns the warnings for operators about the newest rollout. They describe problems that do
+    /// not block the rollout now, and changes such as restored files.
     pub(super) fn warnings(&self, rollout: &Rollout) -> Vec<String> {
         let is_final = rollout.is_final();
         let waiting = rollout.nodes().filter(|(_, state)| !is_final && waits(state));
@@ -61,7 +62,7 @@ impl State {
     }
 }
 
-/// Whether the upgrade of a node has not started yet.
+/// Returns whether the upgrade of a node has not started yet.
 fn waits(state: &NodeState) -> bool {
     matches!(state, NodeState::Pending | NodeState::Prepared)
 }

@@ -11,24 +11,24 @@ use crate::core::rollout::Rollout;
 use crate::core::rollout::alerts::Alert;
 use crate::core::rollout::hold::Hold;
 
-/// How long an answer of Prometheus is valid, in milliseconds. In this time, the keeper also checks
-/// whether anything else blocks the next node.
+/// The time for which an answer from Prometheus stays valid, in milliseconds. During this time, the
+/// keeper also checks whether anything other than an alert blocks the next node.
 const FRESH_MS: u64 = 15_000;
 
 /// The last answer of Prometheus, and whether the keeper needs a new one.
 #[derive(Debug, Default)]
 pub(super) struct Alerts {
-    /// Whether the keeper waits for an answer of Prometheus.
+    /// True if the keeper waits for an answer of Prometheus.
     wanted: bool,
     answer: Option<Answer>,
 }
 
 #[derive(Debug)]
 struct Answer {
-    /// When Prometheus answered, in milliseconds of the steady clock.
+    /// The time at which Prometheus answered, in milliseconds of the steady clock.
     at_ms: u64,
-    /// The newest lease when Prometheus answered. When there is a newer lease, the answer is no
-    /// longer valid.
+    /// The fencing token of the newest lease at the time when Prometheus answered. The answer
+    /// becomes invalid as soon as a newer lease is granted.
     after: FencingToken,
     /// The alerts, or why Prometheus could not be asked.
     said: Result<Vec<Alert>, String>,
@@ -43,7 +43,7 @@ impl Keeper {
         self
     }
 
-    /// Whether the caller must ask Prometheus now.
+    /// Returns whether the caller must ask Prometheus now.
     pub fn wants_alerts(&self) -> bool {
         self.lock().wants_alerts()
     }
@@ -64,7 +64,7 @@ impl State {
         self.alerts.as_ref().is_some_and(|alerts| alerts.wanted)
     }
 
-    /// Whether alerts allow the upgrade of the next node.
+    /// Checks whether the firing alerts allow the upgrade of the next node.
     pub(super) fn word_of_alerts(&mut self, rollout: &Rollout, clock: &dyn Clock) -> Word {
         if rollout.plan.policy.accepts(CONSENT) {
             return Word::Open;

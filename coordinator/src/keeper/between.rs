@@ -22,29 +22,31 @@ use crate::core::rollout::hold::Hold;
 use crate::core::rollout::path_progress::Next;
 use crate::core::rollout::{NodeState, Rollout};
 
-/// How long a control plane waits before it checks an unhealthy condition again, in milliseconds.
+/// The time that a control plane waits before it collects facts again while the next node is
+/// blocked, in milliseconds.
 const LOOK_AGAIN_MS: u32 = 5000;
 
-/// How long control planes may take to send new facts, in milliseconds. After that,
+/// The time that control planes may take to send new facts, in milliseconds. After that,
 /// `liftlock status` says that the rollout waits for their answers.
 const LATE_MS: u64 = 60_000;
 
 /// The last request with which the keeper asked the control planes for new facts.
 #[derive(Debug, Default)]
 pub(super) struct Between {
-    /// The newest lease at the time of the request, and the number of nodes that held a lease.
-    /// `None` before the first request.
+    /// The fencing token of the newest lease and the number of nodes that held a lease, both at the
+    /// time of the last request for facts. `None` before the first request.
     after: Option<(FencingToken, usize)>,
     /// The control planes that were asked for new facts.
     asked: Asked,
     /// The time of the request by the steady clock, in milliseconds.
     asked_at_ms: u64,
-    /// The workers that may start next and were asked about their own files, each with the number
-    /// of the request.
+    /// The workers that may get the next lease and were asked to report their files. The value is
+    /// the number of the request.
     workers: BTreeMap<NodeName, u64>,
 }
 
-/// Whether the next node may get its lease, according to the control planes or to Prometheus.
+/// The decision whether the next node may get its lease, based on the answers of the control planes
+/// or of Prometheus.
 pub(super) enum Word {
     /// The answer of an agent or of Prometheus is still missing.
     Awaited,
@@ -53,11 +55,12 @@ pub(super) enum Word {
 }
 
 impl State {
-    /// Checks whether the gates allow the upgrade of this node. No gate may be closed, and every
+    /// Checks whether the gates allow the upgrade of this node. All gates must be open, and every
     /// connected control plane must have sent new facts since the last start or end of a lease. If
-    /// such facts are missing, this function requests them. It also requests new facts from a
-    /// worker that is about to get its lease, because only the worker's agent can see that its
-    /// files have changed.
+    /// such facts are missing, this function requests them.
+    ///
+    /// It also requests new facts from a worker that is about to get its lease. Only the worker's
+    /// own agent can see whether the worker's files have changed.
     pub(super) fn word_of_control_planes(
         &mut self,
         rollout: &Rollout,
@@ -113,9 +116,11 @@ impl State {
         Word::Closed(hold)
     }
 
-    /// Whether the keeper waits for a worker's report about the files that kubeadm overwrites.
-    /// Requests a new report after each start or end of a lease. Requests no report if the rollout
-    /// does not know the worker's earlier files, because then nothing could be compared.
+    /// Returns whether the keeper waits for a worker to report the files that kubeadm overwrites.
+    /// Requests a new report after each start or end of a lease.
+    ///
+    /// The report is compared with the worker's earlier files. So if the rollout does not know
+    /// these files, no report is requested.
     fn awaits_worker(&mut self, rollout: &Rollout, planned: &PlannedNode) -> bool {
         let node = &planned.name;
         if planned.role.is_control_plane() {
@@ -131,8 +136,8 @@ impl State {
         true
     }
 
-    /// Whether a worker that may get the next lease must still report the files that kubeadm
-    /// overwrites.
+    /// Returns whether a worker that may get the next lease must still report the files that
+    /// kubeadm overwrites.
     pub(super) fn awaits_workers(&self) -> bool {
         let mut asked = self.between.iter().flat_map(|between| &between.workers);
         asked.any(|(node, number)| self.is_to_answer(node, *number))
@@ -145,11 +150,13 @@ impl State {
         });
     }
 
-    /// The files that kubeadm overwrites, as they are on this node before its next lease. They come
-    /// from the agent's report, if the agent has reported since the last start or end of a lease.
+    /// Returns the files that kubeadm overwrites, as they are on this node before its next lease.
+    /// They are taken from the agent's report, if the agent has reported since the last start or
+    /// end of a lease.
     ///
-    /// Without such a report, a node that has had no lease gets the files from the start of the
-    /// rollout. For any other node the result is empty, because a lease may have changed its files.
+    /// Otherwise the result depends on whether the node has had a lease. If it has not, the result
+    /// is the node's files from the start of the rollout. If it has, the result is empty, because
+    /// the lease may have changed the files.
     pub(super) fn files_before_lease(&self, node: &NodeName) -> RewrittenFiles {
         let Some(between) = &self.between else { return RewrittenFiles::new() };
         let asked = between.workers.get(node).copied().unwrap_or(between.asked.number);
@@ -162,8 +169,8 @@ impl State {
     }
 
     /// Asks for new facts after the end of a lease. The agent of each node in `changed` reports
-    /// about its own node. The control planes report about all Nodes, and their reports decide
-    /// whether the next node may get its lease.
+    /// about its own node. The control planes report about all Nodes. The reports of the control
+    /// planes decide whether the next node may get its lease.
     pub(super) fn ask_after_lease(&mut self, changed: BTreeSet<NodeName>, clock: &dyn Clock) {
         let Some(rollout) = self.rollout().cloned() else { return };
         let mut asked = self.ask_about_leases(&rollout, clock);
@@ -200,8 +207,8 @@ impl State {
         (!answered || !silent.is_empty()).then_some(silent)
     }
 
-    /// If this plan only removes nodes from the cluster, returns the machines that joined under the
-    /// previous plan. The pods of the removed nodes have moved to these machines.
+    /// Returns the machines that joined the cluster under the previous plan, if the present plan
+    /// only removes nodes. These machines take over the pods of the removed nodes.
     fn joined_before(&self, planned: &PlannedNode, membership: &Membership) -> Vec<NodeName> {
         if planned.part() != Part::Leave || !membership.joins.is_empty() {
             return Vec::new();

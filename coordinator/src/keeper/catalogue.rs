@@ -25,7 +25,7 @@ const LARGEST: u64 = 1024 * 1024;
 /// The source of the catalogue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CatalogueSource {
-    /// A local file. Changes apply at once.
+    /// The catalogue is a local file. Changes of the file take effect at once.
     File(PathBuf),
     /// A copy of a file from a URL.
     Fetched(Fetched),
@@ -99,8 +99,8 @@ impl Fetched {
     }
 }
 
-/// Why the catalogue cannot be used. Without the catalogue every plan is refused, because the
-/// catalogue may list the target version as bad.
+/// The reason why the catalogue cannot be used. In this case every plan is refused, because the
+/// catalogue might list the target version as bad.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the catalogue {source_name} cannot be read ({why}), so every plan is refused: solve this problem, or \

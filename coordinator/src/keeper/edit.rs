@@ -1,5 +1,5 @@
-//! Changes to an active rollout. Only windows, alerts and hooks can change. Settings that the
-//! plan's hash covers stay as they are.
+//! Edits an active rollout. Only maintenance windows, alerts and hooks can be edited. The settings
+//! that the plan's hash covers cannot change.
 
 use liftlock_proto::plan::Plan;
 
@@ -10,7 +10,8 @@ use crate::core::rollout::{Event, Rollout};
 use crate::document::{Difference, UpgradePlan, differences};
 use crate::store::records::Change;
 
-/// The fields that can change during a rollout. They only affect nodes that have not started yet.
+/// The fields of an `UpgradePlan` that an operator may change during a rollout. They affect only
+/// the nodes whose upgrade has not started yet.
 const EDITABLE: [&str; 3] = ["spec.windows", "spec.alerts", HOOKS];
 
 /// The field for hooks. Only hooks that the coordinator calls can change, not hooks on nodes.
@@ -97,7 +98,7 @@ fn wanted(rollout: &Rollout) -> UpgradePlan {
     UpgradePlan::new(target, rollout.plan.policy.clone()).conducted(rollout.conduct.clone())
 }
 
-/// Whether `field` is the field `whole` or a part of it.
+/// Returns whether `field` is the field `whole` or a part of it.
 fn is_within(field: &str, whole: &str) -> bool {
     field.strip_prefix(whole).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }

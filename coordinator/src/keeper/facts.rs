@@ -16,13 +16,13 @@ use crate::core::etcdctl::CERTIFICATES;
 use crate::core::plan::refusal::Refusal;
 use crate::core::rollout::Rollout;
 
-/// How long agents may take to report facts, including an update of their package lists.
+/// The time that agents may take to report facts, including an update of their package lists.
 const LIMIT: Duration = Duration::from_mins(1);
 
 pub(super) struct Reported {
     pub(super) facts: v1::NodeFacts,
     pub(super) at_ms: u64,
-    /// The number of the last request that these facts answer.
+    /// The number of the newest request for facts that the agent has answered with this report.
     answered: u64,
 }
 
@@ -38,7 +38,7 @@ pub(super) struct Asked {
 pub enum Whereabouts {
     /// The machine is this node.
     Node(NodeName),
-    /// The machine-id of the machine has this [hash](liftlock_proto::machine::mark).
+    /// The machine is identified by this [hash](liftlock_proto::machine::mark) of its machine-id.
     Marked(String),
 }
 
@@ -83,8 +83,8 @@ impl Keeper {
         Refusal::joined(silent.iter().map(|node| (node, refusal(node))))
     }
 
-    /// Waits until the agents have sent the facts that the keeper requested at the end of the last
-    /// leases. Stops waiting after `limit`.
+    /// Waits for the new facts that the keeper requested from agents when the last leases ended.
+    /// Stops waiting after `limit`.
     pub async fn facts_after_leases(&self, limit: Duration) {
         let asked = self.lock().after_leases.clone();
         self.wait_for_facts(&asked, limit).await;
@@ -124,8 +124,9 @@ impl State {
         Asked { number: self.ask(&nodes, refresh_packages, 0), nodes }
     }
 
-    /// Asks these agents for new facts and returns the number of the request. An agent repeats this
-    /// number in its answer, because it may still be collecting facts for an earlier request.
+    /// Asks these agents for new facts, and returns the number of the request. Each agent puts this
+    /// number into its answer. Without the number, a late answer to an earlier request would look
+    /// like the answer to this request.
     pub(super) fn ask(&mut self, nodes: &BTreeSet<NodeName>, refresh_packages: bool, pause_ms: u32) -> u64 {
         self.last_question += 1;
         let number = self.last_question;
@@ -145,7 +146,7 @@ impl State {
         asked.nodes.iter().filter(|node| self.is_to_answer(node, asked.number)).cloned().collect()
     }
 
-    /// Whether an agent is still connected and has not answered this request.
+    /// Returns whether an agent is still connected and has not answered this request.
     pub(super) fn is_to_answer(&self, node: &NodeName, number: u64) -> bool {
         self.sessions.contains_key(node) && self.facts_answer(node) < number
     }

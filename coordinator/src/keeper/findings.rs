@@ -11,16 +11,16 @@ use crate::core::cluster::{
     Workload, unsaid,
 };
 
-/// Reads a finding, or the reason why it is unknown. Every message with a finding has a field
-/// `unread`, in which the agent writes this reason.
+/// Converts a finding of an agent, or returns the reason why the agent could not get this finding.
+/// The agent writes this reason into the field `unread`, which every message with a finding has.
 macro_rules! fact {
     ($message:expr, $found:ident => $read:expr) => {
         $message.as_ref().map_or_else(unsaid, |$found| unless(&$found.unread, $read))
     };
 }
 
-/// Returns `found`, the result of a check. If `unread` is not empty, the agent could not make the
-/// check, and `unread` says why.
+/// Returns `found`, the result of an agent's check, if `unread` is empty. Otherwise the agent could
+/// not make the check, and the function returns `unread` as the reason.
 pub(super) fn unless<T>(unread: &str, found: T) -> Fact<T> {
     if unread.is_empty() { Ok(found) } else { Err(unread.to_owned()) }
 }
@@ -86,9 +86,9 @@ fn addons(message: &v1::AddonFacts) -> BTreeMap<String, Addons> {
     message.sets.iter().map(read).collect()
 }
 
-/// The findings of a control plane about the cluster. The findings about etcd come from a control
-/// plane that sees the members of etcd. `certificates` is the folder with the certificates of the
-/// control planes.
+/// Converts a control plane's findings about the cluster for the core. The findings about etcd are
+/// taken from `seeing_etcd`, the report of a control plane that can see the etcd members.
+/// `certificates` is the folder with the certificates of the control planes.
 pub(super) fn of_cluster(
     facts: &v1::ClusterFacts,
     seeing_etcd: &v1::ClusterFacts,

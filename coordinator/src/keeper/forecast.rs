@@ -23,8 +23,8 @@ use crate::messages;
 const LIMIT: Duration = Duration::from_secs(30);
 
 impl Keeper {
-    /// The present workloads of the cluster, or why they are unknown. Asks one control plane after
-    /// the other until one answers. Changes nothing.
+    /// Returns the present workloads of the cluster, or the reason why they are unknown. Asks the
+    /// control planes in turn until one of them answers. Changes nothing.
     pub async fn workloads(&self) -> Result<Workloads, String> {
         let mut why = "no control plane's agent is connected".to_owned();
         let asked = self.lock().connected_control_planes();

@@ -10,13 +10,14 @@ use super::{Keeper, State};
 use crate::core::history::{HistoryKind, HistoryRecord};
 use crate::core::rollout::{Event, NodeState};
 
-/// How often a control plane is asked whether absent nodes have left the cluster, in milliseconds.
+/// The interval at which the keeper asks a control plane whether disconnected nodes have left the
+/// cluster, in milliseconds.
 const ASK_AGAIN_MS: u64 = 30_000;
 
 impl Keeper {
-    /// Marks workers that have left the cluster as gone, so that the rollout continues without
-    /// them. Includes workers again if they have returned. Returns whether any worker has left or
-    /// returned.
+    /// Marks the workers that have left the cluster as gone, so that the rollout continues without
+    /// them. If such a worker has returned, adds it to the rollout again. Returns whether any
+    /// worker has left or returned.
     pub(super) fn go_on_without_the_gone(&self, state: &mut State) -> bool {
         state.ask_for_the_absent(self.clock.steady_ms());
         let changes = state.departures(self.clock.unix_ms());
@@ -50,8 +51,9 @@ impl State {
         self.ask(&control_plane.into_iter().collect(), false, 0);
     }
 
-    /// Returns a function that checks whether a node has left the cluster. It has left if its agent
-    /// is not connected, and if the newest report of a control plane has no such Node.
+    /// Returns a function that checks whether a node has left the cluster. A node has left if its
+    /// agent is not connected and its Node object is missing in the newest report of a control
+    /// plane.
     pub(super) fn has_left(&self) -> impl Fn(&NodeName) -> bool {
         let is_no_node = self.is_no_node();
         move |node| !self.sessions.contains_key(node) && is_no_node(node)

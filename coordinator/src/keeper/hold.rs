@@ -16,8 +16,9 @@ use crate::core::rollout::hold::{self, Hold};
 use crate::core::rollout::{NodeState, Rollout};
 
 impl Keeper {
-    /// Makes a path from the present facts. Returns all refusals if there is no path, or if it
-    /// cannot be carried out with these windows, alerts and hooks. Changes nothing.
+    /// Plans a path from the present facts, but does not start it. Returns all refusals if no path
+    /// is possible, or if the path cannot be carried out with these maintenance windows, alerts and
+    /// hooks.
     pub fn plan_conducted(
         &self,
         target: KubernetesVersion,
@@ -29,8 +30,9 @@ impl Keeper {
         if refusals.is_empty() { Ok(path) } else { Err(refusals) }
     }
 
-    /// Estimates how the leases of a path fit into the windows, as a text for operators. `None` if
-    /// there are no windows or a lease fits into none of them.
+    /// Estimates how the leases of a path fit into the maintenance windows, and returns the
+    /// estimate as a text for operators. Returns `None` if there are no windows, or if one of the
+    /// leases is too long for every window.
     pub fn fit_into_windows(&self, path: &Path, conduct: &Conduct) -> Option<String> {
         let expected = Expected::of(&path.first.policy, self.lock().saved.rollouts.values());
         hold::fit(path, conduct, self.clock.now(), &expected)
@@ -54,10 +56,11 @@ impl State {
         refusals
     }
 
-    /// Checks whether the next node may get its lease, and remembers the reason if it must wait. A
-    /// node that had a lease before may always continue, because the node itself may be unhealthy,
-    /// and only another lease can repair it. There is one exception: if the node's pods must move
-    /// to a new machine, the node waits until this machine accepts pods.
+    /// Checks whether the next node may get its lease. If the node must wait, remembers the reason.
+    ///
+    /// A node that had a lease before normally does not wait: the node itself may be unhealthy, and
+    /// only another lease can repair it. But if its pods must move to a new machine, it waits until
+    /// that machine accepts pods.
     pub(super) fn may_begin(&mut self, rollout: &Rollout, node: &NodeName, clock: &dyn Clock) -> bool {
         let Some((planned, state)) = rollout.node(node) else { return true };
         if rollout.goes_on_again(node) {

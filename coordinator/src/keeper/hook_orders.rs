@@ -30,7 +30,7 @@ pub struct HookOrder {
     pub call: Call,
     /// The plan of the rollout.
     pub plan: Plan,
-    /// The result of the rollout. Only for hooks after the plan.
+    /// The result of the rollout. It is set only for hooks that run after the whole plan.
     pub outcome: Option<&'static str>,
 }
 
@@ -98,7 +98,7 @@ impl Keeper {
         Ok(true)
     }
 
-    /// Stores the result of a hook call before anything depends on it.
+    /// Stores the result of a hook call. The rollout acts on the result only after it is stored.
     pub fn hook_ended(&self, order: &HookOrder, failure: Option<&str>) -> Result<()> {
         let mut state = self.lock();
         if state.saved.newest().is_none_or(|(number, _)| number != order.rollout) {
@@ -127,8 +127,8 @@ fn about(call: &Call, record: HistoryRecord) -> HistoryRecord {
 }
 
 impl State {
-    /// Makes `call` the next hook to call, unless another hook is already due. If a hook is due
-    /// afterwards, returns it as the reason why the next node must wait.
+    /// Makes `call` the next hook call, unless another hook call is already due. Returns the hook
+    /// call that is now due, if any, as the reason why the next node must wait.
     pub(super) fn held_by_hook(&mut self, call: Option<Call>) -> Option<Hold> {
         if self.hook.is_none() {
             self.hook = call;

@@ -63,8 +63,9 @@ impl State {
         })
     }
 
-    /// Chooses the control plane that creates the credentials: the one with the newest facts, among
-    /// the connected ones that stay in the cluster.
+    /// Chooses the control plane that creates the credentials for a joining machine. It must be
+    /// connected and must stay in the cluster. If several control planes qualify, the one with the
+    /// newest facts is chosen.
     fn doorkeeper(&self, joining: &NodeName) -> Option<NodeName> {
         let membership = Membership::of(&self.rollout()?.plan)?;
         let leaves = |node: &NodeName| membership.goes(node);

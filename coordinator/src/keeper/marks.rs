@@ -19,21 +19,21 @@ use super::{Keeper, State};
 use crate::core::rollout::marks::to_mark;
 use crate::core::rollout::{NodeState, Rollout};
 
-/// How long the next node waits for the update of the taint, in milliseconds.
+/// The time for which the next node waits for the update of the taint, in milliseconds.
 const PATIENCE_MS: u64 = 30_000;
 
-/// How long an agent waits before it repeats a failed update, in milliseconds. The pause doubles
-/// after each further failure.
+/// The time that an agent waits before it repeats a failed update of the taint, in milliseconds.
+/// This pause doubles after each further failure.
 const FIRST_PAUSE_MS: u32 = 5000;
 
-/// The longest pause before a repeated update, in milliseconds.
+/// The longest pause before an agent repeats a failed update of the taint, in milliseconds.
 const LONGEST_PAUSE_MS: u32 = 60_000;
 
 /// The state of Liftlock's taint, which marks nodes that are not upgraded yet.
 #[derive(Debug, Default)]
 pub(super) struct Marks {
-    /// Whether nodes that are not upgraded yet should have the taint during a rollout. If this is
-    /// false, no node should have it.
+    /// If true, nodes that are not upgraded yet should have the taint during a rollout. If false,
+    /// no node should have the taint.
     wished: bool,
     /// The last order to update the taint, if no agent has answered it yet.
     told: Option<Order>,
@@ -54,9 +54,9 @@ struct Order {
     id: u64,
     node: NodeName,
     wanted: BTreeSet<NodeName>,
-    /// When the order was sent, in milliseconds of the steady clock.
+    /// The time at which the order was sent, in milliseconds of the steady clock.
     at_ms: u64,
-    /// Whether the next node waits for the agent's answer to this order.
+    /// True if the next node waits for the agent's answer to this order.
     awaited: bool,
 }
 
@@ -67,8 +67,8 @@ impl Marks {
 }
 
 impl Keeper {
-    /// Stops waiting for an agent that takes too long to update the taint. Returns whether the
-    /// keeper stopped waiting, because then the next node may be able to start.
+    /// Stops waiting for an agent that takes too long to update the taint. Returns true if the
+    /// keeper has stopped waiting; the next node may then be able to start.
     pub(super) fn give_up_marks(&self, state: &mut State) -> bool {
         let Some(order) = state.marks.as_mut().and_then(|marks| marks.told.as_mut()) else { return false };
         if !order.awaited || self.clock.steady_ms().saturating_sub(order.at_ms) < PATIENCE_MS {
@@ -113,8 +113,8 @@ impl Keeper {
 }
 
 impl State {
-    /// Whether this node must wait until the taint is updated. A node that had a lease before does
-    /// not wait.
+    /// Returns whether this node must wait until the taint is updated. A node that had a lease
+    /// before does not wait.
     pub(super) fn awaits_marks(&self, rollout: &Rollout, node: &NodeName) -> bool {
         let told = self.marks.as_ref().and_then(|marks| marks.told.as_ref());
         matches!(rollout.node(node), Some((_, NodeState::Prepared)))
@@ -130,8 +130,8 @@ impl State {
         }
     }
 
-    /// Forgets the unanswered order to update the taint if the agent that got the order has
-    /// disconnected. Then the keeper can send the order to another agent.
+    /// Forgets an unanswered order to update the taint if the agent that got it has disconnected.
+    /// The keeper can then send the order to another agent.
     fn forget_lost_orders(&mut self) {
         let Self { marks, sessions, .. } = self;
         if let Some(marks) = marks {
@@ -170,8 +170,9 @@ impl State {
         }
     }
 
-    /// A message for operators if the last update of the taint failed, or if nodes may keep the
-    /// taint after the rollout because no control plane is connected.
+    /// Returns a message for operators if the last update of the taint has failed. Also returns a
+    /// message if nodes may still have the taint after the rollout, and no control plane is
+    /// connected to remove it.
     pub(super) fn trouble_with_marks(&self, now_ms: u64) -> Option<String> {
         let marks = self.marks.as_ref()?;
         if let Some((node, failure)) = &marks.trouble {
@@ -197,10 +198,10 @@ impl State {
         })
     }
 
-    /// Chooses the connected control plane that gets the next order to update the taint. Agents
-    /// that may still be carrying out an earlier order come first, then agents without a lease,
-    /// then agents that hold a lease or get the next one. The agent that failed last is chosen only
-    /// if there is no other agent.
+    /// Chooses the connected control plane that gets the next order to update the taint. The first
+    /// choice is an agent that may still be carrying out an earlier order. The second choice is an
+    /// agent that neither holds a lease nor gets the next one. The agent whose update failed last
+    /// is chosen only if there is no other agent.
     fn to_be_told_marks(&self, now_ms: u64) -> Option<NodeName> {
         let marks = self.marks.as_ref()?;
         let rollout = self.rollout();

@@ -11,7 +11,7 @@ use super::{Keeper, State};
 use crate::core::rollout::membership::under_lease;
 use crate::core::rollout::{NodeState, Timings};
 
-/// How long leases and steps took since the coordinator started.
+/// The durations of the leases and steps that have run since the coordinator started.
 #[derive(Debug, Clone)]
 pub struct Measured {
     /// The durations of leases by the node's role.
@@ -23,15 +23,15 @@ pub struct Measured {
 /// The state of the coordinator and its agents at one moment.
 #[derive(Debug, Clone)]
 pub struct Health {
-    /// Whether the coordinator can store changes.
+    /// True if the coordinator can store changes.
     pub can_store: bool,
     /// The number of connected agents.
     pub connected: usize,
-    /// How long each disconnected agent has been away, in milliseconds, by node. Nodes that have
-    /// left the cluster or whose certificate was revoked are left out.
+    /// The time for which each disconnected agent has been away, in milliseconds, by node. A node
+    /// is left out if it has left the cluster or its certificate was revoked.
     pub disconnected_ms: BTreeMap<NodeName, u64>,
-    /// When the last rollout ended, in milliseconds since the Unix epoch. `None` if no rollout has
-    /// ended yet.
+    /// The time at which the last rollout ended, in milliseconds since the Unix epoch. `None` if no
+    /// rollout has ended yet.
     pub last_end_ms: Option<u64>,
 }
 
@@ -42,7 +42,7 @@ impl Default for Measured {
 }
 
 impl Keeper {
-    /// How long leases and steps took since the coordinator started.
+    /// Returns the durations of the leases and steps that have run since the coordinator started.
     pub fn measured(&self) -> &Measured {
         &self.measured
     }
@@ -72,8 +72,8 @@ impl Keeper {
     }
 
     /// Adds the duration of a step to the metrics. `index` is the position of the step among the
-    /// steps of the node's lease. The metric's label is the step's name in the plan. With names
-    /// from agents' reports, the number of label values would have no limit.
+    /// steps of the node's lease. The metric's label is the step's name in the plan, not the name
+    /// in the agent's report. Otherwise agents could create any number of label values.
     pub(super) fn measure_step(&self, state: &State, node: &NodeName, index: u32, took_ms: u64) {
         let Some((planned, NodeState::Leased { purpose, .. })) = state.planned(node) else { return };
         let Some(rollout) = state.rollout() else { return };

@@ -90,7 +90,7 @@ pub struct Keeper {
     /// The URL at which agents reach this coordinator.
     url: String,
     state: Mutex<State>,
-    /// A copy of [`Saved::revocations`] with a lock of its own. So the coordinator can check
+    /// A copy of [`Saved::revocations`] with a lock of its own. The copy lets the coordinator check
     /// certificates while a commit holds the lock on `state` and waits for the disk.
     revoked: RwLock<BTreeMap<Subject, Revocation>>,
     revision: watch::Sender<u64>,
@@ -115,25 +115,25 @@ struct State {
     machine: Option<Whereabouts>,
     /// The last alerts. `None` if no Prometheus is configured.
     alerts: Option<alerts::Alerts>,
-    /// Why the upgrade of the next node does not start.
+    /// The reason why the upgrade of the next node does not start.
     held: Option<Hold>,
-    /// The waiting nodes whose upgrade would not start now, because an operator has changed files on
-    /// them, each with the reason.
+    /// The waiting nodes whose upgrade is prevented by files that an operator has changed on them.
+    /// The value is the reason.
     ahead: BTreeMap<NodeName, Hold>,
     /// The names of the hooks in the coordinator's configuration. `None` if hooks are not called.
     hooks: Option<BTreeSet<String>>,
     /// The hook that must succeed next.
     hook: Option<Call>,
-    /// The taint of nodes that are not upgraded yet. `None` if the coordinator does not manage this
-    /// taint.
+    /// The state of the taint that marks nodes that are not upgraded yet. `None` if the coordinator
+    /// does not manage this taint.
     marks: Option<marks::Marks>,
-    /// When a control plane was last asked whether absent nodes have left the cluster, in
-    /// milliseconds of the steady clock.
+    /// The time at which the keeper last asked a control plane whether disconnected nodes have left
+    /// the cluster, in milliseconds of the steady clock.
     asked_for_absent_ms: Option<u64>,
     last_seen_ms: BTreeMap<NodeName, u64>,
-    /// When a node's last session ended, in milliseconds since the Unix epoch.
+    /// The time at which a node's last session ended, in milliseconds since the Unix epoch.
     disconnected_at_ms: BTreeMap<NodeName, u64>,
-    /// When the coordinator started, in milliseconds since the Unix epoch.
+    /// The time at which the coordinator started, in milliseconds since the Unix epoch.
     started_at_ms: u64,
     last_output: BTreeMap<NodeName, String>,
     /// Nodes whose agents have reported their lease since this coordinator started.
@@ -146,7 +146,7 @@ struct State {
     look: Option<path::Look>,
     /// Messages for operators about the documents that the coordinator follows.
     plans: Vec<String>,
-    /// How long a lease lasts without renewal, in milliseconds.
+    /// The time for which a lease lasts without renewal, in milliseconds.
     lease_ttl_ms: u32,
     /// The error of the first commit that failed.
     failure: Option<String>,
@@ -155,7 +155,7 @@ struct State {
 
 type Result<T, E = KeeperError> = std::result::Result<T, E>;
 
-/// Why a request has failed. Nothing was changed, except perhaps on the disk after
+/// The reason why a request has failed. Nothing was changed, except perhaps on the disk after
 /// [`KeeperError::Store`].
 #[derive(Debug, thiserror::Error)]
 pub enum KeeperError {
@@ -243,7 +243,7 @@ impl Keeper {
     }
 
     /// Sets the machine that the coordinator runs on. If this machine is a node, it is upgraded
-    /// after all other control planes, or after all other workers.
+    /// last among the nodes of its role (control plane or worker).
     #[must_use]
     pub fn on(self, machine: Option<Whereabouts>) -> Self {
         self.lock().machine = machine;
@@ -272,7 +272,7 @@ impl Keeper {
         self.revision.subscribe()
     }
 
-    /// Why the keeper can no longer store changes. `None` while it can.
+    /// Returns the reason why the keeper can no longer store changes. `None` while it can.
     pub fn failure(&self) -> Option<String> {
         self.lock().failure.clone()
     }
@@ -352,9 +352,9 @@ impl Keeper {
         Ok(self.commit(state, change)?)
     }
 
-    /// Sends every message that is due, once to each session. Grants the leases that the core
-    /// allows, one after the other. If a stop of a path is complete, starts the rollout to the next
-    /// stop.
+    /// Sends all messages that are due; each session gets each message only once. Grants the leases
+    /// that the core allows, one after the other. If a stop of a path is complete, starts the
+    /// rollout to the next stop.
     fn advance(&self, state: &mut State) {
         let seen = |state: &State| (state.held.clone(), state.wants_alerts(), state.hook.clone());
         let before = seen(state);
@@ -451,8 +451,8 @@ impl State {
         self.sessions.keys().cloned().collect()
     }
 
-    /// Sends the messages that follow from the stored state. Returns the node that should get a
-    /// lease.
+    /// Sends agents the messages that the stored state requires. Returns the node that should get a
+    /// lease next.
     fn tell(&mut self, clock: &dyn Clock) -> Option<(NodeName, Purpose)> {
         let (number, rollout) = self.saved.newest()?;
         let rollout = rollout.clone();

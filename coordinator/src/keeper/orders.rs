@@ -23,11 +23,11 @@ use crate::store::records::Change;
 /// An operator's command for the present rollout.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Order {
-    /// Upgrade no other node. Nodes with a lease finish.
+    /// Do not start the upgrade of another node. Nodes that hold a lease finish their work.
     Pause,
     /// Continue the rollout.
     Resume,
-    /// End the rollout. Nodes with a lease finish.
+    /// End the rollout. Nodes that hold a lease finish their work.
     Abort,
     /// Grant a failed node another lease.
     Retry(NodeName),
@@ -60,9 +60,9 @@ impl Order {
 }
 
 impl Keeper {
-    /// Makes a path from the present facts, or returns all refusals. Changes nothing. While a
-    /// rollout is active, the only refusal is `rollout-active`. The other gates are not checked
-    /// then, because they could mistake the rollout's unfinished changes for problems.
+    /// Plans a path from the present facts, or returns all refusals. Changes nothing. While a
+    /// rollout is active, only the gate `rollout-active` is reported. The other gates are not
+    /// checked then, because they could mistake the rollout's unfinished changes for problems.
     pub fn plan(&self, target: KubernetesVersion, policy: &Policy) -> Result<Path, Vec<Refusal>> {
         let under_way = self.lock().under_way();
         if let Some(message) = under_way {
@@ -72,8 +72,9 @@ impl Keeper {
         make_path(&self.lock().report(), target, policy, &catalogue)
     }
 
-    /// Starts the rollout of a path's first plan with these windows, alerts and hooks, if the
-    /// present facts still lead to the same path. `name` is the document's name.
+    /// Starts the rollout of a path's first plan, with these maintenance windows, alerts and hooks.
+    /// Fails unless planning with the present facts gives the same path. `name` is the name of the
+    /// `UpgradePlan` document.
     pub fn apply_conducted(
         &self,
         path: &Path,
@@ -84,9 +85,9 @@ impl Keeper {
         self.start(path, conduct, name, operator, None)
     }
 
-    /// Like [`Keeper::apply_conducted`], for a document that the coordinator follows. `document` is
-    /// the document's hash. Refuses a document that was started before. Refuses every document
-    /// until the present rollout has ended, also between two stops of a path.
+    /// Like [`Keeper::apply_conducted`], for an `UpgradePlan` that the coordinator watches.
+    /// `document` is the document's hash. Refuses a document that has started a rollout before.
+    /// Refuses every document while a rollout is active or a path is between two stops.
     pub fn apply_document(
         &self,
         path: &Path,
@@ -236,9 +237,12 @@ impl Keeper {
 }
 
 impl State {
-    /// The event for an operator's command, and the kind and text of its history record. If a node
-    /// waits because its upgrade would lose changed settings, a retry of this node accepts the
-    /// loss. If a rollback waits for a lost node, an abort ends the rollback.
+    /// Returns the event for an operator's command, and the kind and text of the history record
+    /// about it.
+    ///
+    /// Two commands can have a special meaning. If a node waits because its upgrade would lose
+    /// changed settings, a retry of this node accepts the loss. If a rollback waits for a lost
+    /// node, an abort ends the rollback.
     fn event_of(&self, order: &Order, at_ms: u64) -> (Event, HistoryKind, String) {
         if *order == Order::Abort && self.rolls_back_a_lost_node(at_ms) {
             let text = "the rollout is aborted, and not every node is rolled back";
@@ -254,9 +258,9 @@ impl State {
         order.event(at_ms)
     }
 
-    /// Whether the present rollback waits for a lost node. A node is lost if its agent is
-    /// disconnected and either its certificate was revoked or it has been away for more than
-    /// [`BACK_WITHIN_S`] seconds. `now_ms` is in milliseconds since the Unix epoch.
+    /// Returns whether the present rollback waits for a lost node. A node is lost if its agent has
+    /// been disconnected for more than [`BACK_WITHIN_S`] seconds. A disconnected node whose
+    /// certificate was revoked is lost at once. `now_ms` is in milliseconds since the Unix epoch.
     pub(super) fn rolls_back_a_lost_node(&self, now_ms: u64) -> bool {
         let is_lost = |node: &NodeName| {
             let absent_ms = now_ms.saturating_sub(self.absent_since_ms(node));
@@ -265,8 +269,8 @@ impl State {
         self.rollout().is_some_and(|rollout| rollout.rolls_back_a_lost_node(is_lost))
     }
 
-    /// The settings of a node that were changed after the start of the rollout, and that the node's
-    /// upgrade would lose. Empty if this upgrade has already started.
+    /// Lists the settings that were changed on a node after the rollout started, and that the
+    /// node's upgrade would lose. The list is empty if the node's upgrade has already started.
     fn late_edits(&self, node: &NodeName) -> Vec<String> {
         let Some((planned, NodeState::Prepared)) = self.planned(node) else { return Vec::new() };
         self.rollout().map_or_else(Vec::new, |rollout| rollout.late_edits(planned, &self.report()))

@@ -1,13 +1,13 @@
 //! Continues a path from one stop to the next.
 //!
 //! When every node has reached a stop, the keeper asks every agent for new facts and makes the next
-//! plan from them. If this plan is the one that was applied, the keeper starts its rollout. It
-//! stores the end of the previous rollout in the same batch.
+//! plan from them. If this plan equals the plan that the operator applied, the keeper starts its
+//! rollout. The keeper stores the end of the previous rollout in the same batch.
 //!
-//! Something may prevent the next stop for a short time only: for example, a pod that was just
-//! moved is not ready yet. So the keeper checks again for [`PATIENCE_MS`] before it halts the path.
-//! If an agent does not answer, the keeper waits without a limit, because nothing changes the
-//! cluster at that time.
+//! An obstacle to the next stop may be temporary: for example, a pod that was just moved is not
+//! ready yet. So the keeper keeps checking for [`PATIENCE_MS`] before it halts the path. If an
+//! agent does not answer, the keeper waits without a time limit. This is safe because nothing
+//! changes the cluster between two stops.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -30,24 +30,26 @@ use crate::store::records::Change;
 /// The pause between two calls of [`Keeper::look_again`].
 pub const LOOK_AGAIN: Duration = Duration::from_secs(5);
 
-/// How long the next stop may be impossible before the path halts, in milliseconds. Pods that were
-/// moved need less time to become ready.
+/// The path halts if its next stop has been unable to start for this many milliseconds. This is
+/// longer than evicted pods need to become ready on other nodes.
 const PATIENCE_MS: u64 = 5 * 60 * 1000;
 
-/// The check of the cluster between two stops.
+/// The check of the cluster that the keeper makes between two stops of a path.
 pub(super) struct Look {
     /// The number of the rollout to the present stop.
     rollout: u64,
-    /// The number of a request for facts. Every agent must answer this request before the rollout
-    /// to the next stop starts.
+    /// The number of the request for facts that every agent must answer before the rollout to the
+    /// next stop starts.
     asked: u64,
-    /// Since when the next stop is impossible, in milliseconds of the steady clock, and why.
+    /// The time since which the next stop has been unable to start, in milliseconds of the steady
+    /// clock, and the reason.
     against: Option<(u64, String)>,
 }
 
 impl Keeper {
-    /// Checks everything that can change without a message from an agent: what prevents the next
-    /// stop, what blocks the next node, and the soak times. Must be called every [`LOOK_AGAIN`].
+    /// Checks the conditions that can change without a message from an agent: the obstacles to the
+    /// next stop, the obstacles to the next node, and the soak times. The caller must call this
+    /// function once per [`LOOK_AGAIN`].
     pub fn look_again(&self) {
         let mut state = self.lock();
         let given_up = self.give_up_marks(&mut state);
@@ -72,9 +74,9 @@ impl Keeper {
         }
     }
 
-    /// Starts the rollout to the next stop if the present stop is complete, every agent has sent
-    /// new facts, and the new plan is the one that was applied. Returns whether the rollout has
-    /// started.
+    /// Starts the rollout to the next stop, and returns whether it has started. It starts only if
+    /// the present stop is complete and every agent has sent new facts. The plan made from these
+    /// facts must also equal the plan that the operator applied.
     pub(super) fn go_on_from_the_stop(&self, state: &mut State) -> Result<bool> {
         let Some((number, reached, next)) = state.between_stops() else {
             state.look = None;
@@ -127,8 +129,8 @@ impl Keeper {
         }
     }
 
-    /// Stores the end of one rollout and the start of the next in one batch, so that a crash leaves
-    /// both or neither.
+    /// Stores the end of one rollout and the start of the next rollout in one batch. So after a
+    /// crash, the store has either both changes or neither.
     fn begin(&self, state: &mut State, number: u64, reached: &Rollout, rollout: Rollout) -> Result<()> {
         let ended = reached.after(&Event::NextStopBegun { at_ms: rollout.started_at_ms })?;
         let (path, plan) = (&reached.path, &rollout.plan);
@@ -148,8 +150,8 @@ impl Keeper {
         Ok(self.commit(state, Change { rollouts, history, ..Change::default() })?)
     }
 
-    /// Remembers what prevents the next stop. Halts the path if the next stop has been impossible
-    /// for too long.
+    /// Remembers the obstacle to the next stop. Halts the path if the next stop has been unable to
+    /// start for too long.
     fn hold(&self, state: &mut State, reached: &Rollout, next: &Stop, against: String) -> Result<()> {
         let Some(look) = &mut state.look else { return Ok(()) };
         let now_ms = self.clock.steady_ms();
@@ -196,7 +198,8 @@ impl State {
         self.ask(&everybody, false, 0)
     }
 
-    /// A node of a later stop that has not sent new facts since the present stop was complete.
+    /// Returns a node that a later stop upgrades and that has sent no new facts since the present
+    /// stop was completed.
     fn not_looked_at(&self, path: &PathProgress) -> Option<NodeName> {
         let look = self.look.as_ref()?;
         let fresh =
@@ -206,7 +209,8 @@ impl State {
         passing.map(|passing| &passing.name).find(|node| !fresh(node) && !has_left(node)).cloned()
     }
 
-    /// What prevents the next stop of a path.
+    /// Returns the reason why the next stop of a path has not started. `None` if no reason is
+    /// known.
     pub(super) fn before_the_next_stop(&self) -> Option<String> {
         let (_, reached, next) = self.between_stops()?;
         let against = self.look.as_ref().and_then(|look| look.against.as_ref()).map(|(_, why)| why.clone());

@@ -29,7 +29,8 @@ pub enum Followed {
     },
 }
 
-/// The text that the history shows in place of an operator's name.
+/// Formats the document as the history shows it. The history names the document where it would
+/// otherwise name an operator.
 impl fmt::Display for Followed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -40,8 +41,9 @@ impl fmt::Display for Followed {
 }
 
 impl Followed {
-    /// Returns the change that stores the hash of this document (`document`) and the number of its
-    /// rollout. After this change, the document starts no other rollout until its hash changes.
+    /// Returns a change that stores the document's hash (`document`) and the number of the
+    /// document's rollout. Once this change is stored, the document starts no other rollout until
+    /// its hash changes.
     pub(super) fn remember(&self, document: String, rollout: Option<u64>) -> Change {
         match self {
             Self::File { .. } => Change { acted_on: Some(ActedOn { document }), ..Change::default() },
@@ -54,8 +56,8 @@ impl Followed {
 }
 
 impl State {
-    /// The hash that the document had when it last started a rollout, or when there was nothing to
-    /// do for it.
+    /// Returns the hash that the document had when the coordinator last handled it. A document is
+    /// handled when it starts a rollout or turns out to need no upgrade.
     pub(super) fn acted_on(&self, followed: &Followed) -> Option<&str> {
         match followed {
             Followed::File { .. } => Some(self.saved.acted_on.as_ref()?.document.as_str()),
@@ -65,14 +67,14 @@ impl State {
 }
 
 impl Keeper {
-    /// The hash that the document had when it last started a rollout, or when there was nothing to
-    /// do for it. The document starts no other rollout until its hash changes.
+    /// Returns the hash that the document had when it last started a rollout or turned out to need
+    /// no upgrade. The document starts no other rollout until its hash changes.
     pub fn acted_on(&self, followed: &Followed) -> Option<String> {
         self.lock().acted_on(followed).map(str::to_owned)
     }
 
-    /// The plan of the newest rollout, if this rollout has not ended or a hook must still be called
-    /// after it.
+    /// Returns the plan id of the newest rollout if this rollout is unfinished. A rollout is
+    /// unfinished until it has ended and its last hook has been called.
     pub fn unfinished(&self) -> Option<PlanId> {
         let state = self.lock();
         let goes_on = |rollout: &Rollout| !rollout.is_final() || rollout.hook_after().is_some();
@@ -93,14 +95,14 @@ impl Keeper {
         Some(state.told(number, rollout, state.soak_time_ms(self.clock.as_ref())))
     }
 
-    /// Whether an `UpgradePlan` object has started a rollout that is no longer stored.
+    /// Returns whether an `UpgradePlan` object has started a rollout that is no longer stored.
     pub fn rollout_is_forgotten(&self, uid: &str) -> bool {
         let state = self.lock();
         let began = state.saved.objects.get(uid).and_then(|object| object.rollout);
         began.is_some_and(|number| !state.saved.rollouts.contains_key(&number))
     }
 
-    /// Stores that there is nothing to do for a document. `document` is the document's hash.
+    /// Stores that a document needs no upgrade. `document` is the document's hash.
     pub fn fulfilled(&self, followed: &Followed, document: String) -> Result<()> {
         let mut state = self.lock();
         Ok(self.commit(&mut state, followed.remember(document, None))?)

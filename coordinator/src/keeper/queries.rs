@@ -44,9 +44,9 @@ impl Keeper {
         Ok(state.told(number, rollout, now_ms))
     }
 
-    /// Every gate and its result for an upgrade to `target`. The default target is the newest
-    /// version that every node can be upgraded to. A gate is closed if it makes [`Keeper::plan`]
-    /// refuse a plan. During a rollout, the gates that the rollout waits for are closed too.
+    /// Lists every gate with its result for an upgrade to `target`. The default target is the
+    /// newest version to which every node can be upgraded. A gate is listed as closed if it would
+    /// make [`Keeper::plan`] fail, or if the active rollout waits for it.
     pub fn gates(&self, target: Option<KubernetesVersion>, policy: &Policy) -> Result<v1::ListGatesResponse> {
         if let Some(unknown) = unknown_consents(policy).next() {
             return Err(KeeperError::Invalid(unknown.message));
@@ -85,13 +85,14 @@ impl Keeper {
         Ok(cluster.kubeadm_config_version)
     }
 
-    /// The nodes that no plan upgrades, because there is no agent for their operating system.
+    /// The nodes that Liftlock does not upgrade, because there is no agent for their operating
+    /// system.
     pub fn raised_by_hand(&self) -> Vec<String> {
         self.lock().report().raised_by_hand().map(ToString::to_string).collect()
     }
 
-    /// Operators' settings in files that kubeadm overwrites on the nodes of a path. Each setting
-    /// has a list of the nodes that have it.
+    /// Lists the settings that operators have made in files that kubeadm overwrites. Covers all
+    /// nodes that the path upgrades, and lists for each setting the nodes that have it.
     pub fn edits_on(&self, path: &Path) -> BTreeMap<Edit, Vec<NodeName>> {
         path.edits(&self.lock().report())
     }
@@ -161,8 +162,9 @@ impl Keeper {
     }
 }
 
-/// The newest version that the repositories of all nodes offer, that the catalogue allows, and that
-/// is at most one minor version newer than the present one. If there is none, the present version.
+/// Returns the newest version that every node's repository offers and that the catalogue allows. It
+/// is at most one minor version newer than the cluster's version. If there is no such version,
+/// returns the cluster's version.
 fn newest_offered(report: &ClusterReport, catalogue: &Catalogue) -> Option<KubernetesVersion> {
     let present = report.cluster.as_ref()?.kubeadm_config_version;
     let agents = || report.nodes.values().filter_map(|node| node.agent.as_ref());
@@ -174,7 +176,8 @@ fn newest_offered(report: &ClusterReport, catalogue: &Catalogue) -> Option<Kuber
     )
 }
 
-/// The time of the newest record that shows progress; 0 if there is none.
+/// The time of the newest history record that shows progress of the rollout; 0 if there is no such
+/// record.
 fn last_progress_ms<'a>(oldest_first: impl DoubleEndedIterator<Item = &'a HistoryRecord>) -> u64 {
     let mut newest_first = oldest_first.rev();
     newest_first.find(|record| record.kind.is_progress()).map_or(0, |record| record.at_ms)
@@ -186,9 +189,9 @@ impl State {
         newest_first.find(|(_, rollout)| rollout.plan.id == *id).map(|(number, rollout)| (*number, rollout))
     }
 
-    /// Says that no new plan can be made, because a rollout is active. The gates would mistake the
-    /// rollout's unfinished changes for problems of the cluster. `None` if the rollout has ended or
-    /// has reached a stop.
+    /// Returns a message that no new plan can be made while the present rollout is active. Planning
+    /// must wait because the gates would mistake the rollout's unfinished changes for problems of
+    /// the cluster. Returns `None` if the rollout has ended or has reached a stop.
     pub(super) fn under_way(&self) -> Option<String> {
         let rollout = self.rollout().filter(|rollout| !rollout.is_final() && !rollout.is_raised())?;
         let now = match rollout.phase() {
@@ -247,22 +250,23 @@ impl State {
         }
     }
 
-    /// When the rollout will probably end, in milliseconds since the Unix epoch; 0 if this is
-    /// unknown. `progressed_at_ms` is the time when the rollout last made progress or got a command
-    /// from an operator.
+    /// Estimates the time at which the rollout will end, in milliseconds since the Unix epoch.
+    /// Returns 0 if this time is unknown. `progressed_at_ms` is the time at which the rollout last
+    /// made progress or got a command from an operator.
     fn expected_end_ms(&self, rollout: &Rollout, progressed_at_ms: u64) -> u64 {
         let expected = Expected::of(&rollout.plan.policy, self.saved.rollouts.values());
         rollout.expected_end_ms(&expected, progressed_at_ms).unwrap_or(0)
     }
 
-    /// Whether the agent on this node needs a new certificate, because an operator has revoked the
-    /// old one.
+    /// Returns whether the agent on this node needs a new certificate, because an operator has
+    /// revoked the old one.
     pub(super) fn is_revoked(&self, node: &NodeName) -> bool {
         !self.sessions.contains_key(node) && self.dismissed(node)
     }
 
-    /// When the agent of a disconnected node was last connected, in milliseconds since the Unix
-    /// epoch. If it has not connected since the coordinator started, the time of this start.
+    /// The time at which the agent of a disconnected node was last connected, in milliseconds since
+    /// the Unix epoch. If the agent has not connected since the coordinator started, returns the
+    /// time at which the coordinator started.
     pub(super) fn absent_since_ms(&self, node: &NodeName) -> u64 {
         self.disconnected_at_ms.get(node).copied().unwrap_or(self.started_at_ms)
     }
@@ -279,8 +283,9 @@ impl State {
     }
 
     /// The time at which the present rollout stops waiting and continues by itself, in milliseconds
-    /// since the Unix epoch. Returns 0 if the rollout does not wait or the time is unknown. Also
-    /// returns 0 if the caller asks about an older rollout (`newest` is false).
+    /// since the Unix epoch. Returns 0 if the rollout does not wait, or if the time is unknown.
+    /// Also returns 0 if `newest` is false, which means that the caller asks about an older
+    /// rollout.
     fn held_until_ms(&self, newest: bool, now_ms: u64) -> u64 {
         // Whether a node would get a lease now if nothing blocked it.
         let is_due = newest && self.rollout().is_some_and(|rollout| rollout.due(now_ms).is_ok());
@@ -288,10 +293,10 @@ impl State {
         until.and_then(|until| u64::try_from(until.as_millisecond()).ok()).unwrap_or(0)
     }
 
-    /// Why the present rollout does not continue now: the cause in one word, and the reason as a
-    /// text for operators. `None` if the rollout only waits for the end of a lease or for an
-    /// operator's command. Also `None` if the caller asks about an older rollout (`newest` is
-    /// false).
+    /// Returns the reason why the present rollout does not continue now: the cause in one word, and
+    /// the reason as a text for operators. `None` if the rollout only waits for the end of a lease
+    /// or for an operator's command. Also `None` if the caller asks about an older rollout
+    /// (`newest` is false).
     fn obstacle(&self, newest: bool, now_ms: u64) -> Option<(Cause, String)> {
         if !newest {
             return None;

@@ -20,16 +20,19 @@ use crate::core::rollout::NodeState;
 use crate::core::rollout::absent::enrol_again;
 use crate::store::records::Change;
 
-/// The unanswered questions of a session, by number. If the session ends, the callers stop waiting.
+/// The questions that an agent has not answered yet, by question number. If the agent's session
+/// ends, the callers stop waiting for the answers.
 pub(super) type Unanswered = BTreeMap<u64, Waiting>;
 
-/// The receiver of an answer.
+/// The party that waits for an agent's answer to a question.
 pub(super) enum Waiting {
-    /// An operator, or the coordinator on behalf of an operator.
+    /// The answer goes to an operator, or to the coordinator if it has asked on behalf of an
+    /// operator.
     Caller(oneshot::Sender<Outcome>),
-    /// An operator who upgrades this agent. The upgrade continues if the operator stops waiting.
+    /// The answer goes to an operator who upgrades this agent. The upgrade continues even if the
+    /// operator stops waiting.
     Upgrade(oneshot::Sender<Outcome>),
-    /// A machine that joins the cluster under this lease.
+    /// The answer goes to a machine that joins the cluster under this lease.
     Joining(NodeName, FencingToken),
 }
 
@@ -59,8 +62,8 @@ impl Keeper {
         }
     }
 
-    /// Records in the history what an agent has changed for an operator, and whether an upgraded
-    /// agent has connected again.
+    /// Records an agent's answer in the history, in two cases: the agent has removed backups for an
+    /// operator, or the answer shows that an upgraded agent has its new version.
     pub fn record_answer(&self, node: &NodeName, reply: &v1::Reply, operator: &str) -> Result<()> {
         if let Some(Kind::AgentPackage(package)) = &reply.kind {
             return self.agent_has_version(&mut self.lock(), node, &package.installed);
@@ -86,7 +89,7 @@ impl Keeper {
 }
 
 impl State {
-    /// Refuses to remove backups while a rollback could need them.
+    /// Fails if `asked` is a request to remove backups and a rollback could still need them.
     fn refuse_in_a_failure(&self, node: &NodeName, asked: &v1::Asked) -> Result<()> {
         if !matches!(asked.kind, Some(Asked::PruneBackups(_))) {
             return Ok(());
@@ -126,7 +129,7 @@ impl State {
         Ok(answer)
     }
 
-    /// Sends a question to a node's session and stores the receiver of its answer.
+    /// Sends a question to a node's agent, and remembers who waits for the answer.
     pub(super) fn send_question(
         &mut self,
         node: &NodeName,

@@ -33,8 +33,8 @@ use crate::store::records::{Change, Enrolled};
 /// The default time that a lease lasts without renewal, in milliseconds.
 pub const LEASE_TTL_MS: u32 = 30_000;
 
-/// The largest allowed difference between a fencing token that an agent reports and the highest
-/// known one. If the difference is larger, the agent's data is damaged.
+/// The largest amount by which a fencing token that an agent reports may exceed the highest token
+/// that the coordinator knows. A larger difference means that the agent's data is damaged.
 const LARGEST_LEAP: u64 = 1 << 32;
 
 /// The maximum length of a text from an agent, in bytes. Longer texts are cut off.
@@ -44,8 +44,9 @@ const TEXT_LIMIT: usize = 2000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SessionId(u64);
 
-/// The channel for messages to an agent. The last message is the reason why the session ends. If
-/// the channel is full, the agent does not read its messages, and the coordinator disconnects it.
+/// The channel for messages to an agent. The last message is the reason why the session ends. A
+/// full channel means that the agent does not read its messages, so the coordinator then
+/// disconnects the agent.
 pub type Outbox = mpsc::Sender<Result<Told, Status>>;
 
 pub(super) struct Session {
@@ -57,7 +58,7 @@ pub(super) struct Session {
     pub(super) unanswered: Unanswered,
 }
 
-/// A message that a session gets only once.
+/// A message that the keeper sends at most once in each session of an agent.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Notice {
     Prepare { rollout: u64 },
@@ -204,15 +205,17 @@ impl Keeper {
         self.announce();
     }
 
-    /// Whether [`Keeper::stop`] was called.
+    /// Returns whether [`Keeper::stop`] was called.
     pub fn stopping(&self) -> bool {
         self.lock().stopping
     }
 
     /// Makes sure that the coordinator never reuses a fencing token that an agent has seen, even if
-    /// the store was restored from an old copy. If the reported lease is missing in the store, this
-    /// function also adds it to the rollout. Otherwise the node would count as unchanged, although
-    /// it may have been changed under this lease.
+    /// the store was restored from an old copy.
+    ///
+    /// If the agent reports a lease that is missing in the store, this function also adds the lease
+    /// to the rollout. Otherwise the node would count as unchanged, although its agent may have
+    /// changed it under this lease.
     fn raise_fence(&self, state: &mut State, node: &NodeName, reported: FencingToken) -> Result<()> {
         let known = state.saved.fence;
         if reported == FencingToken(0) || state.knows_of(node, reported) {
@@ -245,8 +248,8 @@ impl Keeper {
         Ok(self.commit(state, Change { fence, rollouts, history: vec![record], ..Change::default() })?)
     }
 
-    /// Handles the lease that an agent with an open journal reports. If this is the node's present
-    /// lease, [`Keeper::advance`] sends it again.
+    /// Handles the lease that a connecting agent has found in its journal. If this lease is the
+    /// node's present lease, [`Keeper::advance`] sends it to the agent again.
     fn take_up_held(&self, state: &mut State, node: &NodeName, held: v1::HeldLease) {
         let token = FencingToken(held.fencing_token);
         let result = match held.ended {
@@ -421,7 +424,7 @@ impl Keeper {
 }
 
 impl State {
-    /// A node with an open journal for a lease that the store does not have.
+    /// Returns a node whose agent holds a lease that is missing in the coordinator's store.
     pub(super) fn holder_of_unknown_lease(&self) -> Option<NodeName> {
         self.unknown_leases.keys().next().cloned()
     }
@@ -433,7 +436,7 @@ impl State {
         names.find(|node| self.waits_to_hear(node)).cloned()
     }
 
-    /// Whether this node belongs to the present rollout and has not connected since this
+    /// Returns whether this node belongs to the present rollout and has not connected since this
     /// coordinator started. A node whose certificate was revoked does not count.
     pub(super) fn waits_to_hear(&self, node: &NodeName) -> bool {
         // `planned` comes last: it searches thousands of nodes, and this function is called for
@@ -441,21 +444,22 @@ impl State {
         !self.heard.contains(node) && !self.dismissed(node) && self.planned(node).is_some()
     }
 
-    /// Whether this coordinator started so recently that agents may still be reconnecting. `now_ms`
-    /// is in milliseconds since the Unix epoch.
+    /// Returns whether this coordinator started so recently that agents may still be reconnecting.
+    /// `now_ms` is in milliseconds since the Unix epoch.
     pub(super) fn awaits_agents(&self, now_ms: u64) -> bool {
         now_ms.saturating_sub(self.started_at_ms) < BACK_WITHIN_S * 1000
     }
 
-    /// Whether an operator has revoked the node's certificate. Then the coordinator expects no more
-    /// messages from the node.
+    /// Returns whether an operator has revoked the node's certificate. Then the coordinator expects
+    /// no more messages from the node.
     pub(super) fn dismissed(&self, node: &NodeName) -> bool {
         let revocation = self.saved.revocations.get(&Subject::agent(node));
         let enrolled_s = self.saved.enrolled.get(node).map_or(0, Enrolled::at_s);
         revocation.is_some_and(|revocation| enrolled_s <= revocation.up_to_s)
     }
 
-    /// Whether the store has this lease, or this node has reported it before.
+    /// Returns whether the coordinator knows this lease. It does if the store shows that the lease
+    /// was granted, or if this node has reported the lease before.
     fn knows_of(&self, node: &NodeName, token: FencingToken) -> bool {
         let reported = |record: &HistoryRecord| {
             record.kind == HistoryKind::FenceRaised && record.node.as_ref() == Some(node)
@@ -463,7 +467,7 @@ impl State {
         self.saved.granted(token) || self.saved.history_of(token).any(reported)
     }
 
-    /// The last record about a step under a lease.
+    /// The newest history record about a step that this node ran under this lease.
     fn last_step_record(&self, node: &NodeName, token: FencingToken) -> Option<&HistoryRecord> {
         let newest_first = self.saved.history_of(token).rev();
         let lease = newest_first.take_while(|record| record.kind != HistoryKind::LeaseGranted);
@@ -471,8 +475,9 @@ impl State {
         steps.find(|record| record.node.as_ref() == Some(node))
     }
 
-    /// Whether a report about a step is not recorded yet. When an agent reconnects, it sends all
-    /// reports of its lease again, in the same order.
+    /// Returns whether a step report is new, and not one that is already recorded. Reports can
+    /// repeat because an agent that reconnects sends all reports of its lease again, in the same
+    /// order.
     fn is_next_report(
         &self,
         node: &NodeName,
@@ -575,12 +580,12 @@ impl State {
         self.last_seen_ms.insert(node.clone(), at_ms);
     }
 
-    /// Whether the plan skips this node if it cannot be drained.
+    /// Returns whether the plan skips this node if it cannot be drained.
     fn passes_over(&self, node: &NodeName) -> bool {
         self.planned(node).is_some_and(|(planned, _)| decided_for(planned) == OnBlocked::Skip)
     }
 
-    /// Whether the node's present lease is for a rollback.
+    /// Returns whether the node's present lease is for a rollback.
     fn rolls_back(&self, node: &NodeName) -> bool {
         matches!(self.planned(node), Some((_, NodeState::Leased { purpose: Purpose::RollBack, .. })))
     }
@@ -609,12 +614,12 @@ impl State {
         self.planned(node)?.1.lease()
     }
 
-    /// Whether this is the node's present lease.
+    /// Returns whether this is the node's present lease.
     pub(super) fn holds(&self, node: &NodeName, token: FencingToken) -> bool {
         self.lease_of(node).is_some_and(|lease| lease.token == token)
     }
 
-    /// Whether the rollout of this plan is the present one and has not ended.
+    /// Returns whether the rollout of this plan is the present one and has not ended.
     fn goes_on(&self, plan: &str) -> bool {
         self.rollout().is_some_and(|rollout| !rollout.is_final() && rollout.plan.id.as_str() == plan)
     }
@@ -654,9 +659,10 @@ impl State {
     }
 }
 
-/// Ignores errors of the store. The keeper has already reported such an error to operators, and
-/// grants no further lease. The session continues, so that a node with a lease can renew the lease
-/// and finish. The agent reports the end of the lease again when the coordinator can store it.
+/// Returns `result`, but ignores an error of the store. The keeper has already reported such an
+/// error to operators, and grants no further lease. The agent's session continues, so that the
+/// agent can renew its lease and finish its work. The agent reports the end of the lease again when
+/// the coordinator can store it.
 fn unless_unrecorded(node: &NodeName, result: Result<()>) -> Result<()> {
     match result {
         Err(KeeperError::Store(error)) => {

@@ -9,12 +9,12 @@ use crate::core::rollout::Rollout;
 
 #[derive(Debug)]
 pub(super) struct Soak {
-    /// When the soak time started, in milliseconds since the Unix epoch. This number identifies the
-    /// soak time.
+    /// The time at which the soak time started, in milliseconds since the Unix epoch. This number
+    /// identifies the soak time.
     ended_at_ms: u64,
-    /// When the keeper started to measure, by both clocks in milliseconds. The first number is the
-    /// system time since the Unix epoch, and at least `ended_at_ms`. The second is the steady
-    /// clock.
+    /// The time at which the keeper started to measure the soak time, in milliseconds. The first
+    /// number is the system time since the Unix epoch; it is at least `ended_at_ms`. The second
+    /// number is the reading of the steady clock.
     seen: (u64, u64),
 }
 

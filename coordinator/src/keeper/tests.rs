@@ -123,7 +123,7 @@ impl Coordinator {
         Self::open(copy, &self.clock, &self.state_dir)
     }
 
-    /// The same coordinator with other settings.
+    /// Returns the same coordinator after `set` has changed the settings of its keeper.
     fn with(self, set: impl FnOnce(Keeper) -> Keeper) -> Self {
         Self { keeper: set(self.keeper), ..self }
     }
@@ -188,7 +188,7 @@ impl Coordinator {
         self.keeper.look_again();
     }
 
-    /// What the rollout waits for.
+    /// Returns the text that says what the rollout waits for.
     fn reason(&self) -> String {
         self.rollout().reason
     }
@@ -298,9 +298,8 @@ impl Agent {
         self.received().into_iter().filter_map(grant).collect()
     }
 
-    /// Sends a message from the agent to the coordinator. If the message contains facts without the
-    /// number of a request, this function marks them as the answer to the coordinator's newest
-    /// request.
+    /// Sends a message from the agent to the coordinator. Facts in the message that have no request
+    /// number get the number of the coordinator's newest request.
     fn says(&self, coordinator: &Coordinator, mut said: Said) -> Result<bool> {
         if let Said::Facts(facts) = &mut said
             && facts.answers == 0
@@ -310,7 +309,7 @@ impl Agent {
         coordinator.keeper.hear(&self.node, self.session, said)
     }
 
-    /// Sends the facts of a healthy node with this change.
+    /// Sends the facts of a healthy node, after `change` has modified them.
     fn reports(&self, coordinator: &Coordinator, change: impl FnOnce(&mut v1::NodeFacts)) {
         let mut facts = facts(self.node.as_str(), "v1.30.4");
         change(&mut facts);
@@ -331,7 +330,7 @@ impl Agent {
         coordinator.keeper.close_session(&self.node, self.session);
     }
 
-    /// Why the coordinator has ended the session.
+    /// Returns the reason why the coordinator has ended the session.
     fn ended(&mut self) -> tonic::Code {
         std::iter::from_fn(|| self.inbox.try_recv().ok()).last().unwrap().unwrap_err().code()
     }
@@ -473,7 +472,7 @@ fn step_report_that_is_sent_twice_is_stored_once() {
 }
 
 #[test]
-fn steps_that_ended_while_the_coordinator_was_down_are_recorded_once_and_in_order() {
+fn steps_that_ended_during_a_coordinator_outage_are_recorded_once_and_in_order() {
     use v1::StepState::{Started, Succeeded};
     let (coordinator, agents) = running();
     agents[0].says(&coordinator, drain(1, 1, Started)).unwrap();
@@ -489,7 +488,7 @@ fn steps_that_ended_while_the_coordinator_was_down_are_recorded_once_and_in_orde
 }
 
 #[test]
-fn step_that_the_agent_finds_already_complete_counts_as_progress_of_the_node() {
+fn node_progress_includes_a_step_that_the_agent_skipped_because_it_was_already_done() {
     let (coordinator, agents) = running();
     let Said::StepReport(report) = drain(1, 0, v1::StepState::Adopted) else { unreachable!() };
     for _ in 0..2 {
@@ -501,7 +500,7 @@ fn step_that_the_agent_finds_already_complete_counts_as_progress_of_the_node() {
 }
 
 #[test]
-fn repeated_reports_of_a_rollback_are_recorded_once() {
+fn repeated_step_reports_during_a_rollback_are_recorded_only_once() {
     let (coordinator, agents) = running();
     agents[0].ends(&coordinator, 1, "kubeadm failed");
     coordinator.order(&Order::Rollback(None));
@@ -539,7 +538,7 @@ fn paused_rollout_shows_which_node_still_finishes_its_lease() {
 }
 
 #[test]
-fn gates_ignore_changes_that_a_running_rollout_makes() {
+fn changes_that_the_running_rollout_makes_do_not_close_gates() {
     let (coordinator, agents) = running();
     // kubeadm has written a manifest, and the drain has cordoned the other nodes.
     agents[0].reports(&coordinator, |facts| {
@@ -624,7 +623,7 @@ async fn facts_for_a_plan_are_newer_than_the_end_of_the_last_lease() {
 }
 
 #[test]
-fn plan_refusal_after_a_coordinator_restart_says_when_agents_are_expected() {
+fn plan_refusal_right_after_a_coordinator_restart_says_how_soon_agents_should_reconnect() {
     let coordinator = Coordinator::new();
     coordinator.enrolled("w1");
     let _agents = ["cp1", "cp2", "cp3"].map(|node| coordinator.connect(node));
@@ -634,7 +633,7 @@ fn plan_refusal_after_a_coordinator_restart_says_when_agents_are_expected() {
 }
 
 #[test]
-fn api_server_that_hangs_is_not_reported_as_a_missing_agent() {
+fn hanging_api_server_is_not_reported_as_a_missing_agent() {
     let coordinator = Coordinator::new();
     let gates = || coordinator.keeper.gates(None, &Policy::default());
     assert_fails(gates(), &["start liftlock-agent on the control planes"]);
@@ -729,7 +728,7 @@ fn reconnected_agent_may_repeat_the_step_reports_of_a_lease_that_has_ended() {
 }
 
 #[test]
-fn step_report_after_the_end_of_its_lease_is_refused() {
+fn step_report_is_refused_if_its_lease_has_ended() {
     let (coordinator, mut agents) = running();
     agents[0].ends(&coordinator, 1, "kubeadm failed");
     drop(agents[0].received());
@@ -772,7 +771,7 @@ fn retried_node_gets_a_new_lease_with_a_higher_token() {
 }
 
 #[test]
-fn retried_node_waits_until_a_paused_rollout_is_resumed() {
+fn retry_of_a_node_in_a_paused_rollout_waits_until_the_rollout_is_resumed() {
     let (coordinator, mut agents) = running();
     agents[0].says(&coordinator, drain(1, 1, v1::StepState::Started)).unwrap();
     agents[0].ends(&coordinator, 1, "kubeadm failed");
@@ -789,7 +788,7 @@ fn retried_node_waits_until_a_paused_rollout_is_resumed() {
 }
 
 #[test]
-fn rollback_of_the_failed_node_ends_the_rollout() {
+fn rolling_back_the_failed_node_ends_the_rollout() {
     let (coordinator, mut agents) = running();
     agents[0].ends(&coordinator, 1, "kubeadm failed");
     drop(agents[0].received());
@@ -866,7 +865,7 @@ fn rollback_includes_a_node_whose_lease_is_missing_in_the_store() {
 }
 
 #[test]
-fn lease_missing_in_the_store_is_recorded_once_even_if_its_agent_reconnects() {
+fn lease_that_is_missing_in_the_store_is_recorded_only_once_even_if_the_agent_reconnects() {
     let coordinator = Coordinator::new();
     let _w1 = coordinator.connect_with("w1", 41, None).unwrap();
     let _cp1 = coordinator.connect_with("cp1", 40, None).unwrap();
@@ -882,7 +881,7 @@ fn lease_missing_in_the_store_is_recorded_once_even_if_its_agent_reconnects() {
 }
 
 #[test]
-fn no_node_is_upgraded_until_a_lease_unknown_to_the_store_has_ended() {
+fn no_node_is_upgraded_while_an_agent_holds_a_lease_that_is_missing_in_the_store() {
     let coordinator = Coordinator::new();
     let agents = coordinator.connect_all();
     coordinator.apply();
@@ -939,7 +938,7 @@ fn rollout_does_not_wait_for_a_node_whose_certificate_was_revoked() {
 }
 
 #[test]
-fn agent_that_knows_another_version_of_the_steps_is_refused() {
+fn agent_is_refused_if_its_version_of_the_steps_differs_from_the_coordinators() {
     let (outbox, _inbox) = mpsc::channel(64);
     let hello = v1::Hello { step_list_version: STEP_LIST_VERSION + 1, ..v1::Hello::default() };
     let error = Coordinator::new().keeper.open_session(&"cp1".parse().unwrap(), hello, outbox).unwrap_err();
@@ -1012,7 +1011,7 @@ fn request() -> CertificateRequest {
 }
 
 #[test]
-fn join_token_works_only_for_its_node_and_one_private_key() {
+fn join_token_works_only_for_its_own_node_and_only_for_one_private_key() {
     let coordinator = Coordinator::new();
     let token = coordinator.token("cp1");
     let first = request();
@@ -1282,12 +1281,12 @@ impl Coordinator {
     }
 }
 
-/// Whether the agent got the message that allows it to remove old backups.
+/// Returns whether the agent got the message that allows it to remove old backups.
 fn may_tidy(agent: &mut Agent) -> bool {
     agent.received().iter().any(|told| matches!(told, Told::TidyBackups(_)))
 }
 
-/// Asks cp1's agent to remove backups. Fails if the coordinator refuses the question.
+/// Asks cp1's agent to remove backups. Fails if the coordinator refuses to send this request.
 fn prune(coordinator: &Coordinator) -> Result<()> {
     let asked = v1::Asked { kind: Some(v1::asked::Kind::PruneBackups(v1::PruneBackups::default())) };
     coordinator.keeper.lock().put_question(&"cp1".parse().unwrap(), asked, 0).map(drop)
@@ -1295,7 +1294,7 @@ fn prune(coordinator: &Coordinator) -> Result<()> {
 
 // Invariant: BACKUP-3
 #[test]
-fn no_backup_is_pruned_before_the_rollout_has_succeeded() {
+fn backups_are_not_pruned_until_the_rollout_has_succeeded() {
     let (coordinator, mut agents) = running();
     for index in 0..agents.len() {
         assert_fails(prune(&coordinator), &["has not ended"]);
@@ -1433,7 +1432,7 @@ fn next_node_waits_while_a_gate_is_closed() {
 
 // Invariant: PATH-1
 #[test]
-fn facts_collected_before_a_request_do_not_count_as_its_answer() {
+fn facts_that_were_collected_before_a_request_do_not_count_as_the_answer_to_it() {
     let (coordinator, mut agents) = gated();
     report_ready(&coordinator, &agents, None);
     assert_eq!(agents[0].grants().len(), 1);
@@ -1452,7 +1451,7 @@ fn facts_collected_before_a_request_do_not_count_as_its_answer() {
 
 // Invariant: HOLD-1
 #[test]
-fn silent_control_plane_is_reported_after_a_minute() {
+fn control_plane_that_sends_no_facts_is_named_in_the_status_after_a_minute() {
     let (coordinator, mut agents) = gated();
     // The clock advances by a second whenever it is read.
     let wait = || (0..60).for_each(|_| coordinator.keeper.look_again());
@@ -1479,7 +1478,7 @@ fn silent_control_plane_is_reported_after_a_minute() {
 
 // Invariant: REPLACE-4
 #[test]
-fn old_worker_stays_in_the_cluster_while_a_new_machine_has_no_node_object() {
+fn old_worker_is_not_removed_until_the_new_machine_has_a_node_object() {
     let coordinator = Coordinator::new().with(Keeper::asking_between_nodes);
     let mut agents = coordinator.connect_all();
     let (policy, version) = (Policy::default(), KubernetesVersion::new(1, 30, 4));

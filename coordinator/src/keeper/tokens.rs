@@ -16,7 +16,7 @@ use crate::identity::subject::{Peer, Role, Subject};
 use crate::identity::token::{MAX_AT_ONCE, MAX_TTL_SECONDS, TokenRecord, TokenRefused};
 use crate::store::records::{Change, Enrolled};
 
-/// What a client gets for its join token.
+/// The certificates that a client gets in exchange for its join token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Certified {
     /// The subject's certificate, PEM.
@@ -109,13 +109,12 @@ impl Keeper {
         self.lock().saved.tokens.clone().into_iter().collect()
     }
 
-    /// Revokes a token. If the token was used, also revokes all present certificates of its
-    /// subject. If the subject is a node, this also ends the node's session and lease. Returns what
-    /// happened to the lease, if there was one.
+    /// Revokes a join token. If the token was used, also revokes all present certificates of the
+    /// token's subject. If this subject is a node, also ends the node's session and lease. Returns
+    /// what happened to the lease, if there was one.
     ///
-    /// For a node that may hold a lease, `fenced` must be true, or the function refuses. With
-    /// `fenced`, the operator confirms that the machine is switched off or isolated from the
-    /// cluster.
+    /// If the node may hold a lease, the function fails unless `fenced` is true. With `fenced`, the
+    /// operator confirms that the machine is switched off or isolated from the cluster.
     pub fn revoke_token(&self, id: &str, fenced: bool, operator: &str) -> Result<Option<String>> {
         let mut state = self.lock();
         let token = state.saved.tokens.get(id).cloned().ok_or_else(|| {
@@ -166,9 +165,9 @@ impl Keeper {
         Ok(self.commit(&mut state, change)?)
     }
 
-    /// Ends the lease of a node whose certificate was revoked. The node cannot renew its lease, so
-    /// it starts nothing more and never reports an end. The lease counts as failed, and an operator
-    /// decides what happens to its changes.
+    /// Ends the lease of a node whose certificate was revoked. The node's agent cannot renew the
+    /// lease, so it starts no more work. It cannot report the end of the lease either. The lease
+    /// counts as failed, and an operator decides what happens to the changes on the node.
     fn dismiss_holder(&self, state: &mut State, node: &NodeName) -> Result<Option<String>> {
         let Some(Lease { token, .. }) = state.lease_of(node) else { return Ok(None) };
         let (_, rollout) = state.present()?;
@@ -179,9 +178,10 @@ impl Keeper {
         Ok(Some(text))
     }
 
-    /// The time up to which a revocation applies, in seconds since the Unix epoch: it covers all
-    /// certificates that this subject got until then. Usually this is the present time. If the
-    /// system time was set back to before the subject's enrolment, it is the time of the enrolment.
+    /// Returns the time for a new revocation, in seconds since the Unix epoch. The revocation
+    /// covers all certificates that this subject got up to that time. Usually this is the present
+    /// time. But if the system clock shows a time before the subject's enrolment, it is the time of
+    /// the enrolment.
     fn revoked_up_to_s(&self, state: &State, subject: &Subject) -> i64 {
         let enrolled = node_of(subject).and_then(|node| state.saved.enrolled.get(&node));
         let enrolled_s = enrolled.map_or(0, Enrolled::at_s);
@@ -236,15 +236,16 @@ impl Keeper {
         }
     }
 
-    /// Revokes certificates in memory. Must be called after the revocation was stored.
+    /// Adds a revocation to the keeper's list in memory. The caller must store the revocation
+    /// first.
     pub(super) fn revoke(&self, revocation: Revocation) {
         let mut revoked = self.revoked.write().unwrap_or_else(PoisonError::into_inner);
         revoked.insert(revocation.subject.clone(), revocation);
     }
 
-    /// Signs a certificate that is valid from now on. If earlier certificates of the subject were
-    /// revoked in this second, the new one is valid from the next second on. Otherwise it would
-    /// count as revoked too.
+    /// Signs a certificate that is valid from the current second on. If the subject's earlier
+    /// certificates were revoked in this same second, the revocation would cover the new
+    /// certificate too. In that case the new certificate is valid from the next second on.
     fn certify(&self, state: &State, request: &CheckedRequest, subject: &Subject) -> Result<String> {
         let after_revocation =
             state.saved.revocations.get(subject).map_or(0, |revocation| revocation.up_to_s + 1);
@@ -254,8 +255,8 @@ impl Keeper {
 }
 
 impl State {
-    /// Refuses to revoke the certificate of a node that may hold a lease, because its running
-    /// commands would continue while the next node is upgraded.
+    /// Fails if the node may hold a lease, so that its certificate is not revoked. After a
+    /// revocation, the node's running commands would continue while the next node is upgraded.
     fn refuse_to_dismiss(&self, node: &NodeName, id: &str, now_ms: u64) -> Result<()> {
         let goes_on = self.rollout().is_some_and(|rollout| !rollout.is_final());
         let holds = if let Some(lease) = self.lease_of(node) {

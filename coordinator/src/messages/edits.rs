@@ -17,7 +17,7 @@ impl Edit {
         Self { file, setting, value, fate, instead }
     }
 
-    /// The message for this setting and the nodes that have it.
+    /// Makes the gRPC message that describes this changed setting and lists the nodes that have it.
     pub fn on_nodes(self, nodes: Vec<String>) -> v1::PlannedEdit {
         let Self { file, setting, value, fate, instead } = self;
         let fate = match fate {

@@ -10,8 +10,8 @@ use crate::core::rollout::hooks::origin;
 use crate::https::HttpsError;
 use crate::identity::files::{self, FileError};
 
-/// Why a destination has not accepted a notification. The text contains no secrets. If the text
-/// mentions a URL, it shows only the host.
+/// The reason why a destination has not accepted a notification. The text contains no secrets. If
+/// the text mentions a URL, it shows only the host.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DeliveryError {
     #[error(transparent)]

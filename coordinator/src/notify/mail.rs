@@ -18,19 +18,19 @@ use super::delivery::{DeliveryError, line_of};
 use super::notice::Notice;
 use crate::identity::files;
 
-/// How long a mail server may take to accept a mail.
+/// The time that a mail server may take to accept a mail.
 const LIMIT: Duration = Duration::from_mins(1);
 
-/// How long to wait for a connection to each address of the mail server.
+/// The time limit for connecting to each address of the mail server.
 const CONNECT: Duration = Duration::from_secs(10);
 
-/// How long to wait for the answer to the last command, which only ends the connection.
+/// The time limit for the answer to the last SMTP command, which only ends the connection.
 const GOODBYE: Duration = Duration::from_secs(2);
 
-/// How many bytes of text become one line of 76 characters when they are encoded in Base64.
+/// The number of bytes that Base64 encodes as one line of 76 characters.
 const LINE: usize = 57;
 
-/// A mail server, and who gets mails.
+/// The settings for e-mail notifications: the mail server and the recipients.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Mail {
     host: String,
@@ -45,7 +45,7 @@ pub(super) struct Mail {
     ca_file: Option<PathBuf>,
 }
 
-/// How the connection to the mail server is encrypted.
+/// The encryption of the connection to the mail server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Encryption {
     /// The connection is encrypted from the start (`smtps://`).

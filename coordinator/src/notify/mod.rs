@@ -36,8 +36,9 @@ use notice::{Notice, Seen};
 use outbox::Outbox;
 use settings::Destination;
 
-/// How long to wait for a change of the rollout before the next check. Even without a change, a
-/// rollout can become blocked, and a failed notification must be sent again.
+/// The longest time that the notifier waits for a change of the rollout before it checks the
+/// rollout again. It must check even without a change: the rollout may have been blocked for too
+/// long, or a failed notification may be due again.
 const LOOK_AGAIN: Duration = Duration::from_secs(30);
 
 /// The pause after each check of the rollout. It limits the number of checks during an upgrade,

@@ -28,7 +28,7 @@ pub(super) struct Notice {
     pub(super) id: String,
     /// The name of the [`Topic`], or `test`.
     pub(super) event: String,
-    /// When the coordinator noticed the event.
+    /// The time at which the coordinator noticed the event.
     pub(super) at: Timestamp,
     /// The name of the coordinator's machine. It distinguishes clusters.
     coordinator: String,
@@ -36,7 +36,7 @@ pub(super) struct Notice {
     rollout: Option<About>,
     /// The title: one line that contains only ASCII characters.
     pub(super) title: String,
-    /// What happened, and what to do.
+    /// The text of the notification. It says what has happened and what the operator should do.
     pub(super) text: String,
 }
 
@@ -49,7 +49,7 @@ struct About {
     to_version: String,
     /// The phase of the rollout, as in the JSON output of `liftlock status`.
     phase: String,
-    /// Why the rollout makes no progress, in one word, or null.
+    /// The cause that prevents the rollout's progress, as one word. `null` if there is none.
     cause: Option<Cause>,
     /// The node that blocks the rollout, or null.
     node: Option<String>,

@@ -1,6 +1,6 @@
-//! What the coordinator stores for one destination: the state of the rollout at the last check, and
-//! the notifications that the destination has not accepted yet. So a restart neither loses nor
-//! repeats a notification.
+//! The state that the coordinator stores for one destination of notifications. It consists of the
+//! rollout's state at the last check and the notifications that the destination has not accepted
+//! yet. Because this state is stored, a restart neither loses nor repeats a notification.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,7 +8,7 @@ use super::notice::{Notice, Seen};
 use super::settings::Destination;
 use crate::core::notice::{Known, pause_ms};
 
-/// After this time the coordinator gives up on a notification, in milliseconds.
+/// The coordinator stops trying to send a notification after this many milliseconds.
 const GIVE_UP_MS: u64 = 24 * 3_600_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -17,10 +17,10 @@ pub(super) struct Outbox {
     /// The state of the rollout at the last check; `None` before the first check.
     known: Option<Known>,
     waiting: Vec<Waiting>,
-    /// Why the last attempt to send a message has failed; `None` if it succeeded.
+    /// The reason why the last attempt to send a message has failed; `None` if it succeeded.
     pub(super) failure: Option<String>,
-    /// When the destination last accepted a message, in milliseconds since the Unix epoch; `None`
-    /// if never.
+    /// The time at which the destination last accepted a message, in milliseconds since the Unix
+    /// epoch. `None` if it has never accepted one.
     pub(super) accepted_at_ms: Option<u64>,
 }
 
@@ -29,10 +29,11 @@ pub(super) struct Outbox {
 struct Waiting {
     notice: Notice,
     failed_attempts: u32,
-    /// When the coordinator next tries to send the notification, in milliseconds since the Unix
-    /// epoch.
+    /// The time at which the coordinator next tries to send the notification, in milliseconds since
+    /// the Unix epoch.
     next_at_ms: u64,
-    /// When the coordinator gives up on the notification, in milliseconds since the Unix epoch.
+    /// The time at which the coordinator stops trying to send the notification, in milliseconds
+    /// since the Unix epoch.
     until_ms: u64,
 }
 
@@ -62,7 +63,7 @@ impl Outbox {
         due.map(|waiting| waiting.notice.clone()).collect()
     }
 
-    /// How many notifications the destination has not accepted yet.
+    /// Returns the number of notifications that the destination has not accepted yet.
     pub(super) fn len(&self) -> usize {
         self.waiting.len()
     }

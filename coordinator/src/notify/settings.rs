@@ -18,7 +18,7 @@ use crate::https::address;
 const BLOCKED_MINUTES: u64 = 15;
 
 named! {
-    /// How a destination gets its notifications.
+    /// The type of a destination of notifications.
     pub(crate) enum Kind {
         /// A POST request with JSON.
         Webhook = "webhook",
@@ -54,17 +54,18 @@ pub(crate) struct Table {
 /// A destination of notifications, with valid settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Destination {
-    /// The name in the configuration. The file with the destination's notifications has the same
-    /// name.
+    /// The destination's name in the configuration. The file that stores the destination's
+    /// notifications has the same name.
     pub(super) name: String,
     /// The topics that the destination wants.
     pub(super) topics: Vec<Topic>,
-    /// How long a rollout must be blocked before there is a notification, in milliseconds.
+    /// The time for which a rollout must be blocked before there is a notification, in
+    /// milliseconds.
     pub(super) patience_ms: u64,
     pub(super) via: Via,
 }
 
-/// How notifications reach a destination.
+/// The channel through which notifications reach a destination.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Via {
     Webhook(Webhook),
@@ -174,7 +175,7 @@ mod tests {
                         from = 'liftlock@example.com'\nto = ['oncall@example.com']\n";
 
     #[test]
-    fn default_settings_select_all_events_and_report_a_blocked_rollout_after_15_minutes() {
+    fn by_default_a_destination_gets_all_events_and_a_blocked_rollout_is_reported_after_15_minutes() {
         let all = read(&format!("{SLACK}{MAIL}events = ['halt']\nblocked-minutes = 5\n")).unwrap();
         let told = |destination: &Destination| (destination.kind(), destination.patience_ms / 60_000);
         assert_eq!(all.iter().map(told).collect::<Vec<_>>(), [(Kind::Slack, 15), (Kind::Email, 5)]);

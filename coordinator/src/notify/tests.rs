@@ -178,7 +178,7 @@ async fn mail_server() -> (SocketAddr, tokio::task::JoinHandle<String>) {
 }
 
 #[tokio::test]
-async fn mail_has_plain_headers_and_an_encoded_text() {
+async fn mail_has_unencoded_headers_and_an_encoded_body() {
     use base64::Engine as _;
     use base64::engine::general_purpose::STANDARD;
 

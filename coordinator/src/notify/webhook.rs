@@ -20,8 +20,8 @@ const LIMIT: Duration = Duration::from_secs(30);
 /// The header with the time of the request, in seconds since the Unix epoch.
 const TIMESTAMP: &str = "liftlock-timestamp";
 
-/// The header with the signature: `sha256=` and the HMAC-SHA256 of the timestamp, a dot and the
-/// body, in lower-case hexadecimal digits.
+/// The HTTP header with the signature. Its value is `sha256=`, followed by the HMAC-SHA256 of
+/// `<timestamp>.<body>` in lower-case hexadecimal digits.
 const SIGNATURE: &str = "liftlock-signature";
 
 /// A URL that gets notifications.
@@ -43,7 +43,7 @@ pub(super) enum Format {
     Slack,
 }
 
-/// Where the webhook's URL comes from: the configuration or a separate file.
+/// The source of the webhook's URL: the configuration or a separate file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Place {
     /// The URL is in the configuration.

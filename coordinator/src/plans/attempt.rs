@@ -11,12 +11,12 @@ use crate::core::plan::refusal::Refusal;
 use crate::document::UpgradePlan;
 use crate::keeper::{Followed, Keeper, KeeperError, addons};
 
-/// How long to wait before trying a refused document again, if the coordinator knows of no change
-/// in the cluster. Attempts should be rare, because each one makes the nodes update their package
-/// lists.
+/// The time to wait before a refused document is tried again, if the coordinator knows of no change
+/// in the cluster. Attempts should be rare, because each attempt makes the nodes update their
+/// package lists.
 const TRY_AGAIN: Duration = Duration::from_mins(5);
 
-/// Why the upgrade of a document was not started.
+/// The reason why the upgrade of a document was not started.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum NotBegun {
     /// Gates refuse the upgrade.
@@ -60,8 +60,8 @@ impl Attempts {
         self.failed.as_ref().filter(|failed| failed.hash == hash).map(|failed| &failed.why)
     }
 
-    /// Starts the upgrade of a document. Does not try again if the same document was refused a
-    /// short time ago and the coordinator knows of no change since then.
+    /// Starts the upgrade that a document describes. If the same document was refused a short time
+    /// ago, tries again only if the coordinator knows of a change since then.
     pub(super) async fn begin(
         &mut self,
         keeper: &Arc<Keeper>,

@@ -13,13 +13,13 @@ const LARGEST: u64 = 1024 * 1024;
 
 const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
 
-/// Why the documents in the folder cannot be read.
+/// The reason why the documents in the folder cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FolderError {
     #[error("{} cannot be {}: {}; the coordinator must be able to read it", .0.path.display(), .0.what, .0.source)]
     File(#[from] FileError),
-    /// A link leads out of the folder. Users who can write to the folder must not be able to make
-    /// the coordinator read other files.
+    /// A symbolic link points to a file outside the folder. Such links are refused, so that users
+    /// who can write to the folder cannot make the coordinator read other files.
     #[error("{} links to a file outside of {}: only files in the folder are read", path.display(), folder.display())]
     Elsewhere { path: PathBuf, folder: PathBuf },
     /// The file's name has characters that are invisible or control a terminal. In `name` they are

@@ -49,7 +49,7 @@ fn documents_are_found_in_a_git_checkout_and_a_mounted_config_map() {
 
 // Invariant: PLAN-2
 #[test]
-fn links_out_of_the_folder_and_large_files_are_refused() {
+fn plans_folder_refuses_a_file_that_is_too_large_and_a_link_that_leaves_the_folder() {
     let outside = tempfile::tempdir().unwrap();
     write(&outside.path().join("key.pem"), "a secret");
     let folder = tempfile::tempdir().unwrap();

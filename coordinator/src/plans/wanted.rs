@@ -1,4 +1,4 @@
-//! Selects the document in a folder.
+//! Selects the one `UpgradePlan` document in the folder that the coordinator watches.
 
 use std::path::Path;
 

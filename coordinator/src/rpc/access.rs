@@ -32,9 +32,9 @@ pub(super) fn caller<T>(keeper: &Keeper, request: &Request<T>, roles: &[Role]) -
     )))
 }
 
-/// Refuses clients without a valid certificate before the server reads their request. Allows every
-/// role, because every role may use gRPC's health and reflection services, and the operators'
-/// service checks the role itself.
+/// Refuses clients without a valid certificate before the server reads their request. This check
+/// allows every role, because every role may use gRPC's health and reflection services. The service
+/// for operators checks the client's role separately.
 #[derive(Clone)]
 pub struct AnyRole(pub Arc<Keeper>);
 

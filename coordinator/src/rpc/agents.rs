@@ -17,12 +17,13 @@ use super::{status, with_keeper};
 use crate::identity::subject::{Peer, Role};
 use crate::keeper::{Keeper, Outbox, SessionId};
 
-/// How many messages can wait for an agent. If more are waiting, the agent counts as unresponsive.
+/// The maximum number of messages that may be queued for an agent. If there are more, the agent
+/// counts as unresponsive.
 const OUTBOX: usize = 64;
 
 /// The maximum size of a message from an agent, in bytes. It is large enough for a control plane's
-/// report on thousands of nodes and their pods. It must not be larger, because clients that enrol
-/// are not authenticated yet.
+/// report on thousands of nodes and their pods. Do not raise this limit: it also applies to clients
+/// that enrol, and they are not authenticated yet.
 pub const MAX_MESSAGE: usize = 4 * 1024 * 1024;
 
 /// Answers the gRPC calls of agents.

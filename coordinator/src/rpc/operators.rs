@@ -30,20 +30,20 @@ use crate::messages;
 use crate::notify::Notifier;
 use crate::page::Site;
 
-/// When a lease has just ended, a request for the list of nodes waits for new facts. This is the
-/// longest time that it waits.
+/// The longest time that a request for the list of nodes waits for new facts. Such a request waits
+/// if a lease has just ended.
 const CHANGES_LIMIT: Duration = Duration::from_secs(5);
 
-/// How long an agent may take to answer a question. The agent may have to read a backup of several
-/// gigabytes.
+/// The time that an agent may take to answer a question. The agent may have to read a backup of
+/// several gigabytes.
 const ANSWER_LIMIT: Duration = Duration::from_mins(5);
 
 /// The minimum time between two messages to a client that watches a rollout. Without this pause
 /// there would be too many messages, because a command can print a thousand lines a second.
 const WATCH_PAUSE: Duration = Duration::from_millis(100);
 
-/// The maximum size of a message from an operator, in bytes. It is large enough for a path with
-/// every step of thousands of nodes at each stop.
+/// The maximum size of a message from an operator, in bytes. The message must have room for the
+/// plans of a whole path, which list every step of thousands of nodes at each stop.
 pub const MAX_MESSAGE: usize = 64 * 1024 * 1024;
 
 /// The maximum size of the history in one answer, in bytes. Most gRPC clients accept messages of up
@@ -473,8 +473,9 @@ fn askers(asked: &Kind) -> &'static [Role] {
 
 /// A client that watches a rollout, and the last state that it has received.
 struct Watched {
-    /// The plan of the rollout that the client watches. `None` until the newest rollout is known.
-    /// When another rollout continues the path, this becomes the plan of that rollout.
+    /// The id of the plan whose rollout the client watches. `None` until the newest rollout is
+    /// known. When the path continues to the next stop, the id changes to that of the next stop's
+    /// plan.
     id: Option<PlanId>,
     last: Option<v1::Rollout>,
 }

@@ -10,7 +10,7 @@ use tonic::Status;
 use super::with_keeper;
 use crate::keeper::Keeper;
 
-/// How many records of the store are sent in one gRPC message.
+/// The number of records of the store that are sent in one gRPC message.
 const RECORDS_A_MESSAGE: usize = 100;
 
 /// The messages with all records of the store.

@@ -33,7 +33,7 @@ pub(super) struct Prometheus {
     ca_file: Option<PathBuf>,
 }
 
-/// Why a request to Prometheus has failed. The message never contains the bearer token.
+/// The reason why a request to Prometheus has failed. The message never contains the bearer token.
 #[derive(Debug, thiserror::Error)]
 enum AskError {
     #[error(transparent)]

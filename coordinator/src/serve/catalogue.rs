@@ -20,7 +20,7 @@ const LIMIT: Duration = Duration::from_secs(30);
 /// The maximum size of a catalogue in bytes. A catalogue has only a few lines for each version.
 const MAX_BYTES: usize = 1024 * 1024;
 
-/// Why the catalogue could not be fetched.
+/// The reason why the catalogue could not be fetched.
 #[derive(Debug, thiserror::Error)]
 enum FetchError {
     #[error(transparent)]

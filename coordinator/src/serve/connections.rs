@@ -40,10 +40,10 @@ pub(super) struct Connections(Arc<Mutex<Hall>>);
 
 #[derive(Default)]
 struct Hall {
-    /// The connections without a call, in the order of their arrival.
+    /// The connections that have not made a gRPC call yet, oldest first.
     strangers: BTreeMap<u64, Arc<Stranger>>,
     arrivals: u64,
-    /// Whether a warning about too many connections was logged.
+    /// True if a warning about too many connections was logged.
     crowded: bool,
 }
 
@@ -129,7 +129,8 @@ impl Stranger {
     }
 }
 
-/// Registers the first call of each connection.
+/// Notes when a connection makes its first gRPC call. From then on, the limits for connections
+/// without a call no longer apply to it.
 #[derive(Clone)]
 pub(super) struct Greeter(pub(super) Connections);
 
@@ -224,7 +225,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn oldest_connection_without_a_call_is_closed_if_there_are_too_many_of_them() {
+    async fn oldest_connection_that_has_made_no_call_is_closed_if_too_many_connections_have_made_none() {
         let (listener, address) = listener().await;
         let connections = Connections::default();
         let mut guests = Vec::new();

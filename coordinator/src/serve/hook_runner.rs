@@ -36,14 +36,14 @@ use crate::keeper::{HookOrder, Keeper, KeeperError, LOOK_AGAIN};
 /// The `PATH` of a hook's command.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// How many bytes are kept from the end of each output stream of a hook's command.
+/// The number of bytes that are kept from the end of each output stream of a hook's command.
 const TAIL: usize = 2000;
 
-/// How many lines from the end of a command's output an error message shows.
+/// The number of lines from the end of a command's output that an error message shows.
 const LINES: usize = 10;
 
-/// How long to wait for more output after a command has ended. A process that the command left
-/// behind can keep the output open.
+/// The time to wait for more output after a command has ended. The wait needs a limit because a
+/// process that the command left behind can keep the output open.
 const LAST_WORDS: Duration = Duration::from_secs(1);
 
 /// The hooks that documents may use, by name.
@@ -67,7 +67,8 @@ struct HookTarget {
     ca_file: Option<PathBuf>,
 }
 
-/// Why a hook has failed. The text never shows a token, and shows only the host of a URL.
+/// The reason why a hook has failed. The text never shows a token, and shows only the host of a
+/// URL.
 #[derive(Debug, thiserror::Error)]
 enum HookError {
     #[error(
@@ -168,8 +169,8 @@ impl HookTarget {
     }
 }
 
-/// What the plan does to the node for which the hook is called, such as removing it from the
-/// cluster. `None` if the hook is not called for a node of the plan.
+/// Returns what the plan does to the hook's node, such as removing it from the cluster. `None` if
+/// the hook is not called for a node of the plan.
 fn part(order: &HookOrder) -> Option<Part> {
     let node = order.call.moment.node()?;
     order.plan.nodes.iter().find(|planned| planned.name == *node).map(PlannedNode::part)

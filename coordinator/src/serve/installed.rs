@@ -1,11 +1,11 @@
-//! What `liftlock init` needs to know about a configuration file.
+//! Reads the settings that `liftlock init` needs from the coordinator's configuration file.
 
 use std::path::{Path, PathBuf};
 
 use super::ServeError;
 use super::settings::{ServeOptions, Settings};
 
-/// What a configuration file says about its coordinator.
+/// The settings of a coordinator that `liftlock init` reads from its configuration file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Installed {
     /// The URL at which agents reach the coordinator.

@@ -1,10 +1,9 @@
-//! Kills hook commands that an earlier coordinator process has left running. systemd ends such
-//! commands together with the coordinator's unit. But if the coordinator does not run in a unit and
-//! is killed, its commands continue.
+//! Kills hook commands that an earlier coordinator process has left running. systemd normally ends
+//! such commands together with the coordinator's unit. But if the coordinator is killed while it
+//! runs outside a unit, its commands continue.
 //!
-//! Each call of a hook has an id. The command of the hook and its children have this id in their
-//! environment, so the coordinator needs no list of processes. Such a list could be incomplete
-//! after a crash.
+//! Each hook call has an id. The hook's command and its children have this id in their environment,
+//! so the coordinator needs no list of processes. Such a list could be incomplete after a crash.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -15,19 +14,21 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use crate::identity::files::{self, FileError};
 
-/// The environment variable with the id of the call of a hook.
+/// The environment variable that contains the id of a hook call.
 pub(super) const CALL: &str = "LIFTLOCK_CALL";
 
-/// How many bytes of a process's environment are read. The system's limit is lower.
+/// The maximum number of bytes that are read from a process's environment. The operating system
+/// limits environments to a smaller size.
 const MAX_ENVIRONMENT: u64 = 8 * 1024 * 1024;
 
-/// How long a killed process may take to end.
+/// The time that a killed process may take to end.
 const PATIENCE: Timespec = Timespec { tv_sec: 5, tv_nsec: 0 };
 
-/// How many times to search for processes to kill. New processes may start while others are killed.
+/// The maximum number of searches for processes to kill. One search is not enough, because new
+/// processes may start while others are killed.
 const ROUNDS: usize = 10;
 
-/// Why processes of an earlier call of a hook may still be running.
+/// The reason why processes of an earlier call of a hook may still be running.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LeftoverError {
     #[error("cannot check whether processes of an earlier call of this hook still run: {0}")]
@@ -57,9 +58,8 @@ pub(super) fn end(call: &str) -> Result<(), LeftoverError> {
     Err(LeftoverError::Multiplies)
 }
 
-/// Finds the processes that have the id of this call of a hook in their environment. Processes of
-/// other users and processes that have ended are left out, because their environment cannot be
-/// read.
+/// Finds the processes whose environment contains the id of this hook call. Does not find other
+/// users' processes or processes that have ended, because their environment cannot be read.
 fn started_for(call: &str) -> Result<Vec<(i32, OwnedFd)>, FileError> {
     let wanted = format!("{CALL}={call}");
     let mut found = Vec::new();

@@ -140,7 +140,7 @@ fn unix(moment: Timestamp) -> f64 {
     moment.as_duration().as_secs_f64()
 }
 
-/// When the certificate in a file expires. `None` if the file has no certificate.
+/// The time at which the certificate in a file expires. `None` if the file has no certificate.
 fn expiry(file: &Path) -> Option<f64> {
     let owner = Peer::of_pem(&files::read(file).ok()??).ok()?;
     Timestamp::from_second(owner.not_after_s).ok().map(unix)

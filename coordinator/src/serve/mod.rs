@@ -66,10 +66,10 @@ const KEEPALIVE: Duration = Duration::from_secs(10);
 /// The time limit for a client's TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(10);
 
-/// How long open calls may continue after SIGTERM.
+/// The time for which open calls may continue after SIGTERM.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// Why the coordinator cannot run.
+/// The reason why the coordinator cannot run.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
     /// The configuration file is invalid.
@@ -77,7 +77,7 @@ pub enum ServeError {
     Config {
         /// The path of the configuration file.
         path: PathBuf,
-        /// What is wrong in the configuration file, and in which line.
+        /// A description of the error in the configuration file, with its line number.
         why: String,
     },
     /// The catalogue's address or checksum is invalid.
@@ -85,7 +85,7 @@ pub enum ServeError {
     Catalogue {
         /// The address of the catalogue that was given.
         named: String,
-        /// What is wrong with the address or the checksum, and what is allowed.
+        /// A description of the error in the address or the checksum, and of the allowed values.
         why: String,
     },
     /// There is a checksum for the catalogue, but no catalogue.

@@ -35,7 +35,7 @@ use crate::identity::files;
 use crate::keeper::Keeper;
 use crate::page::{Address, Site, router};
 
-/// How long a connection may wait for the next request.
+/// The time for which a connection may wait for the next request.
 const IDLE: Duration = Duration::from_secs(30);
 
 /// The pause between two attempts to open the port of the web page.
@@ -46,7 +46,8 @@ const RETRY: Duration = Duration::from_secs(10);
 pub(super) struct PageSettings {
     /// The address and port for browsers.
     pub(super) listen: SocketAddr,
-    /// The URL in links to the page. `None` if the page has the coordinator's host name.
+    /// The URL to use in links to the web page. `None` if the links use the coordinator's host
+    /// name.
     pub(super) url: Option<String>,
     /// The page's own certificate. `None` if the page uses the certificate of the coordinator.
     pub(super) certificate: Option<CertificateFiles>,
@@ -59,7 +60,7 @@ pub(super) struct CertificateFiles {
     pub(super) key: PathBuf,
 }
 
-/// Why the page cannot be served, and what to change.
+/// The reason why the page cannot be served, and what to change.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PageError {
     #[error(
@@ -151,7 +152,7 @@ impl CertificateFiles {
         config.map_err(|error| invalid(&self.certificate, &error))
     }
 
-    /// The certificate, and those of the authorities that have signed it.
+    /// Returns the page's certificate, followed by the certificates of the CAs that have signed it.
     fn chain(&self) -> Result<Vec<CertificateDer<'static>>, String> {
         let pem = text(&self.certificate)?;
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
@@ -182,7 +183,7 @@ impl Page {
         Self { settings, own, opened: opened.ok() }
     }
 
-    /// Creates the web page that browsers get. Nobody is signed in yet.
+    /// Creates the state of the web page, in which nobody is signed in yet.
     pub(super) fn site(&self, keeper: &Arc<Keeper>) -> Arc<Site> {
         let site = Site::new(Arc::clone(keeper), Box::new(SystemClock));
         if let Some(opened) = &self.opened {

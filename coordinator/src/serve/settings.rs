@@ -154,7 +154,7 @@ pub(super) struct Settings {
     pub(super) config: PathBuf,
     pub(super) listen: SocketAddr,
     pub(super) state_dir: PathBuf,
-    /// How long a lease lasts without renewal, in milliseconds.
+    /// The time for which a lease lasts without renewal, in milliseconds.
     pub(super) lease_ttl: u32,
     /// The source of `UpgradePlan`s; `None` if no source is configured.
     pub(super) plans: Option<PlansSource>,
@@ -165,11 +165,11 @@ pub(super) struct Settings {
     pub(super) alerts: Option<Prometheus>,
     /// The hooks that documents may use.
     pub(super) hooks: HookTargets,
-    /// Whether nodes that are not upgraded yet get Liftlock's taint.
+    /// True if nodes that are not upgraded yet get Liftlock's taint.
     pub(super) taint_not_raised: bool,
     /// The address at which Prometheus reads metrics, if it is configured.
     pub(super) metrics_listen: Option<SocketAddr>,
-    /// Who gets notifications about rollouts.
+    /// The destinations of notifications about rollouts.
     pub(super) notify: Vec<Destination>,
     /// The web page, if the coordinator serves one.
     pub(super) page: Option<PageSettings>,
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn flag_overrides_the_configuration_file_and_this_file_overrides_the_default() {
+    fn flag_overrides_the_configuration_file_and_the_file_overrides_the_default() {
         let file = "listen = \"10.0.0.5:1\"\nstate-dir = \"/srv/liftlock\"\nnames = [\"lift.example\"]\nplans = \"/srv/plans\"\n\
                     catalogue = \"/srv/catalogue.toml\"\non-node = \"w3\"\n";
         let from_file = settings(file, ServeOptions::default()).unwrap();
@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn url_for_agents_has_the_first_of_the_coordinators_names_and_its_port() {
+    fn url_for_agents_has_the_first_configured_name_and_the_port_of_the_coordinator() {
         for (name, url) in [
             ("lift.example", "https://lift.example:7443"),
             ("10.0.0.5", "https://10.0.0.5:7443"),

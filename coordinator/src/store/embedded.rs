@@ -38,7 +38,8 @@ use super::{Batch, Store, StoreError, leftovers};
 /// The key for the number of commits. Its first byte is not valid text, so no record has this key.
 const COMMITS: &[u8] = b"\xffcommits";
 
-/// This file exists until the store has been opened for the first time.
+/// The name of a marker file that exists until the store has been opened successfully for the first
+/// time.
 const UNFINISHED: &str = "unfinished";
 
 /// This file is locked by the process that has opened the store.
@@ -60,12 +61,13 @@ struct Sled {
     data: Data,
 }
 
-/// The data file, which sled keeps locked. This value is dropped after sled, and its `drop` waits
-/// until sled has released the lock.
+/// A handle to sled's data file, which sled keeps locked. This value is dropped after the sled
+/// database, and its `drop` waits until sled has released the lock.
 ///
-/// A thread of sled reports a finished write before it releases the file, so the lock can outlive
-/// the store. At that moment sled would not let the same process open the store again. No other
-/// process can take sled's lock in the meantime, because [`LOCK`] is still locked.
+/// The wait is necessary because sled's lock can outlive the store: a thread of sled reports a
+/// finished write before it releases the file. Until the lock is released, the same process could
+/// not open the store again. No other process can take sled's lock in the meantime, because
+/// [`LOCK`] is still locked.
 struct Data(File);
 
 impl Drop for Data {
@@ -254,8 +256,8 @@ pub(super) fn open_data(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
 }
 
-/// Locks the store's folder with Liftlock's own lock file. sled has a lock too, but only the text
-/// of sled's error would show that another process holds it.
+/// Locks the store's folder with Liftlock's own lock file. sled has a lock too. But if another
+/// process holds sled's lock, Liftlock could recognize this only by the text of sled's error.
 pub(super) fn lock(folder: &Path) -> Result<Flock<File>, StoreError> {
     let path = folder.join(LOCK);
     let file =
@@ -504,7 +506,7 @@ mod tests {
     }
 
     // Invariant: CRASH-6
-    /// A large batch is necessary if, for example, thousands of nodes must be rolled back.
+    /// Batches can be large, for example if thousands of nodes must be rolled back.
     #[test]
     fn interrupted_batch_of_any_size_is_written_completely_or_not_at_all() {
         let large = |round: u32| {

@@ -11,9 +11,9 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use super::StoreError;
 use super::embedded::{LOCK, lock, sync};
 
-/// A folder for another store beside the existing one. The existing store stays locked until this
-/// value is dropped, so no coordinator can open it. Dropping this value also removes the new
-/// folder, unless [`Exchange::finish`] has succeeded.
+/// The replacement of a store: a folder for the new store, beside the existing store. The existing
+/// store stays locked until this value is dropped, so no coordinator can open it. Dropping this
+/// value also removes the new folder, unless [`Exchange::finish`] has succeeded.
 pub struct Exchange {
     present: PathBuf,
     other: PathBuf,
@@ -41,7 +41,7 @@ impl Exchange {
         &self.other
     }
 
-    /// Whether there is no store to replace, because no coordinator has created one yet.
+    /// Returns whether there is no store to replace, because no coordinator has created one yet.
     pub fn replaces_nothing(&self) -> Result<bool, StoreError> {
         let failed = |source| StoreError::Io { path: self.present.clone(), what: "read", source };
         has_only_a_lock(&self.present).map_err(failed)
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn finished_exchange_puts_the_new_store_in_place_and_keeps_the_old_one() {
+    fn finished_store_exchange_installs_the_new_store_and_keeps_the_old_store() {
         let folder = tempfile::tempdir().unwrap();
         let (store, other) = (folder.path().join("store"), folder.path().join("other"));
         put(&store, "old");
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn unfinished_exchange_leaves_the_existing_store_unchanged() {
+    fn unfinished_store_exchange_leaves_the_existing_store_unchanged() {
         let folder = tempfile::tempdir().unwrap();
         let (store, other) = (folder.path().join("store"), folder.path().join("other"));
         put(&store, "old");
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn exchange_without_an_existing_store_leaves_only_the_new_one() {
+    fn store_exchange_creates_only_the_new_store_if_there_was_no_old_store() {
         let folder = tempfile::tempdir().unwrap();
         let store = folder.path().join("store");
         let exchange = Exchange::begin(&store, folder.path().join("other")).unwrap();

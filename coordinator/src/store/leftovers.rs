@@ -42,7 +42,7 @@ pub(super) fn remove_unfinished(folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether sled could read the file: it has content, and the checksum is correct.
+/// Returns whether sled could read the file: it has content, and the checksum is correct.
 fn is_whole(file: &[u8]) -> bool {
     let Some((rest, checksum)) = file.split_last_chunk::<CHECKSUM>() else { return false };
     let Some((content, _)) = rest.split_last_chunk::<LENGTH>() else { return false };

@@ -15,7 +15,7 @@ pub(crate) struct MemoryStore {
 #[derive(Debug, Default)]
 struct Inner {
     entries: BTreeMap<String, Vec<u8>>,
-    /// How many more commits succeed. `None` if there is no limit.
+    /// The number of further commits that will succeed. `None` if there is no limit.
     room: Option<usize>,
 }
 
@@ -25,7 +25,7 @@ impl MemoryStore {
         self.fill_up_after(0);
     }
 
-    /// The next `commits` commits succeed, and all later ones fail.
+    /// Lets the next `commits` commits succeed, and makes all later commits fail.
     pub(crate) fn fill_up_after(&self, commits: usize) {
         self.lock().room = Some(commits);
     }

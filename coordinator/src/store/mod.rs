@@ -60,13 +60,13 @@ impl Batch {
         self.writes.iter().map(|(key, value)| (key.as_str(), value.as_slice()))
     }
 
-    /// Whether the batch is empty.
+    /// Returns whether the batch is empty.
     pub fn is_empty(&self) -> bool {
         self.writes.is_empty()
     }
 }
 
-/// Why the store cannot be opened or written.
+/// The reason why the store cannot be opened or written.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// Another process has opened the store.
@@ -83,7 +83,8 @@ pub enum StoreError {
     Io {
         /// The file or folder that the system failed to read or write.
         path: PathBuf,
-        /// What could not be done: `opened`, `written`, …
+        /// The operation that failed, as a past participle for the error message: `opened`,
+        /// `written`, …
         what: &'static str,
         /// The error from the system.
         source: std::io::Error,
@@ -98,7 +99,7 @@ pub enum StoreError {
     Corrupt {
         /// The store's folder.
         path: PathBuf,
-        /// What is wrong with the data.
+        /// A description of the damage to the data.
         why: String,
     },
     /// A record cannot be parsed.
@@ -109,7 +110,7 @@ pub enum StoreError {
     Unreadable {
         /// The record's key.
         key: String,
-        /// What is wrong with the record.
+        /// A description of the error in the record.
         why: String,
     },
     /// A newer version of Liftlock has written the store.

@@ -36,9 +36,11 @@ const ASIDE: &[u8] = b"\xffset-aside/";
 /// A key in sled and its new value.
 pub(super) type Write = (Vec<u8>, Vec<u8>);
 
-/// Splits the records of a batch into writes for sled, one for each piece. Old pieces that a record
-/// no longer needs are emptied. `left_over` finds them: given a record's key and a piece number, it
-/// returns the keys of the non-empty pieces from that number on.
+/// Splits the records of a batch into pieces, and returns one write for each piece. If a record has
+/// become shorter, further writes empty its surplus pieces.
+///
+/// `left_over` finds the surplus pieces. It takes a record's key and a piece number, and returns
+/// the keys of the non-empty pieces from that number on.
 pub(super) fn of<E>(
     batch: &Batch,
     left_over: impl Fn(&str, usize) -> Result<Vec<Vec<u8>>, E>,
@@ -59,8 +61,8 @@ pub(super) fn piece_key(key: &str, number: usize) -> Vec<u8> {
     if number == 0 { key.into() } else { format!("{key}{MARK}{number:05}").into() }
 }
 
-/// The range of keys for the pieces of a record, from the piece with this number on. The number
-/// must not be 0.
+/// Returns the range of the keys of a record's pieces, starting with piece `number`. `number` must
+/// not be 0.
 pub(super) fn keys_from(key: &str, number: usize) -> Range<Vec<u8>> {
     piece_key(key, number)..format!("{key}\u{1}").into()
 }
@@ -81,9 +83,9 @@ pub(super) fn join(records: &mut BTreeMap<String, Vec<u8>>, key: String, piece: 
 }
 
 /// Splits writes into portions that are written one after the other. If there are several portions,
-/// all writes are first set aside under temporary keys. After a crash between two portions, the
-/// next start [applies](TO_TAKE_UP) them if all were set aside. So the store ends up with all of
-/// the writes or none.
+/// all writes are first stored under temporary keys. After a crash, the next start
+/// [applies](TO_TAKE_UP) these writes only if all of them were stored. So the store ends up with
+/// all of the writes or with none.
 pub(super) fn steps(writes: Vec<Write>) -> Vec<Vec<Write>> {
     let belongs = portions(writes);
     if belongs.len() == 1 {
@@ -116,8 +118,8 @@ pub(super) fn portions(writes: Vec<Write>) -> Vec<Vec<Write>> {
     full
 }
 
-/// Makes the write that stores how many writes of a large batch are set aside and must still be
-/// applied.
+/// Makes the write that stores the key [`TO_TAKE_UP`]. Its value `count` is the number of writes of
+/// a large batch that are stored under temporary keys and must still be applied.
 pub(super) fn to_take_up(count: usize) -> Write {
     (TO_TAKE_UP.to_vec(), u64::try_from(count).unwrap_or(u64::MAX).to_be_bytes().to_vec())
 }
@@ -127,13 +129,14 @@ fn set_aside(number: u64, (key, value): &Write) -> Write {
     (aside_key(number), [&length, key.as_slice(), value].concat())
 }
 
-/// The temporary key for the write with this number, while a large batch is set aside.
+/// The temporary key under which the write with this number is stored until its large batch is
+/// complete.
 pub(super) fn aside_key(number: u64) -> Vec<u8> {
     [ASIDE, format!("{number:08}").as_bytes()].concat()
 }
 
-/// Decodes a write of a large batch from the value under its temporary key. Returns `None` if the
-/// value is invalid.
+/// Decodes one write of a large batch. `value` is what was stored under the write's temporary key.
+/// Returns `None` if `value` is invalid.
 pub(super) fn taken_up(value: &[u8]) -> Option<Write> {
     let (length, rest) = value.split_first_chunk()?;
     let (key, value) = rest.split_at_checked(usize::try_from(u32::from_be_bytes(*length)).ok()?)?;

@@ -20,11 +20,11 @@ use crate::core::history::HistoryKind;
 
 pub(super) const GRANTED_KEY: &str = "granted";
 
-/// How many old records are kept.
+/// The limits for the old records that the store keeps.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Kept {
-    /// Keep the newest rollouts, as long as they upgrade at most this many nodes in total. The
-    /// newest rollout always stays, with its whole path.
+    /// The store keeps the newest rollouts that together upgrade at most this many nodes. It always
+    /// keeps the newest rollout and the other rollouts of the same path.
     pub(super) nodes: usize,
     /// Keep this many of the newest history records.
     pub(super) records: usize,
@@ -45,7 +45,7 @@ impl Default for Kept {
 pub(super) struct Granted(Vec<(u64, u64)>);
 
 impl Granted {
-    /// Whether the lease was granted and its records were removed.
+    /// Returns whether the lease was granted and its records were removed.
     pub(super) fn contains(&self, lease: FencingToken) -> bool {
         self.0.iter().any(|(first, last)| (*first..=*last).contains(&lease.0))
     }
@@ -60,7 +60,7 @@ impl Granted {
 }
 
 impl Saved {
-    /// Removes records that exceed the limits in `self.kept`, durably.
+    /// Removes the records that exceed the limits in `self.kept`. The removal is durable.
     pub(super) fn prune(&mut self, store: &dyn Store) -> Result<(), StoreError> {
         let first_kept = self.first_kept_rollout(self.kept.nodes);
         let too_many = self.history.len().saturating_sub(self.kept.records);
@@ -156,7 +156,7 @@ mod tests {
 
     // Invariant: SIZE-2
     #[test]
-    fn new_rollout_removes_the_oldest_records_above_the_limit() {
+    fn starting_a_rollout_removes_the_oldest_records_that_exceed_the_limits() {
         let store = Arc::new(MemoryStore::default());
         let mut saved = filled(&store, &[3, 3, 4, 2]);
         saved.kept = Kept { nodes: 9, records: 5 };

@@ -34,12 +34,14 @@ use crate::identity::subject::Subject;
 use crate::identity::token::TokenRecord;
 
 /// The version of the store's format. Increase it whenever older versions of Liftlock would misread
-/// a changed record. Format 1 kept the reasons for skipped workers in the main record of a rollout
-/// (its head). A dozen reasons made this record too large, so that the end of a lease could not be
-/// stored. In format 3 old records can be missing, because they are pruned.
+/// a changed record.
+///
+/// Format 1 stores the reasons why workers were skipped in the main record of a rollout. A dozen
+/// reasons make that record too large to store. In format 3, old records can be missing because
+/// they are pruned.
 pub const FORMAT: u32 = 3;
 
-/// How many nodes of a plan are written in one batch.
+/// The number of a plan's nodes that are written in one batch.
 const NODES_A_BATCH: usize = 64;
 
 const FORMAT_KEY: &str = "format";
@@ -64,7 +66,8 @@ pub struct Saved {
     warnings: BTreeSet<u64>,
     /// The numbers of granted leases whose records were removed.
     pub(super) granted: Granted,
-    /// How many old records stay when a new rollout starts. Only tests change this.
+    /// The limits for the old records that are kept when a new rollout starts. Only tests change
+    /// these limits.
     pub(super) kept: Kept,
     /// Join tokens by id.
     pub tokens: BTreeMap<String, TokenRecord>,
@@ -72,16 +75,16 @@ pub struct Saved {
     pub enrolled: BTreeMap<NodeName, Enrolled>,
     /// The subjects whose earlier certificates are revoked.
     pub revocations: BTreeMap<Subject, Revocation>,
-    /// The last document in the folder of `liftlock serve --plans` that has started a rollout, or
-    /// for which there was nothing to do.
+    /// The last document that the coordinator has handled in the folder of
+    /// `liftlock serve --plans`. This document has started a rollout or needed no upgrade.
     pub acted_on: Option<ActedOn>,
-    /// The `UpgradePlan` objects that have started a rollout, or for which there was nothing to do,
-    /// by uid.
+    /// The `UpgradePlan` objects that the coordinator has handled, by uid. Each of them has started
+    /// a rollout or needed no upgrade.
     pub objects: BTreeMap<String, ActedOnObject>,
 }
 
-/// A document in the folder of `liftlock serve --plans` that has started a rollout, or for which
-/// there was nothing to do.
+/// A document in the folder of `liftlock serve --plans` that the coordinator has handled: either
+/// the document has started a rollout, or it needed no upgrade.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ActedOn {
@@ -89,7 +92,8 @@ pub struct ActedOn {
     pub document: String,
 }
 
-/// An `UpgradePlan` object that has started a rollout, or for which there was nothing to do.
+/// An `UpgradePlan` object that the coordinator has handled: either the object has started a
+/// rollout, or it needed no upgrade.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ActedOnObject {
@@ -105,7 +109,7 @@ pub struct ActedOnObject {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Enrolled {
-    /// When the agent enrolled, in milliseconds since the Unix epoch.
+    /// The time at which the agent enrolled, in milliseconds since the Unix epoch.
     pub at_ms: u64,
     /// The version of the package liftlock-agent that the node's package manager is installing.
     /// `None` as soon as the agent has this version, or the installation has failed. Older
@@ -115,7 +119,7 @@ pub struct Enrolled {
 }
 
 impl Enrolled {
-    /// When the agent enrolled, in seconds since the Unix epoch.
+    /// The time at which the agent enrolled, in seconds since the Unix epoch.
     pub fn at_s(&self) -> i64 {
         i64::try_from(self.at_ms / 1000).unwrap_or(i64::MAX)
     }
@@ -138,7 +142,7 @@ struct Head {
     paused_after: Option<String>,
     #[serde(default, skip_serializing_if = "Conduct::is_default")]
     conduct: Conduct,
-    /// Why workers were skipped. Only stores of format 1 have the reasons here.
+    /// The reason why workers were skipped. Only stores of format 1 have the reasons here.
     #[serde(default, skip_serializing)]
     quarantined: BTreeMap<NodeName, String>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -151,7 +155,7 @@ struct Head {
 struct NodeRecord {
     #[serde(flatten)]
     state: NodeState,
-    /// Why the rollout has skipped the node; `None` if the node was not skipped.
+    /// The reason why the rollout has skipped the node; `None` if the node was not skipped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     quarantined: Option<String>,
     /// The files that kubeadm overwrites, as they were when the rollout started.
@@ -276,16 +280,17 @@ pub struct Change {
     pub tokens: BTreeMap<String, TokenRecord>,
     /// The new state of a node whose agent has a certificate.
     pub enrolled: Option<(NodeName, Enrolled)>,
-    /// A subject whose earlier certificates are revoked.
+    /// A new revocation, which covers all earlier certificates of one agent or user.
     pub revocation: Option<Revocation>,
-    /// An `UpgradePlan` document that must not start a rollout again.
+    /// An `UpgradePlan` document to record as handled, so that it starts no further rollout.
     pub acted_on: Option<ActedOn>,
-    /// An `UpgradePlan` object that must not start a rollout again, with its uid.
+    /// An `UpgradePlan` object to record as handled, so that it starts no further rollout. The text
+    /// is the object's uid.
     pub object: Option<(String, ActedOnObject)>,
 }
 
 impl Saved {
-    /// Makes a change durable and then applies it to `self`. After an error `self` is unchanged,
+    /// Stores a change durably, and then applies it to `self`. After an error, `self` is unchanged,
     /// except that old records may have been pruned.
     pub fn commit(&mut self, store: &dyn Store, change: Change) -> Result<(), StoreError> {
         let is_new = |number: &u64| !self.rollouts.contains_key(number);
@@ -319,8 +324,8 @@ impl Saved {
         self.warnings.iter().filter_map(|number| self.history.get(number))
     }
 
-    /// Whether the store shows that the lease was granted, by this coordinator or by an earlier
-    /// one.
+    /// Returns whether the store shows that the lease was granted, by this coordinator or by an
+    /// earlier one.
     pub fn granted(&self, lease: FencingToken) -> bool {
         self.granted.contains(lease)
             || self.history_of(lease).any(|record| record.kind == HistoryKind::LeaseGranted)
@@ -444,9 +449,9 @@ fn put_node(batch: &mut Batch, number: u64, rollout: &Rollout, index: usize) -> 
     batch.put(format!("{}/node/{index:05}", head_key(number)), &record)
 }
 
-/// Makes the batches that store the parts of a rollout that never change: the nodes of its plan and
-/// of the later stops. These records have no effect until the rollout's main record (its head) is
-/// stored.
+/// Makes the batches that store the parts of a rollout that never change: the nodes in its plan and
+/// in the plans of later stops. These records have no effect until the rollout's main record (its
+/// head) is stored.
 fn plan_batches(number: u64, rollout: &Rollout) -> Result<Vec<Batch>, StoreError> {
     let head = head_key(number);
     let mut batches = parts(&format!("{head}/plan"), &rollout.plan.nodes)?;
@@ -704,7 +709,7 @@ pub(super) mod tests {
     }
 
     impl Disk {
-        /// A new store with this rollout.
+        /// Creates a store that contains this rollout.
         fn with(rollout: &Rollout) -> Self {
             let folder = tempfile::tempdir().unwrap();
             let store = SledStore::open(folder.path()).unwrap();
@@ -718,7 +723,7 @@ pub(super) mod tests {
             self.saved.commit(&self.store, only(rollout)).unwrap();
         }
 
-        /// The rollout as the next process loads it.
+        /// Returns the rollout that a restarted coordinator would load from this store.
         fn loaded(self) -> Rollout {
             drop(self.store);
             let store = SledStore::open(self.folder.path()).unwrap();
@@ -742,7 +747,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn change_of_a_rollout_does_not_write_its_whole_path_again() {
+    fn storing_a_change_of_a_rollout_does_not_write_the_plans_of_its_path_again() {
         let first = rollout(300);
         let path = PathProgress::first(&vec![Plan::clone(&first.plan); 17]);
         let first = first.on(path);
@@ -760,7 +765,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn progress_of_a_node_writes_only_the_state_of_this_node() {
+    fn storing_the_progress_of_a_node_writes_only_the_record_of_that_node() {
         let store = Arc::new(MemoryStore::default());
         let mut saved = Saved::load(&store).unwrap();
         saved.commit(&store, only(&rollout(3))).unwrap();

@@ -1,8 +1,8 @@
-//! Counts the acknowledged commits in a file beside sled's data file.
+//! The witness: a file beside sled's data file that counts the acknowledged commits.
 //!
 //! If sled finds a damaged record, it treats the record as the end of its log and silently drops
 //! everything after it. The witness is written after each commit. So if a store has fewer commits
-//! than its witness counts, the store has lost some. Such a store is refused at every start.
+//! than the witness counts, the store has lost commits. Such a store is refused at every start.
 
 use std::fs::File;
 use std::io;
@@ -28,7 +28,8 @@ impl Witness {
         Ok(Self { file: open_data(path)? })
     }
 
-    /// The last number of commits that was stored; `None` if there is none.
+    /// Reads the newest commit count from the witness file. Returns `None` if the file has no
+    /// count.
     pub(super) fn read(&self) -> io::Result<Option<u64>> {
         if self.file.metadata()?.len() == 0 {
             return Ok(None);

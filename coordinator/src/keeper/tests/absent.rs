@@ -62,7 +62,7 @@ fn revoking_the_certificate_of_a_lost_node_ends_its_lease() {
 
 // Invariant: LEASE-5
 #[test]
-fn certificate_of_a_node_with_a_lease_is_revoked_only_with_the_option_fenced() {
+fn revoking_the_certificate_of_a_node_that_holds_a_lease_requires_the_fenced_option() {
     let (coordinator, mut agents) = running();
     let token = coordinator.enrolled("cp1");
     let refused = |coordinator: &Coordinator, heard: &str| {
@@ -92,7 +92,7 @@ fn certificate_of_a_node_with_a_lease_is_revoked_only_with_the_option_fenced() {
 
 // Invariant: LEASE-5
 #[test]
-fn rollout_halts_after_the_certificate_of_a_node_with_a_lease_was_revoked() {
+fn rollout_halts_if_a_nodes_certificate_is_revoked_while_the_node_holds_a_lease() {
     let policy = Policy { on_failure: OnFailure::RollBackCluster, ..Policy::default() };
     let (coordinator, mut agents) = prepared_with(Coordinator::new(), &policy, &Conduct::default());
     agents[0].ends(&coordinator, 1, "");
@@ -115,7 +115,7 @@ fn rollout_halts_after_the_certificate_of_a_node_with_a_lease_was_revoked() {
 
 // Invariant: BACK-4, CRASH-8
 #[test]
-fn rollback_can_be_aborted_only_if_its_next_node_is_lost() {
+fn rollback_can_be_aborted_only_if_the_node_that_it_waits_for_is_lost() {
     let (coordinator, mut agents) = prepared(Coordinator::with_clock(&Watch::at("2026-01-01T03:00:00Z")));
     agents[0].ends(&coordinator, 1, "");
     agents[1].ends(&coordinator, 2, "kubeadm failed");
@@ -153,7 +153,8 @@ fn status_says_how_to_enrol_a_node_again_after_its_certificate_was_revoked() {
     assert!(!coordinator.node("cp1").revoked);
 }
 
-/// The first agent reports that this Node was deleted, and the keeper checks which nodes have left.
+/// Makes the first agent report that the Node `gone` was deleted. Then lets the keeper check which
+/// nodes have left the cluster.
 fn delete(coordinator: &Coordinator, agents: &[Agent], gone: &str) {
     agents[0].reports(coordinator, |facts| {
         facts.cluster.as_mut().unwrap().nodes.retain(|node| node.name != gone);

@@ -43,7 +43,7 @@ fn start_upgrade(coordinator: &Coordinator, node: &str) -> Result<()> {
 }
 
 #[test]
-fn no_agent_is_upgraded_until_the_previous_one_has_reconnected_or_is_revoked() {
+fn agent_upgrade_is_refused_until_the_previously_upgraded_agent_has_reconnected_or_is_revoked() {
     let coordinator = Coordinator::new();
     let token = coordinator.enrolled("cp1");
     let cp1 = coordinator.connect("cp1");

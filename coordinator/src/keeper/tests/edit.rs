@@ -14,7 +14,7 @@ const SATURDAYS: &str = "  windows: [{days: [sat], from: \"22:00\", to: \"04:00\
 
 // Invariant: HOLD-6
 #[test]
-fn edited_windows_apply_at_once_and_survive_a_restart() {
+fn edited_maintenance_windows_apply_at_once_and_survive_a_restart() {
     let (coordinator, mut agents) = running();
     drop(agents[0].received());
     let plan = coordinator.rollout().plan;

@@ -24,7 +24,8 @@ fn description() -> v1::WorkloadDescription {
     }
 }
 
-/// Asks for the workloads, and then runs `meanwhile`, in which agents can answer.
+/// Asks the keeper for the cluster's workloads. Then runs `meanwhile`, in which the test can make
+/// agents answer.
 async fn asked(coordinator: &Coordinator, meanwhile: impl Future<Output = ()>) -> Result<Workloads, String> {
     // The question must be sent before `meanwhile` looks for it.
     tokio::join!(biased; coordinator.keeper.workloads(), meanwhile).0

@@ -1,4 +1,4 @@
-//! Tests of windows and alerts, which block the next node for some time.
+//! Tests of maintenance windows and alerts, which can delay the upgrade of the next node.
 
 use super::*;
 use crate::core::rollout::alerts::{Alert, AlertFilter};
@@ -28,7 +28,7 @@ pub(super) fn in_windows(time: &str) -> (Coordinator, Vec<Agent>) {
 
 // Invariant: HOLD-4
 #[test]
-fn node_upgrades_start_only_while_a_window_is_open() {
+fn node_upgrades_start_only_while_a_maintenance_window_is_open() {
     let (coordinator, mut agents) = in_windows("2026-11-28T12:00:00Z");
     coordinator.keeper.look_again();
     assert_eq!(agents[0].grants(), []);
@@ -49,7 +49,7 @@ fn node_upgrades_start_only_while_a_window_is_open() {
 
 // Invariant: HOLD-4
 #[test]
-fn lease_that_is_active_when_a_window_closes_can_finish() {
+fn running_lease_can_finish_after_the_maintenance_window_has_closed() {
     let (coordinator, mut agents) = in_windows("2026-11-28T21:00:00Z");
     assert_eq!(agents[0].grants().len(), 1);
     // Without earlier leases, the keeper assumes 40 min for a control plane.
@@ -64,7 +64,7 @@ fn lease_that_is_active_when_a_window_closes_can_finish() {
 
 // Invariant: HOLD-4
 #[test]
-fn windows_do_not_block_retries_and_rollbacks() {
+fn maintenance_windows_do_not_block_retries_and_rollbacks() {
     let (coordinator, mut agents) = in_windows("2026-11-28T21:00:00Z");
     coordinator.clock.set("2026-11-29T12:00:00Z");
     agents[0].ends(&coordinator, 1, "kubeadm failed");
@@ -79,7 +79,7 @@ fn windows_do_not_block_retries_and_rollbacks() {
 }
 
 #[test]
-fn plan_that_fits_into_no_window_does_not_start() {
+fn plan_does_not_start_if_it_fits_into_no_maintenance_window() {
     let coordinator = Coordinator::with_clock(&Watch::at("2026-11-28T12:00:00Z"));
     let _agents = coordinator.connect_all();
     let mut conduct = saturday_nights();
@@ -93,7 +93,7 @@ fn plan_that_fits_into_no_window_does_not_start() {
 
 // Invariant: HOLD-4
 #[test]
-fn gates_are_checked_again_when_a_window_opens() {
+fn gates_are_checked_again_when_a_maintenance_window_opens() {
     let (coordinator, mut agents) = in_windows("2026-11-28T12:00:00Z");
     let coordinator = coordinator.with(Keeper::asking_between_nodes);
     coordinator.keeper.look_again();
@@ -146,7 +146,7 @@ fn no_node_upgrade_starts_while_an_alert_fires_or_alerts_are_unknown() {
 
 // Invariant: HOLD-5
 #[test]
-fn ignored_and_accepted_alerts_block_nothing() {
+fn alert_does_not_block_a_rollout_if_the_alert_is_ignored_or_the_gate_is_accepted() {
     let ignore = vec!["NodeNotReady".to_owned()];
     let alerts = AlertFilter { ignore, ..AlertFilter::default() };
     let ignoring = Conduct { alerts, ..Conduct::default() };

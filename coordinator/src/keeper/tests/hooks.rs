@@ -38,7 +38,7 @@ fn ready(hooks: Hooks) -> (Coordinator, Vec<Agent>) {
 }
 
 #[test]
-fn next_lease_waits_for_hooks_after_the_previous_node_and_before_the_next_node() {
+fn next_lease_waits_until_the_previous_nodes_hooks_and_the_next_nodes_hooks_have_run() {
     let (coordinator, mut agents) = ready(before_and_after());
     assert_eq!(agents[0].grants(), []);
     assert_eq!(coordinator.reason(), "waits for the hook before before cp1");
@@ -103,7 +103,7 @@ fn start_of_a_hook_is_stored_before_the_call() {
 }
 
 #[test]
-fn paused_rollout_calls_the_after_node_hook_but_not_the_before_node_hook_of_the_next_node() {
+fn paused_rollout_calls_the_hook_for_the_finished_node_but_not_the_hook_for_the_next_node() {
     let (coordinator, agents) = ready(before_and_after());
     coordinator.calls("the hook before before cp1", None);
     coordinator.order(&Order::Pause);

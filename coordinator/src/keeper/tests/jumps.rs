@@ -56,7 +56,7 @@ fn soak_time_continues_while_the_coordinator_is_down() {
 
 // Invariant: WORKER-4
 #[test]
-fn old_answer_of_prometheus_expires_even_if_the_clock_was_set_back() {
+fn cached_answer_from_prometheus_expires_even_if_the_clock_was_set_back() {
     let (coordinator, _agents) = alarmed(&Conduct::default(), &Policy::default());
     coordinator.keeper.alerts_are(Ok(vec![alert("A")]));
     coordinator.clock.set("2026-11-28T11:00:00Z");
@@ -84,7 +84,7 @@ fn maintenance_windows_follow_the_system_clock_after_it_was_changed() {
 
 // Invariant: WORKER-4
 #[test]
-fn lease_can_outlast_its_maintenance_window_but_no_new_lease_is_granted() {
+fn running_lease_continues_after_its_maintenance_window_has_closed_but_no_new_lease_is_granted() {
     let (coordinator, mut agents) = in_windows("2026-11-28T21:00:00Z");
     assert_eq!(agents[0].grants().len(), 1);
     coordinator.clock.set("2026-11-29T12:00:00Z");

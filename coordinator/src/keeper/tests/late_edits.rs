@@ -62,7 +62,7 @@ fn node_waits_until_a_changed_setting_is_undone_even_after_a_restart() {
 
 // Invariant: HOLD-7
 #[test]
-fn lease_of_a_worker_waits_for_a_report_about_the_files_that_kubeadm_overwrites() {
+fn worker_gets_no_lease_until_it_has_reported_the_files_that_kubeadm_overwrites() {
     let (coordinator, mut agents) = reporting();
     for token in 1..=3 {
         report_file(&coordinator, &agents, &[]);
@@ -81,7 +81,7 @@ fn lease_of_a_worker_waits_for_a_report_about_the_files_that_kubeadm_overwrites(
 
 // Invariant: HOLD-7
 #[test]
-fn worker_that_does_not_report_its_files_within_a_minute_gets_a_lease_with_its_earlier_files() {
+fn worker_gets_a_lease_based_on_its_earlier_files_if_it_sends_no_new_report_within_a_minute() {
     let (coordinator, mut agents) = reporting();
     for token in 1..=3 {
         report_file(&coordinator, &agents, &[]);
@@ -173,7 +173,7 @@ fn worker_with_an_unreadable_file_is_asked_again_until_the_file_is_repaired() {
 
 // Invariant: HOLD-7
 #[test]
-fn restarted_coordinator_still_knows_the_files_that_a_node_had_before_its_lease() {
+fn restarted_coordinator_sends_a_lease_again_with_the_same_information_about_the_nodes_files() {
     let (coordinator, mut agents) = reporting();
     report_file(&coordinator, &agents, &[]);
     let grants = agents[0].grants();

@@ -11,7 +11,8 @@ impl Agent {
     }
 
     /// Answers the last order to update the taint. An empty `failure` means success. Returns the
-    /// nodes in the order, and how long the agent must wait before it updates the taint.
+    /// nodes that the order names, and the time that the agent must wait before it updates the
+    /// taint.
     fn marked(&mut self, coordinator: &Coordinator, failure: &str) -> (Vec<String>, u32) {
         let order = self.marks().pop().expect("it got no order");
         let answer =

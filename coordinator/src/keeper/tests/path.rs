@@ -13,11 +13,11 @@ const WAY: usize = STOPS.len() - 1;
 pub(super) struct Journey {
     pub(super) coordinator: Coordinator,
     agents: BTreeMap<&'static str, Agent>,
-    /// How many times each node was upgraded.
+    /// The number of times that each node was upgraded.
     raised: BTreeMap<&'static str, usize>,
     /// The last lease of each node, until the coordinator acknowledges its end.
     held: BTreeMap<&'static str, v1::HeldLease>,
-    /// Every lease in the order of arrival.
+    /// All leases that the agents have received, oldest first.
     pub(super) leases: Vec<(u64, &'static str)>,
     /// Nodes that send no facts.
     mute: Vec<&'static str>,
@@ -43,8 +43,8 @@ impl Journey {
         journey
     }
 
-    /// Starts a path that has reached its first stop. It waits for new facts from cp2, which sends
-    /// none.
+    /// Starts a path and runs it to its first stop. There the path waits for new facts from cp2,
+    /// which sends none.
     fn waiting() -> Self {
         let mut journey = Self::new();
         journey.coordinator.apply();
@@ -87,7 +87,7 @@ impl Journey {
         }
     }
 
-    /// From now on every agent sends facts.
+    /// Makes every agent answer requests for facts from now on.
     fn all_speak(&mut self) {
         self.mute.clear();
         for node in NODES {
@@ -144,7 +144,7 @@ impl Journey {
         }
     }
 
-    /// Lets time pass while the keeper makes `looks` regular checks.
+    /// Advances the time while the keeper runs its periodic check `looks` times.
     pub(super) fn time_passes(&mut self, looks: usize) {
         for _ in 0..looks {
             self.coordinator.keeper.look_again();
@@ -171,9 +171,9 @@ impl Journey {
     }
 }
 
-/// After this many regular checks, the keeper stops waiting for the next stop and halts the path.
-/// Enough time passes during these checks, because the test's clock advances by a second whenever
-/// it is read.
+/// The number of periodic checks after which the keeper stops waiting for the next stop and halts
+/// the path. Enough time passes during these checks, because the test's clock advances by a second
+/// whenever it is read.
 pub(super) const TOO_LONG: usize = 400;
 
 #[test]

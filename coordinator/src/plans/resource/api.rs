@@ -26,24 +26,25 @@ use super::event::NAMESPACE;
 use super::kubeconfig::{Credential, Kubeconfig, KubeconfigError};
 use crate::https::{self, HttpsClient, HttpsError};
 
-/// How long the coordinator tries to open a connection to the API server.
+/// The time for which the coordinator tries to open a connection to the API server.
 const CONNECT: Duration = Duration::from_secs(5);
 
 /// The time limit for a request.
 const REQUEST: Duration = Duration::from_secs(15);
 
-/// The longest pause that the coordinator makes if the API server asks it to wait. During a pause
-/// the coordinator does not notice changes of the objects.
+/// The longest time that the coordinator waits if the API server asks it to send no requests for a
+/// while. During this time, the coordinator does not notice changes of the `UpgradePlan` objects.
 const LEFT_ALONE: Duration = Duration::from_mins(1);
 
 /// The maximum size of an answer from the API server, in bytes. This is plenty: even in a large
 /// cluster, the status of an object has only a few thousand bytes.
 const MAX_BYTES: usize = 16 * 1024 * 1024;
 
-/// How many Nodes the API server sends at a time. A Node has up to 50 KB, mostly names of images.
+/// The number of Nodes that the API server sends in one page. A Node object has up to 50 KB, mostly
+/// names of images.
 const NODES: usize = 100;
 
-/// Why a request has failed.
+/// The reason why a request has failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ApiError {
     #[error(transparent)]
@@ -54,7 +55,7 @@ pub(super) enum ApiError {
     Refused {
         code: u16,
         message: String,
-        /// How long the API server asks to wait before the next request.
+        /// The time that the API server has told the coordinator to wait before the next request.
         retry_after: Option<Duration>,
     },
     /// There was no answer, or an incomplete one.
@@ -63,9 +64,9 @@ pub(super) enum ApiError {
 }
 
 impl ApiError {
-    /// Whether the error may be temporary, so that a later request can succeed without anybody's
-    /// help. For example, an API server does not answer, or is not ready, while it is being
-    /// upgraded.
+    /// Returns whether the error may be temporary, so that a later request can succeed without
+    /// anybody's help. For example, an API server does not answer, or is not ready, while it is
+    /// being upgraded.
     pub(super) fn may_pass(&self) -> bool {
         match self {
             Self::Kubeconfig(_) | Self::Key { .. } => false,
@@ -74,8 +75,8 @@ impl ApiError {
         }
     }
 
-    /// How long the API server asks to wait before the next request, because it is overloaded or
-    /// not ready.
+    /// Returns the time that the API server has told the coordinator to wait before the next
+    /// request. A server asks for this if it is overloaded or not ready.
     pub(super) fn retry_after(&self) -> Option<Duration> {
         match self {
             Self::Refused { retry_after, .. } => *retry_after,
@@ -83,8 +84,8 @@ impl ApiError {
         }
     }
 
-    /// Whether the request failed because the object was changed or deleted. The coordinator will
-    /// see this change when it next lists the objects.
+    /// Returns whether the request failed because the object was changed or deleted. The
+    /// coordinator will see this change when it next lists the objects.
     pub(super) fn is_of_another_object(&self) -> bool {
         matches!(self, Self::Refused { code, .. } if *code == StatusCode::CONFLICT || *code == StatusCode::NOT_FOUND)
     }

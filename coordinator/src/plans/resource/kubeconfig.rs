@@ -14,7 +14,7 @@ use serde_saphyr::Error;
 
 use crate::identity::files::{self, FileError};
 
-/// Why the kubeconfig cannot be used.
+/// The reason why the kubeconfig cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum KubeconfigError {
     #[error(transparent)]

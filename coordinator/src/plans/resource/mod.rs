@@ -45,13 +45,13 @@ pub(crate) use nodes::nodes;
 use object::Object;
 use status::{Acceptance, Status};
 
-/// How long the API server may be unavailable before operators see a message. An upgrade of an API
-/// server takes less time.
+/// Operators see a message only after the API server has been unavailable for this long. The
+/// upgrade of an API server takes less time.
 const PATIENCE: Duration = Duration::from_mins(2);
 
-/// How long the coordinator waits before it writes a status again, if the API server has refused
-/// the status or another program has changed it. Without this pause, two coordinators that follow
-/// the same objects would overwrite each other's status all the time.
+/// The time that the coordinator waits before it writes a status again. It waits if the API server
+/// has refused the status, or if another program has changed the status. Without this pause, two
+/// coordinators that watch the same objects would overwrite each other's status all the time.
 const WRITE_AGAIN: Duration = Duration::from_mins(1);
 
 /// Follows the `UpgradePlan` objects of a cluster.
@@ -61,10 +61,10 @@ pub struct ResourceFollower {
     kubeconfig: PathBuf,
     /// The API client. `None` before the first request and after a failure.
     api: Option<Api>,
-    /// When the API server stopped answering; `None` while it answers.
+    /// The time at which the API server stopped answering; `None` while it answers.
     away: Option<Instant>,
-    /// The time at which the API server refused to write a status, and the message that operators
-    /// see until the coordinator tries again.
+    /// The time at which the API server refused to write a status, and a message about the refusal.
+    /// Operators see this message until the coordinator tries again.
     unwritten: Option<(Instant, String)>,
     /// The last status that was written to each object, and when, by uid.
     written: BTreeMap<String, (Status, Instant)>,
@@ -157,9 +157,9 @@ impl ResourceFollower {
         Ok(listed)
     }
 
-    /// Returns the messages for operators after the objects could not be listed. If the error may
-    /// be temporary, it is reported only after [`PATIENCE`]. Until then the previous messages are
-    /// returned.
+    /// Returns the messages for operators after a failed attempt to list the `UpgradePlan` objects.
+    /// An error that may be temporary is reported only after [`PATIENCE`]. Until then, this
+    /// function returns the previous messages.
     fn unlisted(&mut self, error: &ApiError) -> Vec<String> {
         let since = *self.away.get_or_insert_with(Instant::now);
         if error.may_pass() && since.elapsed() < PATIENCE {
@@ -210,8 +210,8 @@ impl ResourceFollower {
         }
     }
 
-    /// What the coordinator has done with this version of an object. `None` if it has not handled
-    /// this version yet.
+    /// Returns what the coordinator has done with the `UpgradePlan` object when its content had
+    /// this hash. `None` if the coordinator has not handled this content yet.
     fn acted_on(&self, followed: &Followed, hash: &str) -> Option<Acceptance> {
         let Followed::Object { uid, .. } = followed else { return None };
         self.keeper.acted_on(followed).filter(|acted_on| acted_on == hash)?;
@@ -223,7 +223,8 @@ impl ResourceFollower {
         })
     }
 
-    /// Writes an object's status if it has changed. Returns a message for operators.
+    /// Writes an object's status if the status has changed. Returns a message for operators if
+    /// there is a problem.
     async fn write_status(&mut self, object: &Object, acceptance: &Acceptance) -> Option<String> {
         if self.unwritten.is_some() || self.is_left_alone() {
             return None;
@@ -274,7 +275,7 @@ impl ResourceFollower {
         None
     }
 
-    /// Stores the end of the pause that the API server has asked for, if it has asked for one.
+    /// If the API server's error asks for a pause in requests, remembers when this pause ends.
     fn leave_alone(&mut self, error: &ApiError) {
         self.left_alone_until = error.retry_after().map(|wanted| Instant::now() + wanted);
     }
@@ -284,8 +285,8 @@ impl ResourceFollower {
     }
 }
 
-/// Converts the reason why an object's upgrade did not start to [`Acceptance::Refused`]. `None` if
-/// the reason is not a closed gate.
+/// Converts `why`, the reason why an object's upgrade did not start, to [`Acceptance::Refused`].
+/// Returns `None` if the reason is not a closed gate.
 fn refused(why: &NotBegun) -> Option<Acceptance> {
     let NotBegun::Refused(refusals) = why else { return None };
     let rule = refusals.first()?.rule.to_owned();

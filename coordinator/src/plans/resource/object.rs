@@ -21,7 +21,7 @@ pub(super) struct Object {
     pub(super) generation: i64,
     /// The creation time, RFC 3339. The upgrade of an older object starts first.
     pub(super) created: String,
-    /// Whether the object was deleted and only waits for its finalizers.
+    /// True if the object was deleted and only waits for its finalizers.
     pub(super) is_deleted: bool,
     /// The document and its hash, or why it cannot be parsed.
     pub(super) document: Result<(UpgradePlan, String), String>,

@@ -126,7 +126,7 @@ enum Is {
     Unknown,
 }
 
-/// What the coordinator did with an object.
+/// The result of the coordinator's attempt to start the upgrade of an `UpgradePlan` object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Acceptance {
     /// The coordinator has started the object's upgrade.
@@ -136,11 +136,11 @@ pub(super) enum Acceptance {
     /// The object's status says that its upgrade was started, but this coordinator's store has no
     /// record of it.
     BegunElsewhere,
-    /// The upgrade was not tried yet.
+    /// The object's upgrade cannot start yet. The text says why.
     Waiting(String),
     /// The document cannot be parsed, or gates refuse the upgrade.
     Refused {
-        /// The first gate that refuses the upgrade, such as `api-outage`.
+        /// The name of the first gate that prevents the upgrade, such as `api-outage`.
         rule: String,
         /// All reasons for the refusal.
         why: String,
@@ -161,7 +161,7 @@ pub(super) struct News<'a> {
     pub(super) reason: &'a str,
     /// A description of the change, for people.
     pub(super) message: &'a str,
-    /// Whether the upgrade needs an operator to continue.
+    /// True if the upgrade needs an operator to continue.
     pub(super) is_warning: bool,
 }
 
@@ -169,7 +169,8 @@ pub(super) struct News<'a> {
 type Verdict = (Is, String, String);
 
 impl Before {
-    /// Reads the valid parts of a status. Other programs or other versions may have written it.
+    /// Reads an object's status, and ignores its invalid parts. Another program or another version
+    /// of Liftlock may have written the status.
     pub(super) fn read(status: Option<&Value>) -> Self {
         let field = |name: &str| status.and_then(|status| status.get(name));
         let conditions = field("conditions").and_then(Value::as_array).into_iter().flatten();
@@ -183,8 +184,8 @@ impl Before {
         self.conditions.iter().find(|condition| condition.kind == kind)
     }
 
-    /// Whether the status says that a coordinator has accepted this generation of the object's
-    /// spec.
+    /// Returns whether the status says that a coordinator has accepted this generation of the
+    /// object's spec.
     pub(super) fn accepted(&self, generation: i64) -> bool {
         self.observed_generation == generation
             && self.condition(Kind::Accepted).is_some_and(|accepted| {
@@ -192,14 +193,14 @@ impl Before {
             })
     }
 
-    /// Whether the status shows the result of the upgrade.
+    /// Returns whether the status shows the result of the upgrade.
     pub(super) fn ended(&self) -> bool {
         self.condition(Kind::Succeeded).is_some_and(|succeeded| succeeded.status != Is::Unknown)
     }
 }
 
 impl Status {
-    /// What has changed since the previous status, if anything.
+    /// Returns the change since the object's previous status. `None` if its state has not changed.
     pub(super) fn news(&self, before: &Before) -> Option<News<'_>> {
         let condition = |kind| self.conditions.iter().find(|condition| condition.kind == kind);
         let Condition { reason, message, .. } = condition(Kind::Ready)?;
@@ -208,7 +209,7 @@ impl Status {
         (!known).then_some(News { reason, message, is_warning })
     }
 
-    /// Whether both statuses are the same, except for the times of the conditions.
+    /// Returns whether both statuses are the same, except for the times of the conditions.
     pub(super) fn says_the_same(&self, other: &Self) -> bool {
         let timeless = |status: &Self| {
             let mut status = status.clone();
@@ -218,7 +219,8 @@ impl Status {
         timeless(self) == timeless(other)
     }
 
-    /// The status for an object of this generation and its rollout.
+    /// Makes the status of an `UpgradePlan` object from the object's rollout. `generation` is the
+    /// object's generation.
     pub(super) fn of(
         acceptance: &Acceptance,
         rollout: Option<&v1::Rollout>,
@@ -354,8 +356,8 @@ fn progressing(phase: Phase, rollout: Option<&v1::Rollout>) -> Verdict {
     (goes_on, word(phase), message)
 }
 
-/// The progress for people: `stop 1 of 2, v1.20.2: w1 at step 4 of 12, drain; 1 of 3 nodes are
-/// upgraded`.
+/// Describes the progress of a rollout for people, such as
+/// `stop 1 of 2, v1.20.2: w1 at step 4 of 12, drain; 1 of 3 nodes are upgraded`.
 fn progress(rollout: &v1::Rollout) -> String {
     let Nodes { total, raised, .. } = Nodes::of(rollout);
     let version = rollout.plan.as_ref().map(|plan| plan.to_version.as_str()).unwrap_or_default();
@@ -413,10 +415,10 @@ fn degraded(phase: Phase, rollout: Option<&v1::Rollout>) -> Verdict {
     }
 }
 
-/// The condition that `kubectl wait --for=condition=Ready`, Flux and other tools with kstatus use.
-/// Without the conditions `Ready`, `Reconciling` and `Stalled`, these tools would treat an object
-/// as complete as soon as its generation was observed
-/// (<https://github.com/kubernetes-sigs/cli-utils/blob/master/pkg/kstatus/README.md>).
+/// Makes the condition `Ready`. `kubectl wait --for=condition=Ready` reads it, and so do Flux and
+/// other tools that use kstatus. These tools need the conditions `Ready`, `Reconciling` and
+/// `Stalled`. Without them, the tools would treat an object as complete as soon as its generation
+/// was observed (<https://github.com/kubernetes-sigs/cli-utils/blob/master/pkg/kstatus/README.md>).
 fn ready(acceptance: &Acceptance, phase: Phase, rollout: Option<&v1::Rollout>) -> Verdict {
     let (fulfilled, reason, message) = succeeded(acceptance, phase);
     if fulfilled == Is::True {

@@ -29,7 +29,8 @@ const SAME: [&str; 11] = [
     "type",
 ];
 
-/// The formats in our schemas that API servers know.
+/// The values of the keyword `format` that occur in Liftlock's schemas and that API servers
+/// support.
 const FORMATS: [&str; 3] = ["date-time", "int32", "int64"];
 
 /// The keyword with which an API server keeps unknown fields:
@@ -96,9 +97,9 @@ pub(super) fn structural(schema: &Value) -> Value {
     Value::Object(node)
 }
 
-/// Converts `oneOf` and `anyOf`. A structural schema can express three kinds of alternatives in
-/// another way: several fixed texts; a whole number or a text; a value or null. For all other
-/// alternatives, the result allows every value.
+/// Converts `oneOf` and `anyOf` for a structural schema. Three kinds of alternatives have an
+/// equivalent: a choice of fixed strings, an integer or a string, and a value or null. For all
+/// other alternatives, the result allows every value.
 fn either(ways: &[Value]) -> Map<String, Value> {
     let of_type = |way: &Value, kind: &str| way.get("type").is_some_and(|found| found == kind);
     let constants: Vec<Value> = ways.iter().flat_map(texts).collect();

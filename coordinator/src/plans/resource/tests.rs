@@ -355,7 +355,7 @@ async fn no_upgrade_starts_for_an_object_that_is_being_deleted() {
 }
 
 #[test]
-fn new_spec_does_not_count_as_successful_while_an_earlier_spec_is_rolled_out() {
+fn new_spec_is_not_reported_as_succeeded_while_the_rollout_of_an_earlier_spec_is_running() {
     let waiting = Acceptance::Waiting("the rollout of plan p-0123456789ab has not ended yet".to_owned());
     let status = status(&waiting, Some(&rollout(v1::RolloutPhase::Running, "")), &Before::default(), NOW_MS);
     assert_eq!(

@@ -23,7 +23,7 @@ async fn request_to_prometheus_keeps_the_path_of_the_configured_url() {
 }
 
 #[tokio::test]
-async fn error_describes_the_invalid_answer_of_prometheus() {
+async fn error_says_what_is_wrong_with_the_answer_from_prometheus() {
     for (status, body, why) in [
         ("503 Service Unavailable", "", "the server answered 503"),
         ("302 Found", "", "the server answered 302"),

@@ -94,7 +94,7 @@ async fn hook_command_that_exceeds_its_time_limit_is_killed_with_its_child_proce
 }
 
 #[tokio::test]
-async fn output_of_a_hook_is_reported_even_if_a_child_process_keeps_it_open() {
+async fn output_of_a_hook_is_reported_even_if_a_child_process_keeps_the_output_stream_open() {
     let folder = tempfile::tempdir().unwrap();
     let hooks = program(folder.path(), "echo why; sleep 600 & echo $! > $0.left; exit 7");
     let failed = hooks.call(&before_w1(by_name())).await;
@@ -106,7 +106,7 @@ async fn output_of_a_hook_is_reported_even_if_a_child_process_keeps_it_open() {
 // Invariant: HOOK-3
 #[tokio::test]
 #[expect(clippy::disallowed_methods, reason = "the test starts the command of an earlier coordinator")]
-async fn leftover_processes_of_a_hook_are_killed_before_it_is_called_again() {
+async fn leftover_processes_of_a_hook_are_killed_before_the_hook_is_called_again() {
     let folder = tempfile::tempdir().unwrap();
     let id = folder.path().display().to_string();
     let left = |id: &str| {

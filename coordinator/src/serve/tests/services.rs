@@ -368,8 +368,8 @@ async fn lease_survives_a_restart_of_the_coordinator() {
     assert_eq!(granted(&mut agent).await, grant);
 }
 
-/// Returns the next message to cp1's agent that is not `MarkNodes`. Confirms each `MarkNodes`,
-/// because a lease waits for the confirmation.
+/// Returns the next message to cp1's agent, but skips `MarkNodes` messages. Confirms each skipped
+/// message, because the coordinator grants no lease before this confirmation.
 async fn heard(agent: &mut Agent) -> Told {
     loop {
         match agent.hear().await {
@@ -382,9 +382,9 @@ async fn heard(agent: &mut Agent) -> Told {
     }
 }
 
-/// Waits for the result of an operator's call. In the meantime the agent answers requests for
-/// facts, and fails to answer questions about workloads. All other messages to the agent are
-/// returned too.
+/// Waits for the result of an operator's call. In the meantime, the agent answers requests for
+/// facts, and replies with a failure to questions about workloads. Returns the result, and all
+/// other messages that the agent has received.
 async fn answered<T>(agent: &mut Agent, call: impl Future<Output = T>) -> (T, Vec<Told>) {
     let mut call = pin!(call);
     let mut rest = Vec::new();

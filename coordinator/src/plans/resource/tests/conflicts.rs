@@ -29,7 +29,7 @@ fn accepted(server: &ApiServer) -> Value {
 
 // Invariant: PLAN-7
 #[tokio::test]
-async fn status_is_written_again_after_a_conflict_and_the_changes_of_other_clients_are_kept() {
+async fn status_is_written_again_after_a_conflict_without_losing_the_changes_of_other_clients() {
     let server = ApiServer::start(vec![autumn()]).await;
     server.state().faults.push_back(("PUT", refusal("409 Conflict", "", "the object has been modified")));
     let mut follower = follower(&server);
@@ -97,7 +97,7 @@ async fn outdated_list_of_objects_does_not_cause_repeated_writes() {
 
 // Invariant: PLAN-7
 #[tokio::test]
-async fn status_from_another_active_coordinator_is_not_overwritten() {
+async fn status_that_another_active_coordinator_writes_is_overwritten_only_once() {
     let server = ApiServer::start(vec![autumn()]).await;
     server.state().write("autumn", |object| object["status"] = running());
     let mut stale = follower(&server);
@@ -122,7 +122,7 @@ async fn status_from_another_active_coordinator_is_not_overwritten() {
 
 // Invariant: PLAN-7
 #[tokio::test]
-async fn status_that_others_keep_changing_is_restored_once_a_minute() {
+async fn status_that_other_programs_keep_changing_is_written_again_once_a_minute() {
     let server = ApiServer::start(vec![autumn()]).await;
     let mut follower = follower(&server);
     follower.look().await;

@@ -1,5 +1,5 @@
-//! Tests that each change of an object's state creates one event, and that nothing depends on
-//! events.
+//! Tests that each change of an object's state creates one Kubernetes event, and that the
+//! coordinator continues if it cannot create an event.
 
 use super::api_server::{ApiServer, refusal};
 use super::conflicts::{autumn, follower};
@@ -33,7 +33,7 @@ async fn each_change_of_an_objects_state_creates_one_event() {
 
 // Invariant: PLAN-5
 #[tokio::test]
-async fn event_that_cannot_be_created_is_not_reported_or_tried_again() {
+async fn failure_to_create_an_event_is_not_reported_and_the_request_is_not_repeated() {
     let server = ApiServer::start(vec![autumn()]).await;
     server.state().faults.push_back(("POST", refusal("403 Forbidden", "", "events is forbidden")));
     let mut follower = follower(&server);
@@ -45,7 +45,7 @@ async fn event_that_cannot_be_created_is_not_reported_or_tried_again() {
 }
 
 #[test]
-fn event_has_a_limited_length_and_warns_if_an_operator_is_needed() {
+fn kubernetes_event_has_a_limited_length_and_is_a_warning_if_an_operator_must_act() {
     let known = |phase, before: &Before| {
         let status = Status::of(&Acceptance::Begun, Some(&rollout(phase, "w1: drain")), 3, before, NOW_MS);
         let told = status.news(before).map(|news| (news.reason.to_owned(), news.is_warning));
