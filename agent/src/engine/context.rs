@@ -1,4 +1,4 @@
-//! What the engine passes to a step: the host, the lease, and a reporter.
+//! The data that the engine passes to a step: the host, the lease, and a reporter.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -33,7 +33,7 @@ pub trait Reporter: Send + Sync {
     fn spent(&self, on: TimeSpent, during: Range<Duration>);
 }
 
-/// What a lease spends its time on.
+/// The kinds of work whose duration the engine measures during a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TimeSpent {
     /// A child process: kubeadm, the package manager or systemctl.
@@ -50,7 +50,7 @@ pub enum TimeSpent {
 /// half changed by then.
 pub type Captured = BTreeMap<String, PreState>;
 
-/// What the engine passes to a step.
+/// The data that the engine passes to a step, such as the host and the lease.
 #[derive(Clone)]
 pub struct Context {
     /// The machine on which the step runs.
@@ -63,7 +63,8 @@ pub struct Context {
     pub step: &'static str,
     /// The lease under which the step runs.
     pub lease: Arc<Lease>,
-    /// The states of this node that the plan's steps have captured so far, each before it ran.
+    /// For each step of the plan that has started, the state of this node that the step captured
+    /// before it ran.
     pub captured: Arc<Captured>,
     /// Receives the step's output, and how long its commands and waits took.
     pub reporter: Arc<dyn Reporter>,
@@ -104,9 +105,9 @@ impl Context {
         Ok(self.running(what).await?.is_some())
     }
 
-    /// The full command line of the command `what`, if an earlier agent process started it and no
-    /// agent has read its result yet. An argument that contains a space is returned as several
-    /// arguments.
+    /// The full command line of the command with the short name `what`. `None` unless an earlier
+    /// agent process started this command and its result is still unread. An argument that contains
+    /// a space is returned as several arguments.
     pub async fn running(&self, what: &str) -> HostResult<Option<Argv>> {
         let unit = format!("{}.service", self.unit(what));
         let state = self.timed(TimeSpent::Child, self.host.commands.unit_state(&unit)).await?;
@@ -115,8 +116,8 @@ impl Context {
     }
 }
 
-/// What the engine passes to a preparation. A preparation has no lease, so it cannot call a method
-/// that takes a [`Permit`].
+/// The data that the engine passes to a preparation. A preparation has no lease, so it cannot call
+/// a method that takes a [`Permit`].
 #[derive(Clone)]
 pub struct PrepareContext {
     /// The machine on which the step runs.

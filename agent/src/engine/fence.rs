@@ -10,7 +10,7 @@ use liftlock_proto::name::FencingToken;
 
 use crate::disk::Disk;
 
-/// The file with the highest fencing token, and this token.
+/// The highest fencing token that this node has seen, and the file that stores it.
 pub struct Fence {
     disk: Arc<dyn Disk>,
     path: Utf8PathBuf,
@@ -68,9 +68,10 @@ impl Fence {
         Ok(Self { disk, path, highest })
     }
 
-    /// Replaces the damaged file with the highest fencing token. `newest` is the lease of this
-    /// node's newest journal. No later lease has changed the node, because the agent writes the
-    /// journal of a lease before it changes anything.
+    /// Replaces the file that stores the highest fencing token, because this file is damaged. The
+    /// new file contains `newest`, the token of this node's newest journal. No later lease can have
+    /// changed the node, because the agent writes the journal of a lease before it changes
+    /// anything.
     pub fn restore(disk: Arc<dyn Disk>, path: Utf8PathBuf, newest: FencingToken) -> Result<Self, FenceError> {
         tracing::warn!(
             %path, lease = %newest,

@@ -15,7 +15,7 @@ pub(crate) const MAX_PAYLOAD: usize = 4 << 20;
 /// The error for bytes that are neither a complete frame nor the beginning of one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Damage {
-    /// Where the frame starts, in bytes from the start of the file.
+    /// The offset of the frame from the start of the file, in bytes.
     pub(crate) offset: usize,
     pub(crate) why: &'static str,
 }

@@ -44,10 +44,10 @@ pub struct Header {
     pub step_list: u32,
     /// The lease's steps, in order.
     pub steps: Vec<Step>,
-    /// The states of this node that steps captured before they ran under earlier leases of this
-    /// plan. A step that was rolled back has no entry.
+    /// The states of this node that the steps of earlier leases of this plan captured. Each step
+    /// captured its state before it ran. A step that was rolled back has no entry.
     pub inherited: Captured,
-    /// When the agent received the lease, in milliseconds since the Unix epoch.
+    /// The time at which the agent received the lease, in milliseconds since the Unix epoch.
     pub granted_at_ms: u64,
 }
 
@@ -85,8 +85,8 @@ impl Header {
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Entry {
-    /// When the event was recorded, in milliseconds since the Unix epoch. The engine does not use
-    /// this time.
+    /// The time at which the event was recorded, in milliseconds since the Unix epoch. The engine
+    /// does not use this time.
     at_ms: u64,
     #[serde(rename = "what")]
     event: Event,
@@ -132,7 +132,7 @@ pub enum JournalError {
     Damaged {
         /// The journal's path.
         path: Utf8PathBuf,
-        /// Where the damaged record starts, in bytes.
+        /// The offset of the damaged record in the file, in bytes.
         offset: usize,
         /// Why the record is invalid.
         why: String,

@@ -15,8 +15,8 @@ pub(crate) struct Meter {
     busy: Mutex<BTreeMap<TimeSpent, Moments>>,
 }
 
-/// Ranges on the monotonic clock that do not overlap. A moment in which several tasks are busy
-/// counts once.
+/// A set of time ranges on the monotonic clock. Overlapping ranges are merged, so a moment in which
+/// several tasks are busy counts once.
 #[derive(Default)]
 pub(crate) struct Moments(Vec<Range<Duration>>);
 

@@ -17,8 +17,8 @@ use crate::host::idle::Idle;
 const OPEN: &str = ".journal";
 const CLOSED: &str = ".ended";
 
-/// How many journals of ended leases are always kept. These are the newest ones, which show
-/// operators what was done.
+/// The number of journals of ended leases that are always kept. The agent keeps the newest
+/// journals, so that operators can see what was done.
 const NEWEST_KEPT: usize = 16;
 
 /// The folder with this node's journals. Each is named `<plan>-<token>.journal`, and is renamed to
@@ -30,7 +30,7 @@ pub struct Journals {
     node: NodeName,
 }
 
-/// What to do with a granted lease.
+/// The action that the agent must take for a lease that the coordinator has granted.
 pub enum Begun {
     /// Run the lease, starting where its journal ends.
     Run(Box<Journal>),
@@ -62,8 +62,8 @@ impl Entry {
     }
 }
 
-/// The lease in the file name of a journal, and whether the journal is closed. `None` for other
-/// files.
+/// Parses the file name of a journal. Returns the lease's token, and whether the journal is closed.
+/// `None` if the file is not a journal.
 pub(crate) fn lease_of(name: &str) -> Option<(FencingToken, bool)> {
     Entry::parse(name).map(|entry| (entry.token, !entry.open))
 }
@@ -254,9 +254,9 @@ impl Journals {
     }
 }
 
-/// Whether the journal of the plan's first lease is lost. This is the case if the node's backup was
-/// already complete when the given lease started, although no journal records that the agent made
-/// the backup. The lost journal may contain more steps that have to be undone.
+/// Whether the journal of the plan's first lease is lost. The given journal reveals such a loss: it
+/// says that the node's backup existed already, but no earlier journal records the making of this
+/// backup. The lost journal may contain more steps that a rollback must undo.
 fn lacks_first_lease(Reading { header, state, .. }: &Reading) -> bool {
     header.steps.iter().enumerate().any(|(index, step)| {
         matches!(step, Step::BackUpNode { .. })

@@ -18,8 +18,9 @@ use crate::engine::transition::{End, Event, Runs, StepState};
 use crate::host::lease::{Lease, LeaseLost};
 use crate::host::{Host, HostError};
 
-/// How often a crash may interrupt a step under one lease before the step fails. The limit exists
-/// because each interrupted `kubeadm upgrade` leaves another copy of etcd's data on the disk.
+/// The number of times that crashes may interrupt a step under one lease. After that, the step
+/// fails. The limit exists because each interrupted `kubeadm upgrade` leaves another copy of etcd's
+/// data on the disk.
 const MAX_CUT_OFF: u32 = 5;
 
 /// Receives each event of a step after the engine has written the event to the journal.
@@ -32,7 +33,7 @@ pub(crate) trait Observer: Send + Sync {
 /// Finds the code that runs a step. Returns `None` for a step that does not run under a lease.
 pub(crate) type StepTable = dyn Fn(&Step) -> Option<Box<dyn StepRunner>> + Send + Sync;
 
-/// Everything that an engine works with.
+/// The dependencies of an [`Engine`], such as the host, the lease and the code of the steps.
 #[derive(Clone)]
 pub(crate) struct Gear {
     pub(crate) host: Host,
@@ -100,8 +101,8 @@ pub(crate) struct Engine {
     journal: Box<Journal>,
     gear: Gear,
     meter: Arc<Meter>,
-    /// Two times from the moment when this engine was created: the reading of the monotonic clock,
-    /// and how long the lease had already run.
+    /// Two values that were taken when this engine was created. The first is the time on the
+    /// monotonic clock. The second is the time for which the lease had already run.
     began: (Duration, Duration),
 }
 

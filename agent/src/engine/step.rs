@@ -9,11 +9,12 @@ use crate::engine::context::{Context, PrepareContext};
 use crate::host::HostError;
 use crate::host::lease::LeaseLost;
 
-/// How much of a step's effect is present on the host. [`StepRunner::check`] returns this.
+/// Says whether a step is done, partly done or not done on the host. [`StepRunner::check`] returns
+/// this value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Observed {
-    /// None of the effect is present.
+    /// The host shows none of the changes that the step makes.
     Absent,
     /// The step started and did not finish. Running it again completes it.
     Partial,
@@ -39,8 +40,8 @@ impl StepPolicy {
     /// `None` if the engine does not retry: all attempts are used, or the step was refused and only
     /// an operator can remove the cause.
     ///
-    /// If the first failure is a killed command, the engine retries at once. If a command is killed
-    /// again, the engine waits, because the machine may be short of memory.
+    /// If the step's first attempt failed because a command was killed, the engine retries at once.
+    /// If a command is killed again, the engine waits, because the machine may be short of memory.
     pub fn pause_after(&self, failed: u32, failure: &StepFailure) -> Option<Duration> {
         if failed >= self.attempts || matches!(failure, StepFailure::Refused(_)) {
             return None;
@@ -93,8 +94,8 @@ impl From<LeaseLost> for StepFailure {
 /// crash the engine may call every method again. The repeated call must lead to the same state.
 #[async_trait]
 pub trait StepRunner: Send + Sync {
-    /// Checks how much of the step's effect is present. The engine calls this after every crash, so
-    /// it must be cheap and change nothing.
+    /// Examines the machine to find out whether the step is done, partly done or not done. The
+    /// engine calls this after every crash, so it must be cheap and change nothing.
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure>;
     /// Captures what `undo` needs. Changes nothing. Most steps capture nothing, because the node's
     /// backup contains everything that they change.
@@ -103,8 +104,9 @@ pub trait StepRunner: Send + Sync {
     }
     /// Runs the step.
     async fn run(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure>;
-    /// Restores the captured state. It must work after a partial run and when it is called twice. A
-    /// step that only checks something has nothing to undo.
+    /// Undoes the step: restores the state that was captured before the step ran. This method must
+    /// work even if the step ran only partly, or was already undone. A step that only checks
+    /// something has nothing to undo.
     async fn undo(&self, _: &Context, _: &PreState) -> Result<(), StepFailure> {
         Ok(())
     }

@@ -17,7 +17,7 @@ pub enum Event {
         index: usize,
         /// The number of this run of the step under this lease, counted from 1.
         attempt: u32,
-        /// The state that `undo` needs, captured before the step's first run.
+        /// The node's state before the step's first run. The step's `undo` needs this state.
         pre: PreState,
     },
     /// The step was already complete, so the engine does not run it.
@@ -30,7 +30,7 @@ pub enum Event {
     Succeeded {
         /// The step's position in the lease, counted from 0.
         index: usize,
-        /// What this run of the step spent its time on.
+        /// The time that this run of the step spent on each kind of work.
         spent: Spent,
     },
     /// A run of the step failed.
@@ -39,7 +39,7 @@ pub enum Event {
         index: usize,
         /// What failed, why, and what to do.
         failure: String,
-        /// What this run of the step spent its time on.
+        /// The time that this run of the step spent on each kind of work.
         spent: Spent,
     },
     /// The agent is about to undo a step.
@@ -51,7 +51,7 @@ pub enum Event {
     Undone {
         /// The step's position in the lease, counted from 0.
         index: usize,
-        /// What the undo spent its time on.
+        /// The time that the undo spent on each kind of work.
         spent: Spent,
     },
     /// The lease has ended on this node. This is the last event.
@@ -82,7 +82,7 @@ pub struct End {
     pub failure: Option<String>,
     /// How long the lease took, from its arrival to its end, in milliseconds.
     pub lease_ms: u64,
-    /// What the lease spent its time on.
+    /// The time that the lease spent on each kind of work.
     pub spent: Spent,
     /// Whether the drain reached its time limit because evictions were refused.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -300,13 +300,13 @@ impl State {
         self.purpose
     }
 
-    /// The states of the node that steps captured before they ran, under this lease or an earlier
-    /// lease of the same plan. A step that was undone has no entry.
+    /// For each step, the state of the node that the step captured before it ran. This includes the
+    /// steps of earlier leases of the same plan. A step that was undone has no entry.
     pub fn captured(&self) -> &Captured {
         &self.captured
     }
 
-    /// What the steps spent their time on.
+    /// The time that the steps spent on each kind of work.
     pub fn spent(&self) -> Spent {
         self.spent
     }
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn lease_runs_each_step_and_ends() {
+    fn events_of_a_successful_lease_are_accepted_and_end_the_lease() {
         let end = after(&[
             started(0, 1),
             succeeded(0),

@@ -105,8 +105,8 @@ impl HostError {
     }
 }
 
-/// The end of an error message, with the last lines that a command printed. Empty if it printed
-/// nothing.
+/// Formats the last lines that a command printed, for the end of an error message. Empty if the
+/// command printed nothing.
 fn last_output(output: &str) -> String {
     if output.is_empty() { String::new() } else { format!("; its last output: {output}") }
 }

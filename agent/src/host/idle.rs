@@ -10,8 +10,8 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 #[derive(Debug, Clone, Default)]
 pub struct Turn(Arc<Mutex<()>>);
 
-/// Proves that a lease has the lock [`Turn`]. The engine of the lease keeps this value until it
-/// stops.
+/// A guard for the lock [`Turn`], which keeps housekeeping from running during a lease. The engine
+/// keeps the guard until it stops.
 #[derive(Debug)]
 pub struct Busy(#[expect(dead_code, reason = "dropping the guard releases the lock")] OwnedMutexGuard<()>);
 

@@ -72,7 +72,7 @@ pub struct Host {
     pub clock: Arc<dyn Clock>,
     /// How long a step repeats its requests while the API server does not answer.
     pub api_timeout: Duration,
-    /// What the agent may do to shorten `kubeadm upgrade` on a control plane.
+    /// The settings that allow the agent to make `kubeadm upgrade` faster on a control plane.
     pub shortcuts: Shortcuts,
 }
 
@@ -85,8 +85,8 @@ impl Host {
     }
 }
 
-/// What the agent may do to shorten `kubeadm upgrade` on a control plane. The agent writes these
-/// values to the journal before kubeadm runs. A missing field means false.
+/// The settings that allow the agent to make `kubeadm upgrade` faster on a control plane. The agent
+/// writes these values to the journal before kubeadm runs. A missing field means false.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Shortcuts {
@@ -143,7 +143,8 @@ impl Layout {
     }
 }
 
-/// Before a folder is removed, it is renamed to `.` + its name + this suffix.
+/// The suffix of a folder that is being removed. Before the removal, the agent renames the folder
+/// `name` to `.name.liftlock-removed`.
 pub const HALF_REMOVED: &str = ".liftlock-removed";
 
 /// Proof that the caller may remove Liftlock's own files. It is either the [`Permit`] of a lease,
@@ -176,12 +177,13 @@ pub trait Files: Send + Sync {
     /// Syncs a file or a folder with everything in it, for programs that do not sync what they
     /// write. Does nothing if the path does not exist. Follows no link and crosses no mount.
     async fn make_durable(&self, path: &Utf8Path) -> HostResult<()>;
-    /// Replaces a whole file: temporary file, fsync, rename, fsync of the folder.
+    /// Replaces a whole file atomically. Writes a temporary file, syncs it, renames it, and syncs
+    /// the folder.
     async fn write(&self, permit: &Permit, path: &Utf8Path, content: &[u8], mode: u32) -> HostResult<()>;
     /// Replaces the whole content of an existing file, and keeps its owner and mode.
     async fn rewrite(&self, permit: &Permit, path: &Utf8Path, content: &[u8]) -> HostResult<()>;
-    /// Installs a copy of `from` at `to`, as a program that everybody may run (mode 0755, owned by
-    /// the agent's user): temporary file beside `to`, fsync, rename, fsync of the folder.
+    /// Copies the program `from` to `to`, with mode 0755 and the agent's user as its owner. Writes
+    /// a temporary file beside `to`, syncs it, renames it, and syncs the folder.
     async fn install_program(&self, permit: &Permit, from: &Utf8Path, to: &Utf8Path) -> HostResult<()>;
     /// Creates a folder and its parents with this mode; succeeds if the folder exists.
     async fn create_dir(&self, permit: &Permit, path: &Utf8Path, mode: u32) -> HostResult<()>;
@@ -199,8 +201,8 @@ pub trait Files: Send + Sync {
     async fn take(&self, from: &Utf8Path, to: &Utf8Path) -> HostResult<Option<CopiedFile>>;
     /// Removes a copy that [`Files::take`] made; succeeds if the copy does not exist.
     async fn discard(&self, taken: &Utf8Path) -> HostResult<()>;
-    /// Restores one file from a backup, with its owner and mode: temporary file beside the target,
-    /// fsync, rename.
+    /// Restores one file from a backup, with its owner and mode. Writes a temporary file beside the
+    /// target, syncs it, and renames it.
     async fn restore_file(&self, permit: &Permit, from: &Utf8Path, to: &Utf8Path) -> HostResult<()>;
     /// Removes a file; succeeds if it does not exist.
     async fn remove_file(&self, permit: &Permit, path: &Utf8Path) -> HostResult<()>;
@@ -232,7 +234,8 @@ pub trait RandomAccess {
     fn read_at(&mut self, offset: u64, buffer: &mut [u8]) -> std::io::Result<()>;
 }
 
-/// The result of `inspect` for a file; `None` if the file does not exist.
+/// Calls `inspect` with the file at `path`, and returns its result. `None` if the file does not
+/// exist.
 pub async fn inspected<T: Send + 'static>(
     files: &dyn Files,
     path: &Utf8Path,
@@ -263,8 +266,8 @@ pub struct Space {
     pub free: u64,
     /// The size of the file system in bytes.
     pub total: u64,
-    /// The number of the file system's device (`st_dev`). A file can be renamed between two paths
-    /// with the same number.
+    /// The number of the file system's device (`st_dev`). A file can be moved with `rename` if both
+    /// paths have the same device number.
     pub device: u64,
 }
 
@@ -329,13 +332,14 @@ pub struct Limits {
     pub silence: Duration,
 }
 
-/// The restrictions for a command under a lease.
+/// The time limits and the read-only paths of a command that runs under a lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bounds {
     /// How long the command may run, and how long it may print nothing.
     pub limits: Limits,
-    /// Absolute paths below the root that the command can only read. Missing ones are skipped. The
-    /// command has its own mount namespace, so this affects no other process.
+    /// The paths that are read-only for the command. They are absolute and below the node's root
+    /// folder. Paths that do not exist are skipped. The command has its own mount namespace, so
+    /// other processes can still write to these paths.
     pub read_only: Vec<Utf8PathBuf>,
     /// Paths that the command may write although they are below a read-only path.
     pub read_write: Vec<Utf8PathBuf>,
@@ -507,9 +511,10 @@ pub trait Kube: Send + Sync {
     /// Asks this node's own API server once, without the load balancer, whether it is ready. Needs
     /// admin.conf.
     async fn own_api_server(&self) -> HostResult<OwnApiServer>;
-    /// Deprecated API versions that clients have requested from this node's API server since its
-    /// start, such as `policy/v1beta1/podsecuritypolicies`, with the minor that removes them. The
-    /// minor is 0 if the server does not report it. Needs admin.conf.
+    /// The deprecated API versions that clients have requested from this node's API server since it
+    /// started, such as `policy/v1beta1/podsecuritypolicies`. Each comes with the minor version of
+    /// Kubernetes that removes it, or with 0 if the server does not report that version. Needs
+    /// admin.conf.
     async fn deprecated_apis_in_use(&self) -> HostResult<Vec<(String, u16)>>;
     /// Deployments and `DaemonSets` of kube-system with fewer ready pods than they want, such as
     /// `DaemonSet kube-proxy`. Does not include the cluster's DNS. Needs admin.conf.
@@ -573,7 +578,7 @@ pub const CORDONED_BY: &str = "liftlock.dev/cordoned-by";
 /// kubeadm removes this annotation.
 pub const CRI_SOCKET: &str = "kubeadm.alpha.kubernetes.io/cri-socket";
 
-/// How many pods a workload such as a Deployment wants, and how many of its pods are ready.
+/// The desired and the ready number of pods of a workload, such as a Deployment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Replicas {
     /// The number of pods that the workload wants.
@@ -758,8 +763,8 @@ pub trait ContainerRuntime: Send + Sync {
 pub struct RuntimeEndpoint {
     /// The socket's URL: `unix:///run/containerd/containerd.sock`.
     pub url: String,
-    /// Whether other runtimes listen on the same node too. kubeadm does not choose between several
-    /// runtimes, so it must be given the socket.
+    /// True if the node has more than one container runtime. kubeadm does not choose between
+    /// several runtimes, so it must be given the socket.
     pub is_one_of_several: bool,
 }
 
@@ -789,7 +794,7 @@ pub struct RunningContainer {
     pub pod_uid: String,
     /// All tags of the container's image.
     pub images: Vec<String>,
-    /// When the container was created, in nanoseconds since the Unix epoch.
+    /// The time at which the container was created, in nanoseconds since the Unix epoch.
     pub created_at_ns: i64,
 }
 

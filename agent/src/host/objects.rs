@@ -34,7 +34,7 @@ impl fmt::Display for ObjectName {
     }
 }
 
-/// The place in the API where objects of one kind are served.
+/// An API resource: the API group and the plural name under which objects of one kind are served.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Resource {
     /// The API path of the group and version: `/apis/apps/v1`.
@@ -46,7 +46,7 @@ pub struct Resource {
 }
 
 impl Resource {
-    /// The place of `ConfigMaps` in the API. Every API server serves them.
+    /// The API resource for `ConfigMap`s. Every API server serves this resource.
     pub fn config_maps() -> Self {
         Self { group: "/api/v1".to_owned(), plural: "configmaps".to_owned(), namespaced: true }
     }
@@ -87,7 +87,8 @@ pub enum Applied {
 /// Objects of any kind in the Kubernetes API. Uses admin.conf.
 #[async_trait]
 pub trait Objects: Send + Sync {
-    /// Where objects of this kind are served; `None` if the API server does not know the kind.
+    /// Finds the API path for objects of this kind. `None` if the API server does not know the
+    /// kind.
     async fn resource(&self, api_version: &str, kind: &str) -> HostResult<Option<Resource>>;
     /// An object; `None` if it does not exist.
     async fn object(&self, resource: &Resource, name: &ObjectName) -> HostResult<Option<Value>>;
@@ -122,8 +123,8 @@ pub trait Objects: Send + Sync {
         object: &Value,
     ) -> HostResult<bool>;
     /// Deletes the object with this uid. In the background, the API server also deletes the objects
-    /// that this object owns. Succeeds if the object no longer exists, or if another object has its
-    /// name now.
+    /// that this object owns. Succeeds if the object no longer exists, even if a new object has the
+    /// same name.
     async fn delete(
         &self,
         permit: &Permit,

@@ -8,16 +8,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::host::{Files, HostError, HostResult, Layout, inspected};
 
-/// The extension of the file that describes a command that a step ran. The command's output is in a
-/// file beside it that ends in `.log`.
+/// The file extension of a command's record, which describes a command that a step ran. The
+/// command's output is in a file with the same name and the extension `.log`.
 const RECORD: &str = ".json";
 
-/// How much of a command's output the agent sends in one message at most, in bytes. The coordinator
-/// accepts messages of up to 1 MiB from agents. The text may grow to three times this size, because
-/// a byte that is not valid UTF-8 becomes three bytes.
+/// The largest number of bytes of a command's output that the agent sends in one message. The
+/// coordinator accepts messages of up to 1 MiB from agents. The text may grow to three times this
+/// size, because a byte that is not valid UTF-8 becomes three bytes.
 const PAGE: u64 = 256 * 1024;
 
-/// How many commands `liftlock logs` lists for a node at most. These are the newest ones.
+/// The largest number of commands that `liftlock logs` lists for a node. It lists the newest
+/// commands.
 const LISTED: usize = 500;
 
 /// The step that runs a command.
@@ -40,7 +41,8 @@ pub struct Record {
     pub plan: PlanId,
     /// The step's name.
     pub step: String,
-    /// The number of the command within this step and plan, counted from 1.
+    /// The position of this command among the commands that the step ran for this plan, counted
+    /// from 1.
     pub number: u32,
     /// How often the step has started the same command so far.
     pub attempt: u32,
@@ -51,7 +53,7 @@ pub struct Record {
     pub unit: String,
     /// The command with its arguments.
     pub command: String,
-    /// When the command started, in milliseconds since the Unix epoch.
+    /// The time at which the command started, in milliseconds since the Unix epoch.
     pub started_at_ms: u64,
     /// How the command ended. `None` while it runs.
     pub end: Option<End>,
@@ -61,7 +63,7 @@ pub struct Record {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct End {
-    /// When the command ended, in milliseconds since the Unix epoch.
+    /// The time at which the command ended, in milliseconds since the Unix epoch.
     pub at_ms: u64,
     /// The result, such as `exit status 0`.
     pub how: String,

@@ -1,4 +1,4 @@
-//! What the tests of several modules need: a node in a temporary folder, a lease, and simple
+//! Fixtures for the tests of several modules: a node in a temporary folder, a lease, and simple
 //! implementations of [`Lines`] and [`Commands`].
 
 #![expect(clippy::disallowed_methods, reason = "tests create their own files")]

@@ -33,7 +33,8 @@ pub trait Trees: Send + Sync {
         entry: &Entry,
         content: Content,
     ) -> HostResult<()>;
-    /// Creates a hard link at `place` to the file `of` in the same tree, in one durable rename.
+    /// Creates a hard link at `place` that points to the file `of`. Both paths are relative to the
+    /// same surveyed folder. The link appears in one durable rename.
     async fn link(&self, by: &dyn Clearance, place: &Place, of: &Name) -> HostResult<()>;
     /// Moves the file or folder at `place` to `to`, and creates the folder of `to` (0700). Succeeds
     /// if nothing exists at `place`. A folder can only be moved within its file system.
@@ -61,14 +62,15 @@ pub enum Content {
     },
 }
 
-/// What a survey covers.
+/// The parameters of a survey, which lists a folder's files with their metadata and digests.
 #[derive(Debug, Clone)]
 pub struct Survey {
-    /// An absolute path below the root of the layout.
+    /// The file or folder to survey. The path is absolute, and below the root folder of the node.
     pub path: Utf8PathBuf,
     /// How deep the survey goes.
     pub depth: Depth,
-    /// Paths relative to `path` that are skipped with everything below them.
+    /// The paths that the survey skips, together with everything below them. They are relative to
+    /// `path`.
     pub leave_out: Vec<Name>,
     /// The result of an earlier survey. Files that have not changed since then are not read again.
     pub known: Option<Arc<Tree>>,
@@ -85,21 +87,22 @@ impl Survey {
 /// How deep a survey goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Depth {
-    /// Everything below the path, with the content of every file.
+    /// The survey describes everything below the path, and reads the content of every file.
     Whole,
-    /// Only the path itself, without the content of a file. If a folder above the path is a
-    /// symbolic link, the survey follows it.
+    /// The survey describes only the path itself, and does not read a file's content. If a folder
+    /// above the path is a symbolic link, the survey follows the link.
     Root,
-    /// Like [`Depth::Root`], and also the content if the path is a file.
+    /// The survey describes only the path itself, as with [`Depth::Root`]. If the path is a file,
+    /// the survey also reads its content.
     Content,
 }
 
-/// The position of a file or folder in a tree.
+/// The location of a file or folder, given as a surveyed root folder and a path relative to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Place {
-    /// The tree's root: an absolute path below the root of the layout.
+    /// The surveyed folder. The path is absolute, and below the node's root folder.
     pub root: Utf8PathBuf,
-    /// The path relative to the tree's root; empty for the root itself.
+    /// The path of the file or folder, relative to `root`. Empty for `root` itself.
     pub path: Name,
 }
 
@@ -114,26 +117,28 @@ impl Place {
     }
 }
 
-/// While a file is being restored, the incomplete file has this name in the same folder.
+/// The name of the temporary file that a restore writes. It is in the same folder as the file that
+/// is being restored.
 pub const PART: &str = ".liftlock-part";
 
 /// A folder with everything in it, at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Tree {
-    /// When the survey started. If a file changed less than two seconds before this moment, the
-    /// file's times may stay the same when it changes again. Such a file is always read again.
+    /// The time at which the survey started. If a file changed less than two seconds before this
+    /// moment, the file's times may stay the same when it changes again. Such a file is always read
+    /// again.
     pub began: Moment,
-    /// The file system that contains the root; `None` if the root does not exist.
+    /// The file system that contains the surveyed folder. `None` if this folder does not exist.
     pub mount: Option<Mount>,
-    /// The root itself; `None` if it does not exist.
+    /// The entry of the surveyed folder itself. `None` if this folder does not exist.
     pub root: Option<Entry>,
     /// The content of each folder, by its path relative to the root. The root's own path is empty.
     pub folders: BTreeMap<Name, Arc<Listing>>,
 }
 
-/// The content of a folder, by name. If nothing in a folder changed, a later survey shares the
-/// listing of the earlier one.
+/// The entries of a folder, by name. If nothing in a folder has changed, a new survey shares this
+/// map with the previous survey.
 pub type Listing = BTreeMap<Name, Entry>;
 
 /// A mounted file system. Device numbers are not stored, because they may change at a reboot.
@@ -146,7 +151,7 @@ pub struct Mount {
     pub kind: String,
     /// The mounted device: `/dev/sda1`.
     pub source: String,
-    /// The folder within the file system that is mounted: `/`.
+    /// The folder of the file system that appears at the mount point, usually `/`.
     pub root: String,
 }
 
@@ -163,7 +168,7 @@ pub struct Entry {
     pub uid: u32,
     /// The gid of the group.
     pub gid: u32,
-    /// The number of hard links, including those outside the tree.
+    /// The number of hard links to the file, including links outside the surveyed folder.
     pub links: u64,
     /// The metadata that show whether the entry was changed.
     pub stamp: Stamp,
@@ -197,8 +202,8 @@ pub enum Kind {
     BlockDevice(u64),
 }
 
-/// The metadata that show whether a file was changed. If two surveys find equal stamps, the file
-/// was not changed between them.
+/// The metadata that show whether a file was changed. If two surveys find the same values for a
+/// file, the file was not changed between the surveys.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Stamp {
@@ -208,10 +213,10 @@ pub struct Stamp {
     pub inode: u64,
     /// The size in bytes.
     pub size: u64,
-    /// When the content was last changed (`st_mtim`). Programs can set this time.
+    /// The time at which the content was last changed (`st_mtim`). Programs can set this time.
     pub modified: Moment,
-    /// When the content or the metadata were last changed (`st_ctim`). No program can set this
-    /// time.
+    /// The time at which the content or the metadata were last changed (`st_ctim`). No program can
+    /// set this time.
     pub changed: Moment,
 }
 
@@ -243,8 +248,8 @@ impl Tree {
     }
 }
 
-/// A name, a relative path or the value of an attribute, as bytes. In text form, the backslash and
-/// each byte that is not printable UTF-8 are written as `\xNN`.
+/// A file name, a relative path or the value of an extended attribute, as bytes. In text form, each
+/// backslash and each byte that is not printable UTF-8 is written as `\xNN`.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name(Vec<u8>);
 
@@ -254,7 +259,7 @@ impl Name {
         &self.0
     }
 
-    /// The path of the entry `name` in this folder.
+    /// Treats `self` as the path of a folder, and appends `name` to it.
     #[must_use]
     pub fn join(&self, name: &Self) -> Self {
         if self.0.is_empty() {
@@ -423,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn path_is_within_only_itself_and_its_parent_folders() {
+    fn is_within_is_true_only_for_the_path_itself_and_the_folders_above_it() {
         let path = Name::from("pki/etcd/ca.crt");
         for above in ["", "pki", "pki/etcd", "pki/etcd/ca.crt"] {
             assert!(path.is_within(&above.into()), "{above}");

@@ -20,17 +20,16 @@ impl Backoff {
         ceiling.mul_f64(f64::from(random) / f64::from(u32::MAX))
     }
 
-    /// Records how long a connection lasted. If it lasted at least as long as `ceiling`, the waits
-    /// between attempts start from the shortest one again. After a shorter connection the waits
-    /// keep growing. Connections are short, for example, if a second agent has the same
-    /// certificate.
+    /// Records how long a connection lasted. If it lasted at least as long as the longest possible
+    /// next wait, the backoff is reset. After a shorter connection, the waits between attempts keep
+    /// growing. Connections are short, for example, if a second agent has the same certificate.
     pub(crate) fn was_connected(&mut self, lasted: Duration) {
         if lasted >= self.ceiling() {
             self.failures = 0;
         }
     }
 
-    /// The longest possible next wait.
+    /// The upper limit of the next wait before the agent tries to connect again.
     fn ceiling(&self) -> Duration {
         let doubled = 1_u32.checked_shl(self.failures).unwrap_or(u32::MAX);
         FIRST.saturating_mul(doubled).min(LONGEST)

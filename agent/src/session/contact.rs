@@ -16,8 +16,8 @@ impl Contact {
         self.connected.load(Ordering::Relaxed)
     }
 
-    /// When the agent was last connected, in milliseconds since the Unix epoch. This is `now_ms` if
-    /// it is connected, and `None` if it was never connected since it started.
+    /// The time at which the agent was last connected, in milliseconds since the Unix epoch. This
+    /// is `now_ms` if it is connected, and `None` if it was never connected since it started.
     pub fn last_ms(&self, now_ms: u64) -> Option<u64> {
         let ended_at_ms = self.ended_at_ms.load(Ordering::Relaxed);
         if self.is_connected() {

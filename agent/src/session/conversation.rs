@@ -25,9 +25,9 @@ use crate::session::{Agent, StartError};
 /// How long to wait for the coordinator's `Welcome`.
 const WELCOME: Duration = Duration::from_secs(15);
 
-/// The capacity of the channel between the agent's queue of outgoing messages and the network. It
-/// is small, because messages in the channel can no longer be dropped, and a lease renewal must
-/// wait behind them.
+/// The capacity of the channel between the agent's queue of outgoing messages and the network. The
+/// capacity is small for two reasons: the agent cannot drop a message that is in the channel, and a
+/// lease renewal must wait behind all these messages.
 const IN_FLIGHT: usize = 4;
 
 /// How long to wait for a new certificate before requesting it again.
@@ -57,7 +57,7 @@ pub(crate) enum Broken {
     State(#[from] StartError),
 }
 
-/// What happens next on a stream.
+/// The next event that the agent must handle on its stream to the coordinator.
 enum Next<'a> {
     Heard(Result<Option<CoordinatorMessage>, Status>),
     Say(Permit<'a, AgentMessage>, Due),
@@ -65,7 +65,8 @@ enum Next<'a> {
     NoWelcome,
 }
 
-/// What to send next, most urgent first.
+/// The kinds of messages that may be due for sending to the coordinator. The most urgent kind comes
+/// first.
 enum Due {
     Renewal,
     CertificateRequest,
@@ -75,7 +76,8 @@ enum Due {
 /// The state of one stream.
 struct Talk {
     welcomed: bool,
-    /// Renewals without an answer yet, oldest first: the lease, and when the renewal was sent.
+    /// The requests to renew a lease that the coordinator has not answered yet, oldest first. Each
+    /// entry has the lease's token and the time at which the request was sent.
     renewals: VecDeque<(FencingToken, Duration)>,
     renew_at: Duration,
     certificate_at: Duration,

@@ -41,7 +41,7 @@ pub type LeasedSteps = dyn Fn(&Step, &Resources) -> Option<Box<dyn StepRunner>> 
 /// Finds the code that runs a preparation. Returns `None` for a step that needs a lease.
 pub type PreparationTable = dyn Fn(&Step) -> Option<Box<dyn Preparation>> + Send + Sync;
 
-/// What the agent's work needs: the machine, its settings, and the code of the steps.
+/// Everything that the agent's tasks need: the machine, the settings, and the code of the steps.
 #[derive(Clone)]
 pub struct Workplace {
     /// The machine.
@@ -56,7 +56,7 @@ pub struct Workplace {
     pub steps: Arc<LeasedSteps>,
     /// Finds the code that runs a preparation.
     pub preparations: Arc<PreparationTable>,
-    /// Starts work that runs beside the session.
+    /// Starts background tasks, which run concurrently with the session with the coordinator.
     pub tasks: Arc<dyn Tasks>,
     /// How the agent reaches the coordinator.
     pub line: Arc<dyn Line>,
@@ -82,8 +82,8 @@ pub(crate) struct Duties {
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) marking: Marking,
     turn: Turn,
-    /// Why the agent does not know its current lease. This is set if the lease's journal cannot be
-    /// read.
+    /// The error from reading the journal of the current lease. If this is set, the agent does not
+    /// know which lease it has.
     unreadable: Option<String>,
 }
 
@@ -119,16 +119,16 @@ struct Running {
 struct Granted {
     lease: Box<Header>,
     ttl: Duration,
-    /// When the lease expires, on the monotonic clock.
+    /// The time at which the lease expires, on the monotonic clock.
     deadline: Duration,
     /// The files that kubeadm overwrites, as this node reported them before the lease.
     known: Vec<v1::RewrittenFile>,
 }
 
-/// The result of work that has ended and is not processed yet.
+/// The result of a background task that has ended. The agent has not processed this result yet.
 pub(crate) enum Finished {
     Engine(Result<Outcome, TaskFailed>),
-    /// A message for which the coordinator waits.
+    /// A task has produced a message for the coordinator, which is waiting for it.
     Report(Box<Message>),
 }
 
@@ -136,16 +136,18 @@ pub(crate) enum Finished {
 pub(crate) enum Outcome {
     /// The lease ended. The journal says how.
     Ended(End),
-    /// The lease could not start, or its journal could not be written. Only this text says why.
+    /// The lease could not start, or its journal could not be written. The string gives the reason,
+    /// which no journal contains.
     Refused(String),
     /// The agent no longer holds the lease. The journal stays open.
     Lost(String),
 }
 
-/// What to do after some work has ended.
+/// The action that the session must take after a background task has ended.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Done {
-    /// There is nothing to do, because the result is already queued for the coordinator.
+    /// The session has nothing to do, because the task's result is already in the queue of messages
+    /// for the coordinator.
     Told,
     /// Connect again. The lease expired before the coordinator renewed it, and the coordinator
     /// grants it again only after a new `Hello`.
@@ -211,7 +213,7 @@ impl Duties {
         self.fence.lock().unwrap_or_else(PoisonError::into_inner).highest()
     }
 
-    /// The current lease, for the `Hello`.
+    /// Describes the current lease for the message `Hello`, which the agent sends when it connects.
     pub(crate) fn held(&self) -> Option<v1::HeldLease> {
         let held = self.held.as_ref()?;
         let ended = match &held.stage {
@@ -265,8 +267,8 @@ impl Duties {
         }
     }
 
-    /// Starts a new session with the coordinator. Facts that the coordinator requested in the last
-    /// session do not count as an answer to a request of the new session. Reports about steps are
+    /// Starts a new session with the coordinator. If the coordinator requested facts in the
+    /// previous session, these facts answer no request of the new session. Reports about steps are
     /// sent again, because the coordinator may have missed them.
     pub(crate) fn of_another_session(&mut self) {
         self.inquiry.of_another_session();
@@ -297,8 +299,8 @@ impl Duties {
         self.questions.ask(&self.place, question, idle, lease);
     }
 
-    /// Cleans up after a successful rollout: removes the backups that the settings do not keep, and
-    /// other files that nothing needs.
+    /// Cleans up after a successful rollout: removes old backups according to the retention
+    /// settings, and other files that are no longer needed.
     pub(crate) fn tidy(&self) {
         let idle = match idle(&self.turn, self.held.as_ref(), self.unreadable.as_deref()) {
             Ok(idle) => idle,

@@ -11,7 +11,7 @@ use crate::resources::Resources;
 use crate::session::duties::Workplace;
 use crate::session::tasks::Task;
 
-/// The current reading of the node's facts, and the request for the next reading.
+/// The task that is collecting the node's facts, and the coordinator's next request for facts.
 #[derive(Default)]
 pub(crate) struct Inquiry {
     /// The task that is reading the node's facts now, with the number of the coordinator's request
@@ -39,9 +39,9 @@ impl Inquiry {
         }
     }
 
-    /// Starts a new session with the coordinator. Facts that the agent is reading for the last
-    /// session must not count as an answer in the new session, because a restarted coordinator may
-    /// number its requests from a lower number.
+    /// Starts a new session with the coordinator. The agent may still be collecting facts for a
+    /// request of the previous session. These facts must not count as an answer in the new session,
+    /// because a restarted coordinator may use the same request numbers again.
     pub(crate) fn of_another_session(&mut self) {
         if let Some((number, _)) = &mut self.under_way {
             *number = 0;
@@ -51,7 +51,8 @@ impl Inquiry {
         }
     }
 
-    /// Waits for facts, or forever if none were requested.
+    /// Waits until the node's facts have been collected. Waits forever if the coordinator has
+    /// requested no facts.
     pub(crate) async fn done(&mut self, place: &Workplace) -> NodeFacts {
         let Some((number, under_way)) = &mut self.under_way else {
             return std::future::pending().await;

@@ -22,8 +22,8 @@ pub trait Line: Send + Sync {
     /// Opens a stream and sends the messages from `said`.
     async fn open(&self, enrolled: &Enrolled, said: mpsc::Receiver<AgentMessage>)
     -> Result<Heard, LineError>;
-    /// A random number between 0 and the largest `u32`. With it, agents wait for different times
-    /// before they reconnect.
+    /// A random number between 0 and the largest `u32`. The backoff uses it as jitter, so that
+    /// agents do not all reconnect at the same time.
     fn jitter(&self) -> u32;
 }
 

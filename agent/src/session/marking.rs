@@ -14,7 +14,8 @@ use crate::host::{Host, HostError, HostResult, Marked};
 use crate::session::duties::Workplace;
 use crate::session::tasks::Task;
 
-/// The time limit for a request: the coordinator waits for the answer before it continues.
+/// The time limit for setting and removing the taints of one request. There is a limit because the
+/// coordinator waits for the answer before it continues.
 const LIMIT: Duration = Duration::from_secs(20);
 
 /// A request from the coordinator that lists the Nodes that must have the taint.
@@ -27,7 +28,8 @@ pub(crate) struct Order {
     pub(crate) pause: Duration,
 }
 
-/// The request that the agent is carrying out, and the request that waits.
+/// The coordinator's requests to taint Nodes: the request that the agent is carrying out, and the
+/// request that waits.
 #[derive(Default)]
 pub(crate) struct Marking {
     under_way: Option<(u64, Task<HostResult<Marked>>)>,
@@ -35,8 +37,9 @@ pub(crate) struct Marking {
 }
 
 impl Marking {
-    /// Carries out a request. If another request is running, the new request waits for its end and
-    /// replaces any request that already waits.
+    /// Starts to set and remove taints as the coordinator requests. If an earlier request is still
+    /// running, the new request waits for its end. At most one request waits: a newer request
+    /// replaces it.
     pub(crate) fn ask(&mut self, place: &Workplace, order: Order) {
         if self.under_way.is_some() {
             self.next = Some(order);
@@ -47,7 +50,8 @@ impl Marking {
         }
     }
 
-    /// Waits for the end of a request, or forever if there is none.
+    /// Waits until the agent has carried out the coordinator's request to taint Nodes. Waits
+    /// forever if there is no request.
     pub(crate) async fn done(&mut self, place: &Workplace) -> NodesMarked {
         let Some((id, under_way)) = &mut self.under_way else {
             return std::future::pending().await;

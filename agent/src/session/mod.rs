@@ -65,7 +65,8 @@ pub struct Agent {
     duties: Duties,
     boot_id: String,
     backoff: Backoff,
-    /// When the current connection began, on the monotonic clock. `None` without a connection.
+    /// The time at which the current connection began, on the monotonic clock. `None` without a
+    /// connection.
     connected_at: Option<Duration>,
     /// Why the last attempt to connect failed. The same reason is not logged again as a warning.
     last_failure: String,

@@ -65,9 +65,9 @@ impl Outbox {
         self.more.notify_one();
     }
 
-    /// Removes the request number from each queued message with facts. The coordinator requested
-    /// these facts in the last session. They are still sent, but must not count as an answer to a
-    /// request of the new session.
+    /// Removes the request number from each queued message that reports the node's facts. The
+    /// coordinator requested these facts in the last session. They are still sent, but must not
+    /// count as an answer to a request of the new session.
     pub(crate) fn forget_what_facts_answer(&self) {
         for message in &mut self.lock().messages {
             if let Message::Facts(facts) = message {

@@ -35,7 +35,8 @@ use crate::session::duties::Workplace;
 use crate::session::inquiry::ToLog;
 use crate::session::tasks::{Task, TaskFailed};
 
-/// How many questions of operators are answered at the same time. Each may read a whole disk.
+/// The largest number of operators' questions that the agent answers at the same time. Each answer
+/// may have to read a whole disk.
 const AT_ONCE: usize = 4;
 
 /// The largest description of workloads, in bytes. The coordinator accepts messages of up to 1 MiB
@@ -65,9 +66,9 @@ enum NoReply {
 pub(crate) type Idleness = Result<Idle, String>;
 
 impl Questions {
-    /// Starts to answer a question. An unknown question is refused with a reason. `idle` proves
-    /// that no lease runs; it is called only if the answer changes something. `lease` is the token
-    /// of the current lease, or 0.
+    /// Starts to answer a question. An unknown question is refused with a reason. If answering
+    /// would change the node or the cluster, this method first calls `idle` to make sure that no
+    /// lease runs. `lease` is the token of the current lease, or 0.
     pub(crate) fn ask(
         &mut self,
         place: &Workplace,
@@ -97,7 +98,8 @@ impl Questions {
         self.0.push((question.id, reply));
     }
 
-    /// Waits for an answer, or forever if there was no question.
+    /// Waits until the answer to one of the operators' questions is ready. Waits forever if no
+    /// question is open.
     pub(crate) async fn done(&mut self) -> Answer {
         if self.0.is_empty() {
             return std::future::pending().await;
@@ -117,7 +119,8 @@ fn outcome(reply: Result<ReplyKind, NoReply>) -> Outcome {
     }
 }
 
-/// Whether the answer changes something on this node, or in the cluster.
+/// Whether this kind of question may be answered only while no lease runs. This applies if
+/// answering changes something on this node or in the cluster.
 fn needs_idleness(kind: &Kind) -> bool {
     matches!(
         kind,
@@ -248,7 +251,7 @@ async fn invitation(host: &Host, idle: &Idle, wanted: v1::Invite) -> Result<Repl
     }
 }
 
-/// The refusal of an invalid question.
+/// Converts the error of an invalid question into a refusal to answer.
 fn refused(error: &dyn std::error::Error) -> NoReply {
     NoReply::Refused(error.to_string())
 }

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 
 /// Starts work that runs until it finishes or the process ends.
 pub trait Tasks: Send + Sync {
-    /// Starts work that mostly waits.
+    /// Starts a background task that mostly waits, and so needs no thread of its own.
     fn start(&self, work: BoxFuture<'static, ()>);
     /// Starts work that may block its thread, such as disk access.
     fn start_blocking(&self, work: BoxFuture<'static, ()>);
@@ -33,7 +33,7 @@ impl Tasks for Threads {
     }
 }
 
-/// The result of work that was started. Dropping this does not stop the work.
+/// A handle for the result of a background task. Dropping the handle does not stop the task.
 pub(crate) struct Task<T> {
     result: oneshot::Receiver<Result<T, String>>,
     abort: AbortHandle,
@@ -45,7 +45,7 @@ pub(crate) struct Task<T> {
 pub(crate) struct TaskFailed(String);
 
 impl<T: Send + 'static> Task<T> {
-    /// Starts work that mostly waits.
+    /// Starts a background task that mostly waits, and so needs no thread of its own.
     pub(crate) fn start(tasks: &dyn Tasks, work: impl Future<Output = T> + Send + 'static) -> Self {
         let (work, task) = Self::of(work);
         tasks.start(work);
@@ -71,7 +71,7 @@ impl<T: Send + 'static> Task<T> {
         (work.boxed(), Self { result, abort })
     }
 
-    /// Aborts the work when it next waits.
+    /// Aborts the task at its next `await`.
     pub(crate) fn abort(&self) {
         self.abort.abort();
     }

@@ -189,11 +189,13 @@ struct Node {
     /// A run of the step waits until the test releases this lock.
     hold: Arc<tokio::sync::Mutex<()>>,
     permitted: Arc<Mutex<Vec<bool>>>,
-    /// A command that the agent started before its restart runs until the test releases this lock.
+    /// This lock simulates a command that the agent started before it was restarted. The command
+    /// runs until the test releases the lock.
     command: Arc<tokio::sync::Mutex<()>>,
 }
 
-/// The commands of a node. One of them may still run after a restart of the agent.
+/// A fake implementation of `Commands`. It simulates a command that still runs after a restart of
+/// the agent.
 struct CommandLeftRunning {
     node: Node,
     others: Arc<dyn Commands>,
@@ -381,7 +383,8 @@ async fn connected() -> (Bench, Running, Stream) {
     (bench, agent, stream)
 }
 
-/// An agent under lease 7. Its step continues when the guard is dropped.
+/// Starts an agent and grants it lease 7. The lease's step waits until the returned guard is
+/// dropped.
 async fn leased() -> (Bench, Running, Stream, OwnedMutexGuard<()>) {
     let (bench, agent, mut stream) = connected().await;
     let held = bench.hold().await;
@@ -502,7 +505,7 @@ async fn agent_renews_its_lease_while_a_step_runs() {
 }
 
 #[tokio::test]
-async fn agent_changes_nothing_after_its_lease_expires_until_a_new_grant() {
+async fn agent_changes_nothing_after_its_lease_expires_until_the_lease_is_granted_again() {
     let (mut bench, agent, mut stream) = connected().await;
     let held = bench.hold().await;
     stream.tell(Told::Grant(grant(7, Duration::from_secs(2)))).await;
@@ -577,7 +580,7 @@ async fn revoked_lease_ends_only_when_its_last_command_has_ended() {
 
 // Invariant: CRASH-5
 #[tokio::test]
-async fn newer_lease_waits_for_the_last_command_of_the_older_one() {
+async fn newer_lease_waits_until_the_last_command_of_the_older_lease_has_ended() {
     let (bench, agent, mut stream, _, _held) = restarted().await;
     let kubeadm = Arc::clone(&bench.node.command).lock_owned().await;
     stream.tell(long_grant(8)).await;
@@ -645,7 +648,7 @@ async fn rollback_without_a_journal_succeeds_only_if_the_node_is_unchanged() {
 
 // Invariant: LEASE-3
 #[tokio::test]
-async fn older_leases_are_refused_even_if_the_stored_fencing_token_is_damaged() {
+async fn lease_with_an_old_token_is_refused_even_if_the_file_with_the_highest_token_is_damaged() {
     let mut bench = Bench::new();
     LocalDisk.create_folder(&bench.state_dir().join("journal")).unwrap();
     LocalDisk.replace(&bench.journal("ended"), b"the journal of lease 7").unwrap();

@@ -9,9 +9,10 @@ use crate::packages::surplus;
 use crate::redeploy::store;
 use crate::session::Workplace;
 
-/// Removes old backups, packages and journals, and old copies of files that were saved before this
-/// host's system was replaced. Backups come first, because other files must stay as long as a
-/// remaining backup needs them. If something cannot be removed, the next call tries again.
+/// Removes old backups, packages and journals. Also removes old exports, which contain the files
+/// that were saved before the host's operating system was replaced. Backups are removed first,
+/// because the remaining backups determine which other files must stay. If something cannot be
+/// removed, the next call tries again.
 pub(crate) async fn tidy(place: &Workplace, journals: &Journals, idle: &Idle) {
     let Workplace { host, node, retention, resources, .. } = place;
     let wish = Wish { retention: *retention, kubeadm_leftovers: false, dry_run: false };

@@ -1,4 +1,4 @@
-//! Finds out whether a plan has certainly changed nothing on this node. Then a rollback has nothing
+//! Checks that a plan has changed nothing on this node. If this is certain, a rollback has nothing
 //! to undo and needs no journal.
 //!
 //! If the disk was full when a lease arrived, the agent could not write the journal, so it started
@@ -11,8 +11,7 @@ use crate::engine::journal::Header;
 use crate::engine::recovery::Journals;
 use crate::host::{Host, HostResult};
 
-/// Whether the plan of this lease has certainly changed nothing on this node. False in case of
-/// doubt.
+/// Returns true only if it is certain that the plan of this lease has changed nothing on this node.
 pub(super) async fn is_unchanged(host: &Host, journals: &Journals, lease: &Header) -> bool {
     // If the agent cannot list its journals, the lease cannot start either, and its error says why.
     if journals.has_any_of(&lease.plan).unwrap_or(true) {
@@ -24,9 +23,9 @@ pub(super) async fn is_unchanged(host: &Host, journals: &Journals, lease: &Heade
     })
 }
 
-/// Whether the node has no backup from this plan, and its kubeadm and kubelet are older than the
-/// versions that the plan installs. False if the plan installs neither program, because then their
-/// versions do not show whether the plan has changed the node.
+/// Returns true if the node has no backup from this plan, and its kubeadm and kubelet are older
+/// than the versions that the plan installs. Returns false if the plan installs neither program. In
+/// that case their versions do not show whether the plan has changed the node.
 async fn is_as_before(host: &Host, lease: &Header) -> HostResult<bool> {
     // The name of a backup contains the plan's ID, even if the removal of the backup has started.
     let names = host.files.list(&host.layout.backups()).await?;
@@ -85,7 +84,7 @@ mod tests {
             Self { twin: Twin::new(shape), journals, lease }
         }
 
-        /// The same node after a change of its machine.
+        /// Returns a test node like this one, whose simulated machine was modified by `change`.
         fn after(change: impl FnOnce(&mut Machine)) -> Self {
             let node = Self::new();
             node.twin.world().change("cp1", change).unwrap();
@@ -99,13 +98,13 @@ mod tests {
     }
 
     #[test]
-    fn node_counts_as_unchanged_if_its_disk_was_too_full_for_a_journal() {
+    fn node_counts_as_unchanged_if_its_disk_was_too_full_to_write_a_journal() {
         assert!(Node::new().is_unchanged());
     }
 
     // Invariant: BACK-2
     #[test]
-    fn node_with_a_backup_or_new_programs_counts_as_changed_if_its_journal_is_lost() {
+    fn node_without_a_journal_counts_as_changed_if_it_has_a_backup_or_a_new_kubeadm_or_kubelet() {
         let backup = "liftlock-p-0123456789ab-cp1-20261121T150007Z";
         for name in [backup.to_owned(), format!(".{backup}{HALF_REMOVED}")] {
             let folder = format!("/etc/kubernetes/tmp/{name}");
@@ -126,7 +125,7 @@ mod tests {
 
     // Invariant: BACK-2
     #[test]
-    fn node_may_have_changed_if_it_has_a_journal_or_the_plan_installs_no_programs() {
+    fn node_does_not_count_as_unchanged_if_it_has_a_journal_or_if_the_plan_installs_no_programs() {
         let node = Node::new();
         assert!(node.journals.begin(node.lease.clone()).is_ok());
         assert!(!node.is_unchanged());

@@ -40,8 +40,8 @@ const DEFINED: Duration = Duration::from_mins(1);
 
 #[async_trait]
 impl StepRunner for ApplyAddons {
-    /// The step is done if the cluster has a complete record of the objects that this plan applied,
-    /// and every one of these objects still exists.
+    /// The step is done if two conditions hold. The cluster has a complete record of the objects
+    /// that this plan applied, and all these objects still exist.
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         let read = patiently(cx, || Record::read(cx.host.objects.as_ref())).await?;
         let Some(record) = read.filter(|record| record.plan == cx.plan.as_str()) else {
@@ -106,7 +106,8 @@ impl StepRunner for ApplyAddons {
         }
     }
 
-    /// A workload may need longer than one wait, so the engine tries the step twice.
+    /// The engine tries the step twice, because the rollout of a workload may take longer than the
+    /// step waits in one attempt.
     fn policy(&self) -> StepPolicy {
         StepPolicy { attempts: 2, ..StepPolicy::default() }
     }
@@ -131,8 +132,8 @@ impl ApplyAddons {
         )))
     }
 
-    /// Records in the cluster which objects Liftlock has applied before, and which it will apply
-    /// now. Call this before any object is applied.
+    /// Writes a record to the cluster. It lists the objects that Liftlock has applied before, and
+    /// those that it will apply now. Call this before any object is applied.
     async fn begin(&self, cx: &Context, set: &Set) -> Result<Record, StepFailure> {
         let present = patiently(cx, || Record::read(cx.host.objects.as_ref())).await?;
         let applied = present.map_or_else(Vec::new, |record| record.objects);
@@ -237,8 +238,9 @@ async fn wait_for(cx: &Context, name: &ObjectName) -> Result<(), StepFailure> {
     cx.timed(TimeSpent::Wait, waiting).await
 }
 
-/// Deletes an object if Liftlock applied it and its uid is not in `but`. Keeps kinds such as
-/// Namespaces, because deleting a Namespace would also delete objects that others have created.
+/// Deletes an object that Liftlock has applied, unless the list `but` contains its uid. Never
+/// deletes objects of some kinds, such as Namespaces, because deleting a Namespace would also
+/// delete objects that others have created.
 async fn delete(cx: &Context, name: &ObjectName, but: &[String]) -> Result<(), StepFailure> {
     let Some(resource) = resource(cx, name).await? else { return Ok(()) };
     let found = patiently(cx, || cx.host.objects.object(&resource, name)).await?;

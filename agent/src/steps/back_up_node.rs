@@ -21,12 +21,12 @@ use crate::engine::step::{Observed, PreState, StepFailure, StepRunner};
 use crate::host::{HostError, HostResult};
 use crate::places;
 
-/// The `ConfigMap`s that kubeadm writes, except the one for kubelets. The name of that `ConfigMap`
-/// is `kubelet-config`, and before Kubernetes 1.24 it also ends in the minor version.
+/// The `ConfigMap`s that kubeadm writes, except `kubelet-config`. The name of that `ConfigMap` is
+/// not constant: before Kubernetes 1.24, it ends in the minor version.
 const CONFIG_MAPS: [&str; 3] = ["kubeadm-config", "kube-proxy", "coredns"];
 const KUBELET_CONFIG_MAPS: &str = "kubelet-config";
 
-/// The steps that run before the first change of the node.
+/// The steps that run before the upgrade changes anything on the node.
 const BEFORE_CHANGES: [&str; 5] =
     ["etcd-quorum-gate", "etcd-snapshot", "back-up-node", "run-hooks-before", "seal-protected-paths"];
 
@@ -150,8 +150,8 @@ async fn keep_edits(cx: &Context, role: Role, folder: &Folder) -> HostResult<(Ve
     Ok((entries, edits.files))
 }
 
-/// Finds the manifests of static pods that differ from what kubeadm would write. Finds none if the
-/// installed kubeadm has another minor than the API server.
+/// Finds the manifests of static pods that differ from what kubeadm would write. Returns an empty
+/// list if the installed kubeadm and the API server have different minor versions.
 async fn manifests(cx: &Context, kubeadm: KubernetesVersion) -> HostResult<Vec<diff::Difference>> {
     let running = static_pods::Manifest::read(cx, "kube-apiserver").await?;
     let Some(running) = running.and_then(|manifest| manifest.version()) else { return Ok(Vec::new()) };

@@ -20,8 +20,8 @@ use crate::host::{HostError, HostResult};
 /// How long a control plane may take to become Ready after a power cut.
 const READY_WITHIN: Duration = Duration::from_mins(5);
 
-/// How much of the upgrade is done. The upgrade is complete if kubeadm succeeded in this plan and
-/// the control plane's containers run `version`.
+/// Checks the progress of the control plane's upgrade. The upgrade is complete if kubeadm succeeded
+/// in this plan and the control plane's containers run `version`.
 pub(super) async fn observe(cx: &Context, version: KubernetesVersion) -> Result<Observed, StepFailure> {
     let backup = Backup::find(cx).await?;
     let expected = static_pods::expected(cx, backup.as_ref()).await?;

@@ -15,8 +15,9 @@ use crate::host::{HostResult, PodState};
 /// The components that elect a leader. Only the leader works, and the other instances wait.
 const LEADERS: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
 
-/// How long it takes to see whether a component has a leader. A leader renews its Lease every 2 s,
-/// and stops leading after 10 s without a renewal (`--leader-elect-renew-deadline`).
+/// How long the agent watches a component's Lease to find out whether the component has a leader. A
+/// leader renews its Lease every 2 s, and stops leading after 10 s without a renewal
+/// (`--leader-elect-renew-deadline`).
 const AT_ONCE: Duration = Duration::from_secs(10);
 
 /// How long the agent waits for a leader. A controller-manager or a scheduler exits when it loses
@@ -57,18 +58,19 @@ async fn led_within(cx: &Context, limit: Duration) -> HostResult<()> {
     cx.timed(TimeSpent::Wait, try_join_all(leaders)).await.map(drop)
 }
 
-/// The largest cluster, in nodes, in which a drain waits for the new kube-proxy pods if it evicts
-/// only pods of kube-system. Most drains of control planes evict only such pods. For all other
-/// drains the higher limit [`FEW_NODES`] applies. The wait matters less for pods of kube-system:
-/// the important ones have a second replica, and clients of the cluster's DNS retry.
+/// A limit for drains that evict only pods of kube-system, as most drains of control planes do.
+/// Such a drain waits for the new kube-proxy pods only if the cluster has at most this many nodes.
+/// For all other drains, the higher limit [`FEW_NODES`] applies. The wait matters less for pods of
+/// kube-system: the important ones have a second replica, and clients of the cluster's DNS retry.
 const FEW_NODES_WITHOUT_APPS: u32 = 3;
 
 /// How long the new kube-proxy of one node may take to start. A kubelet of 1.20 may need a minute,
 /// until its next garbage collection of sandboxes.
 const KUBE_PROXY: Duration = Duration::from_mins(1);
 
-/// Returns two limits for a drain that evicts these pods: the largest cluster, in nodes, in which
-/// the drain waits for the new kube-proxy pods, and how long it waits at most.
+/// Returns two limits for a drain that evicts these pods. The first is a number of nodes: in a
+/// larger cluster, the drain does not wait for the new kube-proxy pods. The second is the longest
+/// time that the drain waits for them.
 fn patience(going: &[PodState]) -> (u32, Duration) {
     let apps = going.iter().any(|pod| pod.namespace != "kube-system");
     let few = if apps { FEW_NODES } else { FEW_NODES_WITHOUT_APPS };
@@ -79,9 +81,9 @@ fn patience(going: &[PodState]) -> (u32, Duration) {
 /// have leaders, and every node runs the new kube-proxy. If the cluster uses another program
 /// instead of kube-proxy, waits until that program has reconnected to the API server.
 ///
-/// kubeadm replaces kube-proxy when it upgrades the last control plane, and before 1.28 when it
-/// upgrades the first. A node without a running kube-proxy keeps sending traffic to pods that no
-/// longer exist.
+/// From 1.28 on, kubeadm replaces kube-proxy when it upgrades the last control plane. Earlier
+/// releases replace it on the first control plane. A node without a running kube-proxy keeps
+/// sending traffic to pods that no longer exist.
 ///
 /// Only a control plane has the permissions for this check. A worker does not need the check,
 /// because the gate `kube-proxy-rolling` delays its upgrade until the new kube-proxy pods run.

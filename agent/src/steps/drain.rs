@@ -20,8 +20,8 @@ use crate::host::{Eviction, HostError, HostResult, NodeState, PodState};
 /// How many evictions run at the same time.
 const SIDE_BY_SIDE: usize = 32;
 
-/// How long to wait before asking for a blocked eviction again. The pause grows from
-/// [`FIRST_PAUSE`] to [`LONGEST_PAUSE`]. It ends early when a pod has terminated.
+/// The first pause before a blocked eviction is requested again. Later pauses grow up to
+/// [`LONGEST_PAUSE`]. A pause ends early when a pod has terminated.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
@@ -45,8 +45,8 @@ pub(super) struct Drain {
 /// What a drain does with a pod.
 #[derive(Debug, PartialEq, Eq)]
 enum Fate {
-    /// The pod stays. A `DaemonSet` would start its pod again at once, and a mirror pod only shows
-    /// a static pod.
+    /// The drain does not evict the pod. This applies to a pod of a `DaemonSet`, which would start
+    /// again at once, and to a mirror pod, which only represents a static pod.
     Left,
     /// The pod is evicted.
     Evicted,
@@ -97,8 +97,9 @@ impl Drain {
     }
 
     /// Refuses to drain if no other node accepts pods, because everything on this node would stop.
-    /// From 1.32 on, a worker's kubelet is not allowed to list Nodes (KEP-4601). Then the drain
-    /// relies on the plan: the coordinator has checked the other nodes through a control plane.
+    /// From 1.32 on, a worker's kubelet is not allowed to list Nodes (KEP-4601). On such a worker,
+    /// the drain relies on the coordinator, which checked the other nodes with facts from a control
+    /// plane when it made the plan.
     async fn require_another_node(&self, cx: &Context) -> Result<(), StepFailure> {
         if self.allow_only_schedulable_node {
             return Ok(());
@@ -215,9 +216,9 @@ struct Blocked {
     refused: bool,
 }
 
-/// The pods that still run on this node. A terminating pod without a sandbox has ended, although
-/// its object may exist for another minute: a kubelet of 1.20 deletes it at its next garbage
-/// collection of sandboxes.
+/// The pods that still run on this node. A terminating pod counts as ended once it has no sandbox.
+/// Its Pod object may exist for another minute, because a kubelet of 1.20 deletes the object only
+/// at the next garbage collection of sandboxes.
 async fn unfinished(cx: &Context, mut pods: Vec<PodState>) -> HostResult<Vec<PodState>> {
     if pods.iter().any(|pod| pod.terminating) {
         let present = patiently(cx, || cx.host.runtime.pods_with_sandboxes()).await?;
@@ -268,7 +269,8 @@ async fn evict(cx: &Context, pods: Vec<PodState>) -> Result<Vec<Blocked>, StepFa
     Ok(blocked)
 }
 
-/// The drain's time limit, the pause before its next attempt, and what it logged last.
+/// The state of a drain that is waiting for pods: its time limit, the pause before its next
+/// attempt, and its last log message.
 struct Waiting {
     deadline: Duration,
     next_pause: Duration,
@@ -290,7 +292,8 @@ impl Waiting {
         pause
     }
 
-    /// Logs the pods that are left: when something new blocks the drain, and every [`SAY_EVERY`].
+    /// Logs the pods that the drain still waits for. It logs at once if there is a new reason that
+    /// blocks the drain, and otherwise at intervals of [`SAY_EVERY`].
     fn say(&mut self, cx: &Context, now: Duration, left: &[String], blocked: &[Blocked]) {
         let what: Vec<String> = blocked.iter().map(|blocked| blocked.why.clone()).collect();
         if let Some((at, said)) = &self.said
@@ -304,8 +307,8 @@ impl Waiting {
     }
 }
 
-/// The pods that a drain waits for: first those that terminate, then those that cannot be evicted
-/// yet, with the reasons.
+/// Describes the pods that a drain still waits for. The text lists the terminating pods first. Then
+/// it lists the pods that cannot be evicted yet, each with the reason.
 fn remaining(left: &[String], blocked: &[Blocked]) -> String {
     let is_blocked = |pod: &String| blocked.iter().any(|blocked| name(&blocked.pod) == *pod);
     let terminating: Vec<String> = left.iter().filter(|pod| !is_blocked(pod)).cloned().collect();
@@ -320,9 +323,9 @@ fn remaining(left: &[String], blocked: &[Blocked]) -> String {
     parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
 }
 
-/// Whether this machine can have pods. A machine has none if its join never started, or was
-/// interrupted before the kubelet had its credentials. If such a join is rolled back, there is
-/// nothing to drain.
+/// Whether this machine can have pods. A new machine has no pods if `kubeadm join` never started,
+/// or was interrupted before the kubelet got its credentials. If such a join is rolled back, there
+/// is nothing to drain.
 async fn is_a_node(cx: &Context) -> HostResult<bool> {
     if cx.host.files.exists(&cx.host.layout.kubelet_kubeconfig()).await? {
         return Ok(true);

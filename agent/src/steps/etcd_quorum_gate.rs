@@ -16,9 +16,9 @@ pub(super) struct EtcdQuorumGate {
     pub(super) allow_api_outage: bool,
 }
 
-/// How long the gate waits for members that are unavailable and will return without help. Examples
-/// are the previous node's member, which the upgrade has restarted, and the member of a machine
-/// that boots after a power cut.
+/// How long the gate waits for unavailable etcd members to return. Some members return without
+/// help. For example, the upgrade may just have restarted the previous node's member, or a machine
+/// may be booting after a power cut.
 const OPENS_WITHIN: Duration = Duration::from_mins(5);
 
 const ASK_EVERY: Duration = Duration::from_secs(3);
@@ -26,7 +26,7 @@ const ASK_EVERY: Duration = Duration::from_secs(3);
 impl EtcdQuorumGate {
     /// Returns `Ok` if the gate is open. The error is [`StepFailure::Refused`] if only an operator
     /// can open the gate. After any other error the gate may open without help, for example when
-    /// the previous node's member has restarted.
+    /// the etcd member of the previous node has restarted.
     async fn look(&self, cx: &Context, backup: Option<&Backup>) -> Result<(), StepFailure> {
         if !static_pods::etcd_is_local(cx, backup).await? {
             // kubeadm does not touch an external etcd, so no member stops.
@@ -36,7 +36,8 @@ impl EtcdQuorumGate {
         self.judge(&members, &alarms, &etcdctl::command(&cx.host, cx.node.as_str()).await)
     }
 
-    /// Waits until the gate opens, or until only an operator can open it.
+    /// Waits until the quorum gate of etcd opens. Stops waiting and fails if only an operator can
+    /// open the gate.
     pub(super) async fn wait(&self, cx: &Context, backup: Option<&Backup>) -> Result<(), StepFailure> {
         let clock = &cx.host.clock;
         let deadline = clock.monotonic() + OPENS_WITHIN;

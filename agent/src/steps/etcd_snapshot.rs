@@ -113,8 +113,8 @@ impl StepRunner for EtcdSnapshot {
         Ok(chosen_folder(cx, pre)?.close(cx).await?)
     }
 
-    /// The engine may retry the step, because nothing on the node has changed yet. It never retries
-    /// after a problem with the snapshot itself.
+    /// The engine may retry the step, because the upgrade has not changed the node yet. But the
+    /// engine does not retry if the snapshot itself was found to be faulty.
     fn policy(&self) -> StepPolicy {
         StepPolicy { attempts: 3, ..StepPolicy::default() }
     }

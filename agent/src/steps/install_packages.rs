@@ -29,9 +29,9 @@ pub(super) struct InstallPackages {
 
 #[async_trait]
 impl StepRunner for InstallPackages {
-    /// The step is done if all packages are installed at the version, the program reports this
-    /// version, and the same packages are on hold as before. Otherwise this logs the difference,
-    /// because the engine only learns that the step is not complete.
+    /// The step is done if all packages have the target version, the installed program reports this
+    /// version, and the same packages are on hold as before. Otherwise this method logs what
+    /// differs, because its result tells the engine only that the step is not complete.
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         let version = self.version;
         let now = cx.timed(TimeSpent::Child, PackageState::now(&cx.host)).await?;
@@ -120,16 +120,17 @@ impl InstallPackages {
         })
     }
 
-    /// The packages of this step that the node had before the upgrade. The step does not install a
-    /// package that was missing then.
+    /// Selects those packages of this step that were installed before the upgrade. The step does
+    /// not install the others.
     fn present(&self, before: &PackageState) -> Vec<&'static str> {
         self.names.iter().copied().filter(|name| before.installed.contains_key(*name)).collect()
     }
 }
 
-/// Returns packages to an earlier state during a rollback. Reinstalls them even if they look
-/// unchanged: an earlier agent process may have started a package manager that is about to change
-/// them. The new installation waits until that package manager has released its lock.
+/// Returns packages to an earlier state during a rollback. Reinstalls the packages even if they
+/// look unchanged, because a package manager may be about to change them. An earlier agent process
+/// may have started it. The new installation waits until that package manager has released its
+/// lock.
 pub(super) async fn put_back(cx: &Context, before: &PackageState, names: &[&str]) -> Result<(), StepFailure> {
     let (installed, held) = (before.installed_of(names), before.held_of(names));
     if let Some(version) = installed.iter().find_map(|(_, version)| kubernetes_version(version)) {

@@ -15,10 +15,10 @@ use crate::host::{HostError, HostResult, Limits, Replicas};
 use crate::places;
 use crate::protect::rules::{Program, Rules};
 
-/// The time limits of a kubeadm command. kubeadm prints nothing while it waits up to five minutes
-/// for a static pod to change (`UpgradeManifestTimeout`), so the limit on silence is longer. This
-/// limit exists because kubeadm waits forever, and silently, for a `CoreDNS` that does not become
-/// ready.
+/// The time limits of a kubeadm command. The limit on silence is needed because kubeadm waits
+/// forever, without output, if `CoreDNS` does not become ready. This limit is more than five
+/// minutes, because kubeadm may normally be silent for that long while it waits for a static pod to
+/// change (`UpgradeManifestTimeout`).
 const LIMITS: Limits = Limits { time: Duration::from_mins(30), silence: Duration::from_mins(6) };
 
 /// How the engine retries a step that runs kubeadm. The pause is short, because the next attempt
@@ -39,8 +39,8 @@ pub(super) struct Command {
     pub(super) argv: Argv,
 }
 
-/// The steps in which kubeadm replaces manifests, each with the last part of the name of kubeadm's
-/// unit.
+/// The kubeadm commands that replace manifests. Each entry has the name of the step, and the suffix
+/// of the name of the command's systemd unit.
 const REPLACE_MANIFESTS: [(&str, &str); 5] = [
     ("kubeadm-upgrade-apply", "kubeadm-apply"),
     ("kubeadm-upgrade-apply", "kubeadm-apply-again"),
@@ -93,8 +93,8 @@ impl Command {
         }
     }
 
-    /// Runs the command, or waits for its end if it runs already. The command cannot write to
-    /// protected paths of the class `sealed`.
+    /// Runs the command, or waits for its end if it runs already. Protected paths of the class
+    /// `sealed` are read-only for the command.
     async fn end(&self, cx: &Context) -> HostResult<()> {
         let bounds = Rules::load(&cx.host).await?.bounds(Program::Kubeadm, &cx.host.layout, LIMITS);
         // A command that runs already may have more options, such as `--patches`.

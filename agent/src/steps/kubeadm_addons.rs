@@ -1,6 +1,7 @@
-//! Backs up kubeadm's own add-ons, `CoreDNS` and kube-proxy, in the backup of each control plane. A
-//! rollback restores them if kubeadm has applied newer ones. kubeadm applies them when it upgrades
-//! the last control plane, and before 1.28 when it upgrades the first.
+//! Saves kubeadm's own add-ons, `CoreDNS` and kube-proxy, in the backup of each control plane. A
+//! rollback restores the add-ons if kubeadm has applied newer versions. From 1.28 on, kubeadm
+//! applies the add-ons when it upgrades the last control plane. Earlier releases apply them on the
+//! first control plane.
 
 use camino::Utf8PathBuf;
 use liftlock_proto::argv::{PHASES, without_addons};
@@ -45,8 +46,9 @@ pub(super) async fn is_absent(cx: &Context, addon: &Addon) -> HostResult<bool> {
     Ok(patiently(cx, || addon.read(&cx.host)).await?.is_none())
 }
 
-/// Prevents kubeadm from adding an add-on that the cluster does not have. For example, the network
-/// plugin may forward traffic to Services, and an additional kube-proxy would break this.
+/// Prevents kubeadm from installing an add-on that the cluster does not have. For example, the
+/// network plugin may do the work of kube-proxy. An additional kube-proxy would then break the
+/// traffic to Services.
 pub(super) async fn as_they_are(
     cx: &Context,
     version: KubernetesVersion,
@@ -80,9 +82,9 @@ pub(super) async fn without_restored(
     Ok(Command { argv: without_addons(command.argv, version, restored.as_slice()), ..command })
 }
 
-/// Restores the add-ons that kubeadm has replaced since the backup. This is necessary, because a
-/// kube-proxy must not be newer than an API server, and an earlier kubeadm refuses to run if
-/// `CoreDNS` is newer than the release that this kubeadm installs.
+/// Restores the add-ons that kubeadm has replaced since the backup. A rollback must do this,
+/// because kube-proxy must not be newer than an API server. Also, the earlier kubeadm refuses to
+/// run if `CoreDNS` is newer than the release that this kubeadm installs.
 pub(super) async fn put_back(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     // A kubeadm without phases writes both add-ons again when it returns the cluster to its earlier
     // version. Then they have the earlier images, but not the operator's settings.

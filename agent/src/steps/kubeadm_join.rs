@@ -51,9 +51,9 @@ async fn has_etcd_data(cx: &Context) -> HostResult<bool> {
     Ok(!cx.host.files.list(&cx.host.layout.at("/var/lib/etcd")).await?.is_empty())
 }
 
-/// Whether this machine has files of a cluster. On a control plane, they include etcd's data. On a
-/// worker they do not: kubeadm installs no etcd there, so data in this folder belongs to an etcd
-/// that somebody else has installed.
+/// Whether this machine has files that a Kubernetes cluster has left on it. On a control plane,
+/// etcd's data folder counts too. On a worker it does not count: kubeadm installs no etcd there, so
+/// somebody else must have installed that etcd.
 pub(super) async fn has_traces(cx: &Context, role: Role) -> HostResult<bool> {
     Ok(has_cluster_files(cx).await? || (role.is_control_plane() && has_etcd_data(cx).await?))
 }

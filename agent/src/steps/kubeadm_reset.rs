@@ -1,8 +1,8 @@
 //! Runs `kubeadm reset` on a drained node, which then leaves the cluster.
 //!
 //! kubeadm first removes the node's member from etcd, and only warns if that fails
-//! (cmd/kubeadm/app/cmd/phases/reset/removeetcdmember.go). So the control plane that later deletes
-//! the Node also removes the member if it still exists.
+//! (cmd/kubeadm/app/cmd/phases/reset/removeetcdmember.go). So the member may remain. In that case
+//! it is removed by the control plane that later deletes the Node.
 
 use async_trait::async_trait;
 use liftlock_proto::argv;
@@ -22,8 +22,9 @@ pub(super) struct KubeadmReset {
     pub(super) role: Role,
 }
 
-/// The command `kubeadm reset` with the options that this node needs. Without them, kubeadm selects
-/// no container runtime if there are several, and finds certificates only in the default folder.
+/// The command `kubeadm reset` with the options that this node needs. Without these options,
+/// kubeadm cannot choose between several container runtimes, and looks for certificates only in the
+/// default folder.
 async fn command(cx: &Context, role: Role) -> HostResult<Command> {
     let mut argv = argv::kubeadm_reset(role);
     let certificates = places::certificates(cx.host.files.as_ref(), &cx.host.layout).await?;
@@ -37,8 +38,8 @@ async fn command(cx: &Context, role: Role) -> HostResult<Command> {
     Ok(Command { unit: "kubeadm-reset", argv })
 }
 
-/// Runs kubeadm, and then stops all containers that still run, because kubeadm only warns about
-/// them. `role` is the role that the machine has or was about to get.
+/// Runs `kubeadm reset`. Then stops all containers that still run, because kubeadm only warns if it
+/// cannot stop a container. `role` is the role that the machine has or was about to get.
 pub(super) async fn reset(cx: &Context, role: Role) -> Result<(), StepFailure> {
     command(cx, role).await?.run(cx).await?;
     kubelet::stop_with_containers(cx).await?;
@@ -54,8 +55,8 @@ pub(super) async fn reset(cx: &Context, role: Role) -> Result<(), StepFailure> {
     Ok(())
 }
 
-/// The version in the step's [`Mark`]. It is a placeholder, because a machine that was reset has no
-/// version.
+/// A placeholder for the Kubernetes version in the step's [`Mark`]. A machine has no version after
+/// `kubeadm reset`.
 const NONE: KubernetesVersion = KubernetesVersion::new(1, 0, 0);
 
 #[async_trait]

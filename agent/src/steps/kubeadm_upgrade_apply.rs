@@ -89,7 +89,7 @@ impl StepRunner for KubeadmUpgradeApply {
         )))
     }
 
-    /// Restores this node's containers and the add-ons from the backup. If kubeadm-config already
+    /// Restores this node's static pods and the add-ons from the backup. If kubeadm-config already
     /// has the new version, also runs the earlier kubeadm with `--force`, which rewrites
     /// kubeadm-config and the kubelet's configuration. This method installs the earlier kubeadm
     /// itself, because the rollback undoes the installation of the new kubeadm only later.
@@ -128,7 +128,8 @@ impl StepRunner for KubeadmUpgradeApply {
     }
 }
 
-/// Whether an earlier undo has started to return the cluster to this version.
+/// Whether an earlier attempt to undo this step has already started to return the cluster to the
+/// version `earlier`.
 async fn going_back(cx: &Context, earlier: KubernetesVersion) -> HostResult<bool> {
     Ok(Mark::read(cx).await?.is_some_and(|mark| mark.version == earlier))
 }

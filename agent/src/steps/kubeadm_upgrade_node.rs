@@ -78,9 +78,9 @@ impl StepRunner for ControlPlane {
         control_plane::upgrade(cx, self.0.version, &self.0.command, pre).await
     }
 
-    /// Rolls back only this node, because kubeadm-config belongs to the whole cluster. kubeadm also
-    /// applies its add-ons when it upgrades the last control plane. So if this node is the last
-    /// control plane, the add-ons are rolled back too.
+    /// Rolls back this node. Does not change kubeadm-config, because it belongs to the whole
+    /// cluster. kubeadm also applies its add-ons when it upgrades the last control plane. So if
+    /// this node is the last control plane, the add-ons are rolled back too.
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         let backup = Backup::original(cx).await?;
         self.0.command.settle(cx).await?;

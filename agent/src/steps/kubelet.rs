@@ -69,8 +69,8 @@ struct KeptNode {
 
 const KEPT_NODE: &str = "node.json";
 
-/// Saves the container runtime's socket from this node's Node, because kubeadm may remove it. Does
-/// nothing if the machine has not joined yet.
+/// Copies the socket of the container runtime from this node's Node object into the backup, because
+/// kubeadm may remove the socket from the Node. Does nothing if the machine has not joined yet.
 pub(super) async fn keep_node(cx: &Context, folder: &Folder) -> HostResult<Option<Entry>> {
     if !cx.host.files.exists(&cx.host.layout.kubelet_kubeconfig()).await? {
         return Ok(None);
@@ -86,10 +86,11 @@ pub(super) async fn keep_node(cx: &Context, folder: &Folder) -> HostResult<Optio
 /// The file in which kubeadm stores the container runtime's socket from 1.34 on.
 const INSTANCE_CONFIGURATION: &str = "/var/lib/kubelet/instance-config.yaml";
 
-/// Writes the container runtime's socket to the Node if it is stored nowhere. It is missing if the
-/// Node was deleted and the kubelet created it again. Without the socket, kubeadm before 1.35
-/// refuses to run, and later releases choose containerd if there are several runtimes. Does nothing
-/// if the machine has not joined, because it has no Node then.
+/// Writes the socket of the container runtime to the Node object, if kubeadm would find the socket
+/// nowhere else. The socket gets lost if somebody deletes the Node and the kubelet creates a new
+/// Node. Without the socket, kubeadm before 1.35 refuses to run, and later releases choose
+/// containerd if there are several runtimes. Does nothing if the machine has not joined, because it
+/// has no Node then.
 pub(super) async fn name_runtime(cx: &Context) -> Result<(), StepFailure> {
     let (files, layout) = (&cx.host.files, &cx.host.layout);
     if !files.exists(&layout.kubelet_kubeconfig()).await?

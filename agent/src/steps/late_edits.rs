@@ -1,8 +1,8 @@
 //! Notices what an operator changes on a node after the coordinator has granted the node's lease.
 //!
 //! The coordinator checks the settings in the node's files before it grants the lease, and the step
-//! `back-up-node` saves the operator's changes as patches. kubeadm starts some time after that, or
-//! even days later if the node fails and an operator retries it.
+//! `back-up-node` saves the operator's changes as patches. But kubeadm starts only later. It may
+//! start days later if the node fails and an operator retries it.
 
 use camino::Utf8PathBuf;
 use liftlock_proto::v1::EditedFile;
@@ -22,8 +22,9 @@ pub(super) async fn existing(cx: &Context, backup: &Backup) -> HostResult<Option
     Ok((!cx.host.files.list(&folder).await?.is_empty()).then_some(folder))
 }
 
-/// Like [`existing`], but first adds patches for what an operator has changed since the backup.
-/// Call this right before kubeadm starts.
+/// Adds patches for the changes that an operator has made since the backup. Then returns the folder
+/// with all patches for kubeadm, or `None` if there are no patches. Call this right before kubeadm
+/// starts.
 pub(super) async fn patches(cx: &Context, backup: &Backup) -> Result<Option<Utf8PathBuf>, StepFailure> {
     let (files, folder) = (&cx.host.files, backup.folder.path().join(PATCHES));
     let mut edited = Vec::new();

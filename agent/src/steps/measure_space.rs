@@ -18,8 +18,8 @@ const MIB: u64 = 1 << 20;
 /// How many copies of etcd's data kubeadm may make. It makes one in every run and never removes it,
 /// so this is enough for two attempts.
 const KUBEADMS_COPIES_OF_ETCD: u64 = 2;
-/// How many copies of etcd's data Liftlock makes: the snapshot, and the folder in which it is
-/// restored in a trial.
+/// The number of copies of etcd's data that Liftlock makes. One is the snapshot. The other comes
+/// from a trial restore of this snapshot.
 const OUR_COPIES_OF_ETCD: u64 = 2;
 /// The space for the write-ahead log that a trial restore of the snapshot creates, in bytes.
 const REHEARSAL: u64 = 64 * MIB;
@@ -90,8 +90,8 @@ pub(crate) async fn missing_space(host: &Host, role: Role) -> HostResult<Vec<Str
     too_full(host, MeasureSpace { role }.needs(host).await?).await
 }
 
-/// The space for the packages that are downloaded before a lease. Empty if the packages come from a
-/// folder, because the agent then notices a full disk while it copies them.
+/// The disk space that is needed to download the packages before a lease. Empty if the packages
+/// come from a local folder. In that case the agent notices a full disk while it copies them.
 pub(super) async fn room_for_downloads(cx: &PrepareContext) -> HostResult<Vec<Need>> {
     let PackageSource { manager, directory, .. } = cx.host.packages.source().await?;
     let into = match (manager, directory) {
@@ -102,8 +102,8 @@ pub(super) async fn room_for_downloads(cx: &PrepareContext) -> HostResult<Vec<Ne
     Ok(vec![Need { path: into, bytes: DOWNLOADS }])
 }
 
-/// Refuses a preparation if a file system has less free space than is needed on it in total. The
-/// error says what the space is for, and what to do.
+/// Fails if a file system has less free space than all entries of `needs` on it require together.
+/// The error says what the space is for, and what to do.
 pub(super) async fn require_space(
     cx: &PrepareContext,
     needs: Vec<Need>,
@@ -121,7 +121,8 @@ pub(super) async fn require_space(
     )))
 }
 
-/// Describes each file system that has less free space than is needed on it in total.
+/// Describes each file system that has less free space than all entries of `needs` on it require
+/// together.
 async fn too_full(host: &Host, needs: Vec<Need>) -> HostResult<Vec<String>> {
     let mut systems: Vec<(u64, u64, Vec<Need>)> = Vec::new();
     for need in needs {

@@ -23,8 +23,8 @@ const STOPS_WITHIN: Duration = Duration::from_mins(2);
 
 /// Restores the standard manifests that are missing or invalid. Returns whether there were any.
 ///
-/// This uses the newest copy that kubeadm made during this plan, because that manifest was in use
-/// last. If there is no such copy, it uses Liftlock's own backup.
+/// Each manifest comes from the newest copy that kubeadm made during this plan, because that copy
+/// was in use last. If kubeadm made no copy, the manifest comes from Liftlock's own backup.
 pub(super) async fn put_back(cx: &Context, backup: Option<&Backup>) -> Result<bool, StepFailure> {
     let missing = find(cx, backup).await?;
     let mut copies = Vec::new();

@@ -37,8 +37,9 @@ struct Old {
     mirror: PodState,
 }
 
-/// Deletes the mirror pod of each component once, after kubeadm has replaced the manifest and the
-/// old container has stopped. Does nothing for a component that kubeadm replaced before this call.
+/// Deletes the mirror pods of the old kube-controller-manager and the old kube-scheduler. Each is
+/// deleted once, after kubeadm has replaced the manifest and the old container has stopped. Skips a
+/// component that kubeadm replaced before this call.
 pub(super) async fn delete_each(cx: &Context) -> Result<(), StepFailure> {
     for old in find(cx).await? {
         if old.is_waited_for(cx).await? {
@@ -53,9 +54,9 @@ pub(super) async fn delete_each(cx: &Context) -> Result<(), StepFailure> {
     Ok(())
 }
 
-/// Finds the static pods that run now, and then reads their manifests. If kubeadm replaces a
-/// manifest between these two actions, the agent reads the new manifest. It then never sees this
-/// manifest change, and does not delete the pod's mirror pod.
+/// Finds the static pods that run now, and then reads their manifests. kubeadm may replace a
+/// manifest between these two actions. In that case the agent takes the new manifest for the old
+/// one, sees no change, and does not delete the mirror pod.
 async fn find(cx: &Context) -> HostResult<Vec<Old>> {
     let mirrors = cx.host.kube.pods().await?;
     let running = cx.host.runtime.running().await?;

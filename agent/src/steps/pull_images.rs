@@ -26,16 +26,17 @@ const IMPORT: Limits = Limits { time: Duration::from_mins(30), silence: Duration
 /// containerd's default folder for images.
 const CONTAINERD: &str = "/var/lib/containerd";
 
-/// An imported image needs this many times the size of its archive. containerd keeps the layers
-/// both compressed and unpacked, and the unpacked layers of Kubernetes' images are three times as
-/// large.
+/// The ratio of the disk space of an imported image to the size of its archive. containerd keeps
+/// the layers both compressed and unpacked, and the unpacked layers of Kubernetes' images are three
+/// times as large.
 const UNPACKED: u64 = 4;
 
 /// The assumed size of an image if the node has no earlier version of it. It is a little more than
 /// the compressed size of etcd, the largest of Kubernetes' images.
 const LARGEST: u64 = 64 << 20;
 
-/// How many images are pulled at the same time. Three pulls use a registry and a disk fully.
+/// How many images are pulled at the same time. Three parallel pulls are enough to saturate a
+/// registry and a disk.
 const SIDE_BY_SIDE: usize = 3;
 
 pub(super) struct PullImages {
@@ -56,7 +57,8 @@ fn base_name(image: &str) -> &str {
     last.split([':', '@']).next().unwrap_or(last)
 }
 
-/// Imports missing images from `archives`, the files on this node with the images of `version`.
+/// Imports the images that the container runtime does not have yet. `archives` are the files on
+/// this node that contain the images of `version`.
 async fn import(
     cx: &PrepareContext,
     version: KubernetesVersion,
@@ -135,8 +137,8 @@ impl Preparation for PullImages {
     }
 }
 
-/// Provides the images that are missing on the node. They come from archives if the node's packages
-/// come from a folder, and otherwise from their registry.
+/// Fetches the images that are missing on the node. If the node gets its packages from a folder,
+/// the images are imported from archives. Otherwise they are pulled from their registry.
 pub(super) async fn bring(
     cx: &PrepareContext,
     version: KubernetesVersion,

@@ -27,10 +27,10 @@ use crate::replaced_system::Record;
 
 pub(super) struct Redeploy {
     pub(super) version: KubernetesVersion,
-    /// The command that replaces the system, as the plan shows it.
+    /// The command that replaces the host's operating system, as the plan shows it.
     pub(super) command: Vec<String>,
     pub(super) gate: EtcdQuorumGate,
-    /// The settings for replacing the system, from the agent's configuration.
+    /// The settings for replacing the host's operating system, from the agent's configuration.
     pub(super) replacement: Option<Arc<Replacement>>,
 }
 
@@ -39,8 +39,8 @@ const UNIT: &str = "replace";
 /// The programs that the new system must contain.
 const PROGRAMS: [&str; 2] = ["kubeadm", "kubelet"];
 
-/// How long the old system may keep running after the command that replaces it has succeeded. The
-/// machine may be about to restart.
+/// The time for which the old operating system may keep running after the command that replaces it
+/// has succeeded. The agent waits this long, because the machine may be about to reboot.
 const LEAVES_WITHIN: Duration = Duration::from_mins(10);
 
 /// The keys of the values in the step's [`Mark`]. `LEASE` and `BOOT` identify the lease and the
@@ -52,8 +52,8 @@ const ENDED: &str = "ended";
 
 #[async_trait]
 impl StepRunner for Redeploy {
-    /// The step is done if the system has been replaced under this plan and has the version's
-    /// programs.
+    /// The step is done if this plan has replaced the host's operating system, and kubeadm and the
+    /// kubelet in the new system have the target version.
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         if !is_replaced(cx).await? {
             return Ok(Observed::Absent);
@@ -91,8 +91,9 @@ impl StepRunner for Redeploy {
         ended.and(resumed)
     }
 
-    /// Refuses the rollback if the system was replaced, because a replacement cannot be undone.
-    /// Otherwise starts the kubelet again, and waits until the node is Ready.
+    /// Refuses the rollback if the host's operating system was already replaced, because the old
+    /// system cannot be restored. Otherwise starts the kubelet again, and waits until the node is
+    /// Ready.
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         if is_replaced(cx).await? {
             return Err(StepFailure::Refused(format!(
@@ -109,8 +110,8 @@ impl StepRunner for Redeploy {
 }
 
 impl Redeploy {
-    /// The settings for replacing the system, from the node's own configuration. Fails if the plan
-    /// contains another command than this configuration.
+    /// Reads the settings for replacing the host's operating system from the agent's configuration.
+    /// Fails if the command in these settings differs from the command in the plan.
     async fn replacement(&self, cx: &Context) -> Result<Replacement, StepFailure> {
         let refused = |why: String| {
             Err(StepFailure::Refused(format!(
@@ -139,7 +140,8 @@ impl Redeploy {
         }
     }
 
-    /// Exports the files and replaces the system. This returns only if the old system still runs.
+    /// Exports the files that the host must keep, and then runs the command that replaces its
+    /// operating system. This method returns only if the old system is still running afterwards.
     async fn replace(&self, cx: &Context) -> Result<(), StepFailure> {
         let replacement = self.replacement(cx).await?;
         let lease = (LEASE.to_owned(), cx.lease.token().to_string());
@@ -182,16 +184,17 @@ impl Redeploy {
         Err(self.still_here(cx, "it succeeded ten minutes ago"))
     }
 
-    /// Whether this lease's export is complete and the kubelet is stopped, so that the files have
-    /// not changed since.
+    /// Whether the host's files were completely exported under this lease, and the export is still
+    /// current. It counts as current while the kubelet is stopped, because the files then do not
+    /// change.
     async fn is_exported(&self, cx: &Context, replacement: &Replacement) -> HostResult<bool> {
         let export = Export::of(&replacement.store(&cx.host.layout), &cx.node, cx.lease.token());
         Ok(kubelet::state(cx).await?.active != "active" && export.is_whole(&cx.host).await?)
     }
 
-    /// Stops the kubelet and all containers, including etcd, because nothing may write to the
-    /// exported files. If the kubelet still runs, this first waits until the other members of etcd
-    /// have a quorum without this node's member.
+    /// Stops the kubelet and all containers, including etcd, so that no program changes the files
+    /// that the agent exports. If the kubelet still runs, this first waits until the other members
+    /// of etcd have a quorum without this node's member.
     async fn stop(&self, cx: &Context) -> Result<(), StepFailure> {
         if kubelet::state(cx).await?.active == "active" {
             self.gate.wait(cx, Backup::find(cx).await?.as_ref()).await?;
@@ -244,7 +247,7 @@ async fn resume(cx: &Context) -> Result<(), StepFailure> {
     kubelet::restart(cx).await
 }
 
-/// Whether the system has been replaced under this plan.
+/// Whether this plan has already replaced the host's operating system.
 async fn is_replaced(cx: &Context) -> HostResult<bool> {
     Ok(Record::read(&cx.host).await?.is_some_and(|record| record.plan == cx.plan))
 }

@@ -8,8 +8,9 @@ use crate::engine::context::PrepareContext;
 use crate::engine::step::{Preparation, StepFailure};
 use crate::host::HostError;
 
-/// How long the step waits for another package manager. A call of `refresh` fails sooner, because
-/// a plan needs its answer within a minute. So the step repeats the call.
+/// How long the step waits for another package manager to finish. A single call of `refresh` times
+/// out sooner, because the coordinator also uses it for planning and needs the answer within a
+/// minute. So the step repeats the call.
 const PATIENCE: Duration = Duration::from_mins(15);
 
 pub(super) struct RefreshPackages;

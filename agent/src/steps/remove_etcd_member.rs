@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn error_about_the_quorum_does_not_count_learners() {
+    fn error_about_a_missing_etcd_quorum_does_not_count_learners_as_members() {
         let mut members = members(4);
         members[3].learner = true;
         for dead in &mut members[1..3] {

@@ -57,8 +57,8 @@ impl StepRunner for RestartKubelet {
         Ok(Mark::remove(cx).await?)
     }
 
-    /// Retries in case systemctl was killed. If the kubelet does not start, the next step reports
-    /// this.
+    /// The engine retries this step, because `systemctl` may have been killed. A kubelet that fails
+    /// to start is reported by the next step.
     fn policy(&self) -> StepPolicy {
         StepPolicy { attempts: 3, ..StepPolicy::default() }
     }

@@ -41,9 +41,8 @@ impl StepRunner for RestoreSchedulability {
         Ok(())
     }
 
-    /// Cordons the node again if this step has uncordoned it, because the node must be cordoned
-    /// while the earlier steps are undone. Later in the rollback, the undo of `drain` uncordons the
-    /// node.
+    /// Cordons the node again if this step has uncordoned it. The node must be cordoned while the
+    /// earlier steps are undone. Later in the rollback, the undo of `drain` uncordons the node.
     async fn undo(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
         if *pre == PreState::Bool(true) {
             patiently(cx, || async { cx.host.kube.cordon(&cx.permit()?, &cx.plan).await }).await?;

@@ -18,8 +18,8 @@ use crate::node_hooks::Hooks;
 /// The value in the [`Mark`] for a hook that has succeeded.
 const WELL: &str = "well";
 
-/// Calls the hooks of a plan. The step's [`Mark`] records which hooks have succeeded, because the
-/// machine does not show this. A hook that was interrupted is called again.
+/// Calls the hooks of a plan. The machine does not show which hooks have succeeded, so the step
+/// records them in its [`Mark`]. A hook that was interrupted is called again.
 pub(super) struct RunHooks {
     pub(super) moment: NodeMoment,
     pub(super) hooks: Vec<NodeHook>,
@@ -105,8 +105,9 @@ impl RunHooks {
     }
 }
 
-/// Makes an error show `command`, the hook's command from the configuration. Otherwise the error
-/// would also show the variables that the agent adds to the command line.
+/// Replaces the command line in an error with `command`, the hook's command as the configuration
+/// gives it. Otherwise the error would also show the environment variables that the agent adds to
+/// the command line.
 fn in_its_own_words(mut error: HostError, command: &Argv) -> HostError {
     if let HostError::Command { argv, .. }
     | HostError::CommandKilled { argv, .. }

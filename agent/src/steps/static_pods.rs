@@ -32,22 +32,22 @@ const KUBEADM_BACKUP: &str = "kubeadm-backup-manifests-";
 /// each one five minutes.
 pub(super) const LIMIT: Duration = Duration::from_mins(5);
 
-/// How long a check waits for static pods that should be healthy already.
+/// How long the agent waits when it checks static pods that should be healthy already.
 const AT_ONCE: Duration = Duration::from_secs(5);
 
 /// How often the agent asks the container runtime about static pods. The runtime has no call that
 /// waits for a container.
 const ASK_EVERY: Duration = Duration::from_millis(250);
 
-/// Whether a check of the static pods accepts that an old container still runs beside the new one.
+/// Says how a check of the static pods treats an old container that still runs beside the new one.
 /// An API server that was told to stop keeps its open watches for up to 30 s, while the new one
 /// already serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Earlier {
-    /// A container with an earlier image may still be stopping.
+    /// The check passes even if a container with an earlier image is still stopping.
     MayLinger,
-    /// Every earlier container must have stopped, and the kubelet must not be about to stop a
-    /// running one.
+    /// The check passes only if every old container has stopped, and the kubelet is not about to
+    /// stop a container that still runs.
     Gone,
 }
 
@@ -199,9 +199,9 @@ pub(super) async fn is_replaced(cx: &Context, backup: &Backup, path: &str) -> Ho
 }
 
 /// Describes each static pod that does not run as its manifest says, or that runs another version.
-/// Empty if everything is healthy. This asks the runtime and not the API, because mirror pods are
-/// updated late, and kubeadm has reported success while the old API server still ran
-/// (kubernetes/kubeadm issue 1617).
+/// Empty if everything is healthy. The function asks the container runtime, because the mirror pods
+/// in the API are updated late. kubeadm's result is no proof either: it has reported success while
+/// the old API server still ran (kubernetes/kubeadm issue 1617).
 pub(super) async fn unlike_manifests(
     cx: &Context,
     expected: &[&str],
@@ -243,7 +243,7 @@ pub(super) async fn unlike_manifests(
     Ok(findings)
 }
 
-/// Describes each static pod that runs as its manifest says, but will stop soon.
+/// Describes each static pod that looks healthy, but that the kubelet will soon restart.
 ///
 /// A static pod's uid is a hash of the pod as its kubelet reads it (pkg/kubelet/config/common.go,
 /// `applyDefaults`). A kubelet of another minor knows different fields, so it treats every static
@@ -289,7 +289,8 @@ pub(super) fn same_image(tag: &str, named: &str) -> bool {
     tag == named || tag.strip_suffix(named).is_some_and(|registry| registry.ends_with('/'))
 }
 
-/// Waits until these static pods run according to their manifests and at this version.
+/// Waits until these static pods run with this version of Kubernetes, and as their manifests
+/// specify.
 pub(super) async fn wait_until_like_manifests(
     cx: &Context,
     expected: &[&str],
@@ -373,8 +374,8 @@ pub(super) async fn wait_for_own_api_server(cx: &Context) -> Result<(), StepFail
     Ok(())
 }
 
-/// Refuses to restore a manifest of etcd with another minor version, because etcd's data is never
-/// downgraded.
+/// Fails if etcd's manifest in the backup names a minor version of etcd that differs from the
+/// current one. Liftlock never downgrades etcd's data.
 pub(super) async fn refuse_etcd_downgrade(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     let (Some(now), Some(before)) =
         (Manifest::read(cx, ETCD).await?, Manifest::in_backup(cx, backup, ETCD).await?)

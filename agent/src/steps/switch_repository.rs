@@ -22,8 +22,8 @@ pub(super) struct SwitchRepository {
     pub(super) version: KubernetesVersion,
 }
 
-/// The files with the node's package sources before the step changes them, and the version that
-/// must be installable from them after a rollback.
+/// The state before this step: the files that list the node's package sources, and a version of
+/// Kubernetes. After a rollback, these sources must offer this version.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Before {
@@ -78,10 +78,11 @@ impl StepRunner for SwitchRepository {
     }
 }
 
-/// Switches the node's repositories to a version's minor, if each minor has its own repository and
-/// they are not switched yet. The undo of an installation calls this too, because it runs before
-/// the undo of this step and needs the earlier packages. `purpose` says whether the lease upgrades
-/// the node or rolls it back, so that an error can name the right command.
+/// Switches the node's package repositories to the minor of this version. Does nothing if they are
+/// switched already, or if one repository serves all minors. A rollback also calls this function
+/// before it reinstalls the earlier packages, because it undoes the step `switch-repository` only
+/// later. `purpose` says whether the lease upgrades the node or rolls it back, so that an error can
+/// name the right command.
 pub(super) async fn lead_to(
     cx: &Context,
     version: KubernetesVersion,

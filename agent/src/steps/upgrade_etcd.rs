@@ -2,7 +2,7 @@
 //!
 //! kubeadm replaces the static pods whose manifests differ from kubeadm-config. So this step writes
 //! the new release to kubeadm-config, runs kubeadm, and restores kubeadm-config. If the step is
-//! interrupted, kubeadm-config itself shows that it still has to be restored.
+//! interrupted, the content of kubeadm-config shows whether the restore is still needed.
 
 use async_trait::async_trait;
 use liftlock_proto::argv;
@@ -42,9 +42,10 @@ impl UpgradeEtcd {
         patiently(cx, || async { cx.host.kube.pin_etcd(&cx.permit()?, tag).await }).await
     }
 
-    /// Requires that kubeadm and kubeadm-config have the current version. kubeadm reads the version
-    /// from kubeadm-config, and writes manifests in the form of its own minor. If one of the two
-    /// had another version, kubeadm would replace more than etcd.
+    /// Fails unless both kubeadm and kubeadm-config have the cluster's current version. kubeadm
+    /// reads the version from kubeadm-config, and the manifests that it writes depend on its own
+    /// minor version. If either version differed, kubeadm would replace other static pods besides
+    /// etcd.
     async fn require_same_version(&self, cx: &Context) -> Result<(), StepFailure> {
         let cluster = patiently(cx, || cx.host.kube.kubeadm_config_version()).await?;
         let kubeadm = cx.host.packages.binary_version("kubeadm").await?;

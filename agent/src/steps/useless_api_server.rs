@@ -28,16 +28,17 @@ use crate::host::{HostResult, RunningContainer};
 const API_SERVER: &str = "kube-apiserver";
 const ETCD: &str = "etcd";
 
-/// How long an API server whose manifest was replaced may take to finish its requests. An API
-/// server without etcd gets no such time, because all its requests would fail.
+/// The grace period in which the old API server may finish its requests after kubeadm has replaced
+/// its manifest. An API server whose etcd has stopped gets no grace period, because all its
+/// requests would fail.
 const GRACE: Duration = Duration::from_secs(3);
 
 /// How long the kubelet may take to notice a new manifest (inotify). If the old API server stopped
 /// before that, the kubelet would start the old one again.
 const NOTICED: Duration = Duration::from_secs(3);
 
-/// The shortest and the longest time after which the kubelet checks again whether the old static
-/// pod has stopped (`pkg/kubelet/pod_workers.go`, `backOffPeriod` and its jitter).
+/// The shortest and the longest interval between two checks by the kubelet of whether an old static
+/// pod has stopped (`backOffPeriod` and its jitter in `pkg/kubelet/pod_workers.go`).
 const LOOKS_AGAIN: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(15));
 
 /// How often the agent asks the container runtime which containers run. The runtime has no call
@@ -54,9 +55,10 @@ enum Useless {
     Replaced,
 }
 
-/// The API server that serves no one, and why. `None` if two API servers run: the second one may
-/// still use the port, or may be the new one. `new_image` is the image in the API server's
-/// manifest, if the manifest has changed since the start of the upgrade.
+/// Finds a running API server that can no longer serve any client, and returns it with the reason.
+/// Returns `None` if two API servers run, because the second one may still use the port, or may be
+/// the new one. `new_image` is the image in the API server's manifest. It is `None` if the manifest
+/// has not changed since the start of the upgrade.
 fn useless<'a>(
     etcd_replaced: bool,
     new_image: Option<&str>,
@@ -74,7 +76,8 @@ fn useless<'a>(
     useless.then_some((why, api_server))
 }
 
-/// Stops the API server when it serves no one, at most once for each reason in `Useless`.
+/// Stops this node's API server whenever it can no longer serve any client. Stops it at most once
+/// for each variant of `Useless`.
 pub(super) async fn end_each_time(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     let before = Before::read(cx, backup).await?;
     let clock = &cx.host.clock;
@@ -143,7 +146,8 @@ impl Before {
         has_changed(cx, ETCD, self.etcd.as_deref()).await
     }
 
-    /// The API server that serves no one now, if any.
+    /// Finds this node's API server if it still runs but can no longer serve any client. Also
+    /// returns the reason.
     async fn useless(&self, cx: &Context) -> HostResult<Option<(Useless, RunningContainer)>> {
         let etcd_replaced = self.etcd_is_replaced(cx).await?;
         let api_server_replaced = has_changed(cx, API_SERVER, self.api_server.as_deref()).await?;
@@ -178,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn api_server_is_not_stopped_before_the_kubelet_has_asked_it_to_delete_the_etcd_mirror_pod() {
+    fn api_server_is_not_stopped_until_the_kubelet_has_requested_the_deletion_of_the_etcd_mirror_pod() {
         let at = Duration::from_secs;
         assert_eq!(asked_by(at(100), at(108)), at(115));
         assert_eq!(asked_by(at(100), at(112)), at(127), "the kubelet may have checked at 110");

@@ -1,8 +1,8 @@
 //! Checks that the Node is Ready and its kubelet reports the version. On a control plane the static
 //! pods must also have restarted with the new kubelet, and kube-controller-manager and
-//! kube-scheduler must have leaders. If the cluster uses another program instead of kube-proxy, this
-//! program must have reconnected to the API server. The next node's drain depends on all this. If
-//! the next node is a worker, it is not allowed to check this itself.
+//! kube-scheduler must have leaders. If the cluster uses another program instead of kube-proxy,
+//! this program must have reconnected to the API server. The drain of the next node depends on
+//! these conditions, and a worker has no permission to check them itself.
 
 use async_trait::async_trait;
 use futures::join;
@@ -30,8 +30,9 @@ async fn expected(cx: &Context) -> HostResult<Vec<&'static str>> {
 
 #[async_trait]
 impl StepRunner for VerifyNode {
-    /// Also checks the version that the kubelet reports: a Node stays Ready for some time after its
-    /// kubelet has stopped, but only the new kubelet reports the new version.
+    /// Checks the version that the kubelet reports, in addition to the health of the node. A Node
+    /// stays Ready for some time after its kubelet has stopped, but only the new kubelet reports
+    /// the new version.
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         if !patiently(cx, || cx.host.kube.has_node()).await? {
             return Ok(Observed::Absent);
@@ -45,10 +46,10 @@ impl StepRunner for VerifyNode {
         Ok(if raised { Observed::Done } else { Observed::Absent })
     }
 
-    /// Waits twice for the node to be Ready. A new kubelet restarts the API server. Meanwhile
-    /// kube-controller-manager and kube-scheduler have no leaders, and no Node is updated. So
-    /// after the static pods have settled, the step waits for the leaders, and then again for the
-    /// node to be Ready.
+    /// Waits twice for the node to be Ready, because a new kubelet restarts the API server.
+    /// Meanwhile kube-controller-manager and kube-scheduler have no leaders, and no Node is
+    /// updated. So after the static pods have settled, the step waits for the leaders, and then
+    /// again for the node to be Ready.
     async fn run(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         let expected = expected(cx).await?;
         let version = Some(self.version);

@@ -1,5 +1,5 @@
-//! Checks that each protected path has changed only as its class, such as `sealed`, allows. Undoes
-//! other changes if the upgrade may have made them.
+//! Checks the protected paths after the upgrade. The class of a path, such as `sealed`, says which
+//! changes are allowed. The step undoes any other change that the upgrade may have made.
 
 use async_trait::async_trait;
 
@@ -33,8 +33,8 @@ impl StepRunner for VerifyProtectedPaths {
         Ok(Observed::Done)
     }
 
-    /// Restores the protected paths that the upgrade may have changed. A rollback does not undo
-    /// this, but compares the protected paths again in the undo of `seal-protected-paths`.
+    /// Restores the protected paths that the upgrade may have changed. This step has no undo. A
+    /// rollback checks the protected paths again when it undoes `seal-protected-paths`.
     async fn run(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         repair::restore(cx).await
     }

@@ -19,7 +19,7 @@ use crate::twin::{Outcome, Shape, Twin};
 
 const TTL: Duration = Duration::from_secs(30);
 
-/// A node with one journal. Each fake step has two effects on the node.
+/// A test node with one journal. Each fake step makes two changes to this node.
 #[derive(Clone)]
 struct Bench {
     twin: Twin,
@@ -29,25 +29,25 @@ struct Bench {
     behaviour: Arc<Behaviour>,
 }
 
-/// How often the fake steps have each kind of fault.
+/// The number of times that each kind of fault occurs in the fake steps.
 #[derive(Default)]
 struct Behaviour {
-    /// How many runs of a fake step fail halfway.
+    /// The number of runs in which a fake step fails after the first of its two changes.
     fail: AtomicU32,
-    /// In how many runs of a fake step the child process is killed halfway.
+    /// The number of runs in which the child process of a fake step is killed halfway.
     killed: AtomicU32,
-    /// How many runs of a fake step report success although they make only the first of their two
-    /// changes.
+    /// The number of runs in which a fake step reports success, although it has made only the first
+    /// of its two changes.
     deceive: AtomicU32,
-    /// In how many runs of a fake step the agent dies.
+    /// The number of runs of a fake step during which the agent crashes.
     die: AtomicU32,
-    /// In how many runs of a fake step the lease expires.
+    /// The number of runs of a fake step during which the lease expires.
     outlast: AtomicU32,
-    /// How many checks of a fake step fail.
+    /// The number of times that the check of a fake step fails.
     blind: AtomicU32,
-    /// How many runs of a fake step are refused.
+    /// The number of runs in which a fake step fails with `StepFailure::Refused`.
     refuse: AtomicU32,
-    /// How many undos of a fake step fail.
+    /// The number of times that the undo of a fake step fails.
     cling: AtomicU32,
     attempts: AtomicU32,
 }
@@ -208,7 +208,7 @@ impl Bench {
         }
     }
 
-    /// Creates an engine as an agent does after a start or a restart.
+    /// Creates an engine for this lease, in the same way as an agent that has just started.
     fn engine(&self, lease: Header) -> Engine {
         let (granted_at_ms, gear) = (self.twin.host("cp1").clock.unix_ms(), self.gear(lease.token.0));
         match self.journals().begin(Header { granted_at_ms, ..lease }).unwrap() {
@@ -226,7 +226,7 @@ impl Bench {
         self.run(lease).done().expect("the engine is stuck").expect("the lease has ended")
     }
 
-    /// Runs the lease, and makes the journal append with the number `at` fail. Checks that the
+    /// Runs the lease, and injects a fault into write number `at` to the journal. Checks that the
     /// steps have made exactly `effects` changes by then. Then continues the lease, and returns how
     /// it ended.
     fn ended_after_a_crash(&self, lease: &Header, at: usize, fault: AppendFault, effects: usize) -> End {
@@ -284,7 +284,7 @@ fn steps_that_are_complete_already_do_not_run() {
 
 // Invariant: CRASH-2
 #[test]
-fn lease_recovers_from_a_crash_at_any_append_to_its_journal() {
+fn lease_recovers_from_a_crash_during_any_write_to_its_journal() {
     // Each step appends two records. The appends are counted from 0. Before an append with an even
     // number the step has no effect yet. Before an append with an odd number it has both effects.
     // The last append records the end of the lease.
@@ -298,7 +298,7 @@ fn lease_recovers_from_a_crash_at_any_append_to_its_journal() {
 }
 
 #[test]
-fn repeated_step_keeps_the_saved_state_from_before_its_first_run() {
+fn step_that_runs_again_after_a_crash_gets_the_state_captured_before_its_first_run() {
     let bench = Bench::new(Behaviour { die: all(3), ..Behaviour::default() });
     for _ in 0..3 {
         assert_eq!(bench.run(header(7)).done().map(|_| ()), None, "it did not die");
@@ -309,7 +309,7 @@ fn repeated_step_keeps_the_saved_state_from_before_its_first_run() {
 }
 
 #[test]
-fn step_that_is_interrupted_too_often_ends_the_lease() {
+fn lease_fails_if_crashes_interrupt_one_step_too_often() {
     let bench = Bench::new(Behaviour { die: all(u32::MAX), ..Behaviour::default() });
     for _ in 0..MAX_CUT_OFF {
         assert_eq!(bench.run(header(7)).done().map(|_| ()), None, "it did not die");
@@ -329,7 +329,7 @@ fn step_is_retried_as_often_as_its_policy_allows() {
 }
 
 #[test]
-fn only_the_first_retry_after_a_killed_command_starts_at_once() {
+fn step_is_retried_at_once_if_its_command_is_killed_but_after_a_pause_if_it_is_killed_again() {
     for (killed, pauses) in [(1, 0), (2, 1)] {
         let bench = Bench::new(Behaviour { killed: all(killed), attempts: all(3), ..Behaviour::default() });
         let end = bench.ended(header(7));
@@ -428,7 +428,7 @@ fn undo_of_a_step_is_retried_as_often_as_its_policy_allows() {
 
 // Invariant: CRASH-2
 #[test]
-fn rollback_recovers_from_a_crash_at_any_append_to_its_journal() {
+fn rollback_recovers_from_a_crash_during_any_write_to_its_journal() {
     for (at, effects) in [(0, 4), (1, 2), (2, 2), (3, 0), (4, 0)] {
         for fault in FAULTS {
             let bench = half_upgraded();

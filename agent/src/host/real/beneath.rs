@@ -1,6 +1,6 @@
-//! Opens files below a folder by descriptor. Follows no symbolic link, and crosses a mount only on
-//! request. openat2 enforces this in the kernel. Before Linux 5.6 each component of the path is
-//! opened and checked separately.
+//! Opens files relative to the descriptor of a folder. Follows no symbolic link, and crosses a
+//! mount only if the caller allows it. The system call `openat2` enforces both rules. Before Linux
+//! 5.6, this module opens and checks each component of the path separately.
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +13,7 @@ use super::files::{failed, outside};
 use crate::host::trees::Place;
 use crate::host::{HostError, HostResult};
 
-/// The flags with which the folders above a file are opened.
+/// The flags for opening each parent folder on the way to a file.
 const THROUGH: OFlags = OFlags::PATH.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
 /// Whether the kernel has reported that it does not support openat2.
@@ -90,8 +90,8 @@ pub(super) fn folder_above<'a>(top: &Utf8Path, path: &'a Utf8Path) -> HostResult
     }
 }
 
-/// Opens the folder that contains an entry of a tree. Returns the folder and the entry's name. The
-/// tree must be below `top`.
+/// Opens the parent folder of the file or folder at `place`. Returns the parent folder, and the
+/// name of the entry in it. `place` must be below `top`.
 pub(super) fn folder_of(top: &Utf8Path, place: &Place) -> HostResult<(OwnedFd, Vec<u8>)> {
     let (above, root) = folder_above(top, &place.root)?
         .ok_or_else(|| failed("cannot open the folder of", &place.root)(Errno::NOENT))?;

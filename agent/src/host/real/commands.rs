@@ -126,7 +126,7 @@ impl Commands for RealCommands {
     }
 }
 
-/// Removes certificate keys from the command's output in an error.
+/// Removes kubeadm's certificate keys from the command output that an error contains.
 fn without_keys(mut error: HostError) -> HostError {
     if let HostError::Command { output, .. }
     | HostError::CommandKilled { output, .. }

@@ -33,8 +33,8 @@ impl RealFiles {
         Self { layout }
     }
 
-    /// Checks that the path is absolute, contains no `..`, and is below the layout's root or in the
-    /// state folder.
+    /// Checks that the path is absolute and contains no `..`. The path must also be below the
+    /// node's root folder or in the agent's state folder.
     fn admit(&self, path: &Utf8Path) -> HostResult<Utf8PathBuf> {
         if path.components().any(|part| part == Utf8Component::ParentDir) {
             return Err(HostError::Malformed {
@@ -48,7 +48,7 @@ impl RealFiles {
         Ok(path.to_owned())
     }
 
-    /// Runs a blocking operation on a path of the layout.
+    /// Checks a path, and then runs a blocking file operation on it.
     async fn on<T: Send + 'static>(
         &self,
         path: &Utf8Path,
@@ -293,7 +293,8 @@ impl Part {
 }
 
 impl Drop for Part {
-    /// Removes the file of a failed attempt at once, because the disk may be full.
+    /// Removes the temporary file if the write has failed. This frees its space at once, which
+    /// matters if the disk is full.
     fn drop(&mut self) {
         if !self.renamed && tree::remove(&self.folder, &self.name).is_err() {
             tracing::warn!(path = %self.path, "this file was not written, and the temporary file beside it cannot be removed");

@@ -126,7 +126,7 @@ async fn copy_of_a_folder_keeps_contents_and_modes_and_times_and_links() {
 
 // Invariant: PROTECT-2
 #[tokio::test]
-async fn copy_follows_no_link_and_leaves_out_sockets() {
+async fn copying_a_folder_follows_no_link_and_skips_sockets() {
     let place = NodeFolder::new();
     let outside = place.put("outside/secret", "secret", 0o600);
     fs::create_dir(place.at("tree")).unwrap();
@@ -141,7 +141,7 @@ async fn copy_follows_no_link_and_leaves_out_sockets() {
 }
 
 #[tokio::test]
-async fn next_copy_finishes_an_interrupted_copy() {
+async fn copying_a_folder_again_completes_a_copy_that_was_interrupted() {
     let place = NodeFolder::new();
     place.put("tree/a", "whole", 0o600);
     symlink("a", place.at("tree/b")).unwrap();
@@ -205,7 +205,7 @@ async fn streamed_file_appears_only_when_finished() {
 }
 
 #[tokio::test]
-async fn disk_space_of_a_missing_path_is_that_of_the_first_existing_folder_above_it() {
+async fn missing_path_reports_the_disk_space_of_the_nearest_existing_folder_above_it() {
     let place = NodeFolder::new();
     let here = place.files.space(&place.at("")).await.unwrap();
     let below = place.files.space(&place.at("not/yet/there")).await.unwrap();

@@ -42,7 +42,8 @@ pub fn lock_holder(folder: &Utf8Path) -> Option<u32> {
 }
 
 /// The ID of the process that has the lock of an inode such as `08:01:42`. `locks` is the content
-/// of `/proc/locks`. There, lines about waiting processes have an arrow before the lock's kind.
+/// of `/proc/locks`. That file also lists processes that wait for the lock. Their lines contain an
+/// arrow, and are skipped.
 fn held_by(locks: &str, inode: &str) -> Option<u32> {
     locks.lines().find_map(|line| match line.split_whitespace().collect::<Vec<_>>().as_slice() {
         [_, "FLOCK", _, _, process, at, ..] if *at == inode => process.parse().ok(),

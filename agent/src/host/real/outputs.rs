@@ -18,8 +18,8 @@ use super::{plain, tree};
 use crate::host::outputs::{self, End, Origin, Record};
 use crate::host::{Clock as _, HostResult};
 
-/// How many bytes are kept from the beginning of an output (`BEGINNING`) and from its end
-/// (`ENDING`).
+/// The number of bytes that are kept from the beginning of a command's long output. `ENDING` is the
+/// number of bytes kept from its end.
 const BEGINNING: usize = 768 * 1024;
 const ENDING: usize = 256 * 1024;
 
@@ -41,7 +41,7 @@ pub(super) struct Outputs {
 pub(super) struct Started {
     pub(super) unit: String,
     pub(super) argv: Argv,
-    /// When the command started, in milliseconds since the Unix epoch.
+    /// The time at which the command started, in milliseconds since the Unix epoch.
     pub(super) at_ms: u64,
     /// Whether an earlier agent process started the command.
     pub(super) joined: bool,
@@ -111,9 +111,9 @@ impl Outputs {
         Ok(records)
     }
 
-    /// Removes the oldest stored outputs of commands until the rest is within the limits. Keeps the
-    /// outputs of running commands. Also keeps the outputs of the newest lease, because that lease
-    /// may still be active.
+    /// Removes the oldest stored outputs of commands until the number and the total size of the
+    /// remaining outputs are within their limits. Keeps the outputs of running commands. Also keeps
+    /// the outputs of the newest lease, because that lease may still be active.
     fn make_room(&self, records: Vec<Record>, token: FencingToken) -> HostResult<()> {
         let newest = records.iter().map(|record| record.token).fold(token, Ord::max);
         let size = |record: &Record| record.text(&self.folder).metadata().map_or(0, |file| file.len());
@@ -176,8 +176,8 @@ pub(super) struct Kept {
     /// The file with the stored output. `None` after a failed write, because the text would have a
     /// gap.
     text: Option<File>,
-    /// How many bytes from the beginning of the command's output are stored. `full` is true when
-    /// this stored beginning has reached its size limit.
+    /// The number of bytes that are stored from the beginning of the command's output. The next
+    /// field, `full`, becomes true when this number reaches its limit.
     beginning: usize,
     full: bool,
     /// The last lines of the command's output. They are collected only after the stored beginning

@@ -16,7 +16,8 @@ impl Readable {
         Ok(Self(unsafe { AsyncFd::register(descriptor)? }))
     }
 
-    /// Waits until the descriptor is readable. For a process that means it has ended.
+    /// Waits until the descriptor is readable. The descriptor of a process becomes readable when
+    /// the process has ended.
     pub(super) async fn ready(&self) -> io::Result<AsyncFdReadyGuard<'_, OwnedFd>> {
         self.0.readable().await
     }

@@ -16,8 +16,9 @@ use super::tree;
 use crate::host::trees::{Content, Entry, Hash, Kind, Name, PART, Place};
 use crate::host::{HostError, HostResult};
 
-/// The size of a hole, in bytes. If a file had holes, each aligned block of zeros of this size
-/// becomes a hole again. [`CHUNK`] is a multiple of this size.
+/// The block size for restoring sparse files, in bytes. If the original file had holes, each
+/// aligned block that contains only zeros is restored as a hole. [`CHUNK`] is a multiple of this
+/// size.
 const HOLE: usize = 4096;
 
 pub(super) fn put_back(top: &Utf8Path, place: &Place, entry: &Entry, content: &Content) -> HostResult<()> {
@@ -97,8 +98,8 @@ pub(super) fn set_aside(top: &Utf8Path, place: &Place, to: &Utf8Path) -> HostRes
     durable().map_err(failed("cannot sync the folder of", &path))
 }
 
-/// Moves a file or a link to another file system. A folder is refused, because that would need a
-/// recursive delete.
+/// Moves a file or a link to another file system. Refuses to move a folder, because the original
+/// would have to be deleted recursively.
 fn move_over(
     folder: &OwnedFd,
     name: &[u8],

@@ -16,7 +16,8 @@ use crate::host::{HostResult, Layout};
 #[derive(Debug)]
 pub(crate) struct Scratch(Folder);
 
-/// A folder (0700) that stays until it is removed or created again.
+/// A folder with mode 0700. Dropping this value does not remove the folder. Its content stays until
+/// the folder is removed or renewed explicitly.
 #[derive(Debug, Clone)]
 pub(crate) struct Folder(Utf8PathBuf);
 

@@ -103,15 +103,16 @@ struct Queue {
     failure: Option<HostError>,
 }
 
-/// The jobs of a survey that are left, and the results of the finished jobs. A job examines one
-/// folder, or reads some files of a folder.
+/// Jobs of a survey that have not run yet, and the entries that finished jobs have found. A job
+/// examines one folder, or reads some files of a folder.
 #[derive(Default)]
 struct Yield {
     jobs: Vec<Job>,
     found: Vec<Found>,
 }
 
-/// What a job found in a folder. The first field is the path of this folder.
+/// The result of one job of a survey. In each variant, the first field is the path of the folder
+/// that the job examined.
 enum Found {
     /// A preliminary list of a folder's entries, made without reading any file or subfolder. Later
     /// jobs add the missing entries, and replace the entries that have changed.
@@ -148,7 +149,8 @@ impl<'a> Walk<'a> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs jobs of the survey until none is left and no running job can add more.
+    /// Runs jobs of the survey. Returns when the queue is empty and no other thread is running a
+    /// job that could add new jobs.
     fn work(&self) {
         let mut buffer = vec![0; CHUNK];
         let mut queue = self.lock();

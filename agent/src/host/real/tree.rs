@@ -56,7 +56,8 @@ pub(super) fn copy(from: &Utf8Path, to: &Utf8Path) -> HostResult<Vec<CopiedFile>
     Ok(copied)
 }
 
-/// Copies a file, a link or a tree. Replaces what an interrupted copy left at `to`, entry by entry.
+/// Copies a file, a link or a folder with its content. If an interrupted copy left entries at `to`,
+/// each of them is replaced.
 pub(super) fn copy_entry(from: Spot<'_>, to: Spot<'_>) -> HostResult<Vec<CopiedFile>> {
     let status = from.status()?;
     let mut copy = Copy { device: status.st_dev, links: HashMap::new(), files: Vec::new() };
@@ -160,15 +161,15 @@ struct Entry<'a> {
     at: Spot<'a>,
     kind: FileType,
     size: u64,
-    /// Whether this is a folder that is not entered, because something is mounted on it.
+    /// True if this entry is a mount point. The walk does not enter it.
     mounted: bool,
 }
 
 type Visit<'a> = dyn FnMut(&Entry<'_>) -> HostResult<()> + 'a;
 
-/// Calls `visit` for every entry of a tree, first for a folder's content and then for the folder.
-/// Does nothing if the path does not exist. With [`Mounts::Crossed`] the path itself may be a mount
-/// point, and mounts of the same file system in the tree are entered too.
+/// Calls `visit` for every file and folder at or below `path`. A folder is visited after its
+/// content. Does nothing if the path does not exist. With [`Mounts::Crossed`], `path` may be a
+/// mount point, and the walk also enters mounts of the same file system below `path`.
 fn walk(path: &Utf8Path, mounts: Mounts, visit: &mut Visit<'_>) -> HostResult<()> {
     if !there(path)? {
         return Ok(());
@@ -219,7 +220,8 @@ fn there(path: &Utf8Path) -> HostResult<bool> {
 
 struct Copy {
     device: u64,
-    /// For each file with several hard links: its device and inode, and its first copy.
+    /// Maps the device and inode of each file with several hard links to the first copy of this
+    /// file.
     links: HashMap<(u64, u64), (CopiedFile, Utf8PathBuf)>,
     files: Vec<CopiedFile>,
 }
@@ -437,7 +439,7 @@ mod tests {
 
     // Invariant: PROTECT-2
     #[test]
-    fn removal_follows_no_link_and_finishes_an_interrupted_removal() {
+    fn removing_a_folder_follows_no_link_and_completes_an_earlier_interrupted_removal() {
         let (_folder, path) = folder();
         let (tree, elsewhere) = (path.join("tree"), path.join("elsewhere"));
         std::fs::create_dir_all(tree.join("a/b")).unwrap();
@@ -479,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn copy_refuses_names_that_are_not_utf8() {
+    fn copying_a_folder_fails_if_a_file_name_is_not_utf8() {
         use std::os::unix::ffi::OsStrExt;
         let (_folder, path) = folder();
         let name = std::ffi::OsStr::from_bytes(b"\xff");

@@ -1,5 +1,5 @@
-//! Surveys folders, which means that it lists and hashes everything below them, on many threads.
-//! Also restores files and folders. Uses open descriptors instead of paths.
+//! Surveys and restores files and folders. A survey lists and hashes everything below a folder, on
+//! several threads. This module uses open descriptors instead of paths.
 
 use async_trait::async_trait;
 use camino::{Utf8Component, Utf8Path};

@@ -16,7 +16,7 @@ use crate::host::trees::{Content, Depth, Kind, Moment, Name, Place, Survey, Tree
 use crate::host::{HostError, HostResult, Layout};
 use crate::protect::compare::{Difference, sealed};
 
-/// The folder `tree` with an empty folder `d`.
+/// A test fixture: a folder named `tree` that contains an empty folder named `d`.
 struct Bench {
     _folder: NodeFolder,
     root: Utf8PathBuf,
@@ -93,7 +93,7 @@ fn acl() -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn folder_survey_describes_files_and_links_and_pipes_without_following_links() {
+async fn survey_of_a_folder_describes_its_files_and_links_and_pipes_and_follows_no_link() {
     let bench = Bench::new();
     bench.put("d/file", "content");
     symlink("/etc", bench.at("away")).unwrap();
@@ -184,7 +184,7 @@ type Happening = (&'static str, fn(&Bench));
 
 // Invariant: PROTECT-4
 #[tokio::test]
-async fn survey_that_reuses_an_earlier_survey_finds_every_change() {
+async fn second_survey_finds_every_change_even_if_it_reuses_the_results_of_the_first() {
     let bench = Bench::new();
     let changes: [Happening; 9] = [
         ("nothing", |_| ()),

@@ -35,9 +35,9 @@ const LOOK: Duration = Duration::from_millis(250);
 pub(super) struct UnitLog {
     path: Utf8PathBuf,
     file: File,
-    /// Reports writes to the log. `None` if the kernel gives root no more watches, for example
-    /// because the kubelet, the runtime and pods use all of them (`fs.inotify.max_user_instances`
-    /// is 128 by default).
+    /// An inotify descriptor that reports writes to the log. `None` if root has reached the
+    /// kernel's limit for inotify. The kubelet, the runtime and pods may use up this limit
+    /// (`fs.inotify.max_user_instances` is 128 by default).
     events: Option<Readable>,
     /// The position up to which the log was read.
     at: u64,
@@ -76,7 +76,8 @@ impl UnitLog {
         })
     }
 
-    /// Stores the whole log on the node, including what the unit still writes.
+    /// Makes this reader also store the unit's whole log on the node, including what the unit
+    /// writes later.
     pub(super) fn keep(&mut self, kept: Kept) {
         self.kept = Some(kept);
     }
@@ -220,8 +221,8 @@ mod tests {
         assert_eq!(lines.take(), ["earlier"]);
     }
 
-    /// Simulates a command that never stops printing: whenever the test reads a line of the log,
-    /// this writes another one.
+    /// Simulates a command that never stops printing. Whenever the test reads a line of the log,
+    /// `Echo` appends another line.
     struct Echo(Mutex<std::fs::File>, std::sync::atomic::AtomicUsize);
 
     impl Lines for Echo {
@@ -249,7 +250,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_end_of_a_large_output_is_read_and_the_skipped_bytes_are_reported() {
+    async fn only_the_end_of_a_large_log_is_read_and_the_number_of_skipped_bytes_is_reported() {
         let (mut file, mut log, lines) = log(&[b'a'; 1000]);
         log.read(&lines).unwrap();
         let most = usize::try_from(AT_ONCE).unwrap();

@@ -27,17 +27,17 @@ use crate::host::{Bounds, Clock as _, HostError, HostResult, Limits, Lines, Unit
 const ASKING: Duration = Duration::from_secs(30);
 /// The time between SIGTERM and SIGKILL, in seconds.
 const STOP_SECONDS: u64 = 30;
-/// How many requests in a row systemd may leave unanswered, with growing pauses between them.
-/// systemd does not answer for a moment while its own package is upgraded and it re-executes
-/// itself.
+/// The number of requests in a row that systemd may leave unanswered. The pauses between the
+/// requests grow. systemd does not answer for a moment while its own package is upgraded and it
+/// re-executes itself.
 const ANSWERS_MISSED: u32 = 10;
 /// The first pause between two requests to systemd. It is short, because systemd records the end of
 /// a process shortly after the process has exited. Later pauses grow up to [`LONGEST_PAUSE`].
 const FIRST_PAUSE: Duration = Duration::from_millis(1);
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 
-/// The extension of an empty file beside the log of a unit. The file shows that the unit runs
-/// without a lease, because its command does not disturb the node.
+/// The file extension of an empty marker file beside the log of a systemd unit. The marker shows
+/// that the unit runs without a lease, because its command does not disturb the node.
 const UNDISTURBING: &str = "undisturbing";
 
 const PROPERTIES: &str = "LoadState,ActiveState,SubState,Result,MainPID,ExecMainCode,ExecMainStatus,\
@@ -51,7 +51,7 @@ pub(super) struct Units {
     outputs: Outputs,
 }
 
-/// Why a command may run.
+/// The reason why the agent is allowed to run a command, such as a lease.
 #[derive(Clone, Copy)]
 pub(super) enum Allowed<'a> {
     /// The agent has a lease.
@@ -131,9 +131,9 @@ impl Units {
         Ok(())
     }
 
-    /// Waits until every unit that needs a lease has ended. The folder of logs shows these units: a
-    /// log exists from shortly before the unit's start until the agent has processed the unit's
-    /// result. Calls `waits` with the name of each unit that still runs.
+    /// Waits until every unit that needs a lease has ended. The agent finds these units by their
+    /// log files. A log file exists from shortly before the unit's start until the agent has
+    /// processed the unit's result. Calls `waits` with the name of each unit that still runs.
     pub(super) async fn until_idle(&self, waits: &(dyn for<'a> Fn(&'a str) + Send + Sync)) -> HostResult<()> {
         let logs = self.logs.clone();
         let names = on_a_thread(move || tree::names_in(&logs)).await?;
@@ -247,9 +247,9 @@ impl Units {
         }
     }
 
-    /// Stores the output of a step's command on the node. `there` is what systemd reported about
-    /// the command's unit before the agent started the unit or began to wait for it. If the output
-    /// cannot be stored, the command still runs.
+    /// Stores the output of a step's command on the node. `there` is the state of the command's
+    /// systemd unit before the agent started the unit or began to wait for it. If the output cannot
+    /// be stored, the command still runs.
     async fn keep_output(
         &self,
         log: &mut UnitLog,
@@ -396,7 +396,7 @@ impl Units {
         }
     }
 
-    /// Waits for the end of a unit's main process. False if this process is no longer the unit's
+    /// Waits for the end of a unit's main process. Returns false if `pid` is no longer the unit's
     /// main process.
     async fn end_of_process(&self, unit: &str, pid: u32) -> HostResult<bool> {
         let Some(pid_) = i32::try_from(pid).ok().and_then(Pid::from_raw) else {
@@ -419,8 +419,8 @@ impl Units {
         Ok(true)
     }
 
-    /// Makes systemd forget a unit that has ended, and stops processes that it left in its control
-    /// group.
+    /// Makes systemd forget a unit that has ended. Also stops the processes that remain in the
+    /// unit's control group.
     async fn release(&self, unit: &str, shown: &Shown) -> HostResult<()> {
         match (shown.load.as_str(), shown.active.as_str()) {
             ("not-found", _) | (_, "inactive") => Ok(()),
@@ -511,7 +511,7 @@ impl Shown {
         }
     }
 
-    /// The time since the process started; zero if it has not.
+    /// The time since the unit's process started. Zero if the process has not started.
     fn age(&self) -> Duration {
         match self.started_monotonic_us {
             0 => Duration::ZERO,
@@ -545,7 +545,8 @@ pub(super) fn signal_name(number: i32) -> String {
     }
 }
 
-/// Checks the name of a unit, given without `.service`. The log of the unit gets the same name.
+/// Checks that `name` is valid as the name of a systemd unit and of its log file. `name` does not
+/// include `.service`.
 fn admit_name(name: &str) -> HostResult<()> {
     let fine = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.' | b'+');
     if !name.is_empty() && name.len() <= 200 && !name.starts_with('.') && name.bytes().all(fine) {
@@ -579,7 +580,7 @@ mod tests {
     }
 
     #[test]
-    fn end_of_a_unit_is_read_from_its_properties() {
+    fn exit_status_of_a_unit_is_read_from_its_systemd_properties() {
         let late = recorded!("systemd/show-late");
         for (text, end) in [
             (recorded!("systemd/show-ok"), End::Well),
@@ -609,7 +610,7 @@ mod tests {
     }
 
     #[test]
-    fn unit_name_that_leads_out_of_the_log_folder_is_refused() {
+    fn unit_name_is_refused_if_it_is_not_a_safe_name_for_a_log_file() {
         for name in ["", ".", "..", "../x", "a/b", "a b", "a\0", "-%n$", &"x".repeat(201)] {
             assert!(admit_name(name).is_err(), "{name:?}");
         }

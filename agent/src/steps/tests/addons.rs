@@ -74,8 +74,9 @@ fn plan(leased: &mut Leased, manifests: &str) {
     leased.steps.push(Step::ApplyAddons { version: TO, digest });
 }
 
-/// Writes the new version's add-ons to the node, and the earlier add-ons to the cluster. One object
-/// is only in the new add-ons, one has changed, and one is only in the earlier add-ons.
+/// Prepares the add-ons for a test. Writes the manifests of the new add-ons to the node, and puts
+/// the objects of the earlier add-ons into the cluster. Between the two sets, one object is added,
+/// one is changed, and one is removed.
 pub(super) fn lay(leased: &mut Leased) {
     put(leased, DNS, None, ours("apps/v1", "Deployment", "dns", &json!({"replicas": 2, "image": "dns:1"})));
     put(leased, OLD, None, ours("v1", "ConfigMap", "old", &json!({"a": 1})));
@@ -142,7 +143,7 @@ fn only_objects_that_liftlock_applied_are_deleted() {
 
 // Invariant: ADDON-3
 #[test]
-fn fields_of_other_managers_change_only_if_take_over_is_set() {
+fn fields_owned_by_another_field_manager_are_changed_only_if_the_take_over_setting_is_on() {
     let mut leased = ready();
     let theirs =
         json!({"kind": "Deployment", "metadata": {"name": "dns"}, "spec": {"replicas": 2, "image": "dns:1"}});
@@ -164,7 +165,7 @@ fn fields_of_other_managers_change_only_if_take_over_is_set() {
 
 // Invariant: ADDON-2
 #[test]
-fn addons_are_not_applied_if_they_changed_after_planning_or_others_can_write_to_them() {
+fn addons_are_not_applied_if_their_files_changed_after_planning_or_are_writable_by_other_users() {
     let mut leased = ready();
     let file = format!("{FOLDER}/all.yaml");
     leased.meddle(|machine| machine.disk.put(&file, format!("{MANIFESTS}# more\n"), 0o644));

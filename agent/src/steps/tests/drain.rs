@@ -107,9 +107,9 @@ fn every_control_plane_waits_for_the_new_kube_proxy_pods_before_it_evicts_pods()
     }
 }
 
-/// Restarts the API server of the only control plane and runs a step 40 s later. Everything except
-/// the program that forwards traffic to Services is ready again by then. Returns how long after the
-/// restart the step has ended.
+/// Restarts the API server of the only control plane and runs a step 40 s later. By then everything
+/// is ready again, except the program that forwards traffic to Services. Returns the time from the
+/// restart to the end of the step.
 fn ended_after_restart(step: &Step, workers: usize, has_kube_proxy: bool) -> Duration {
     let twin = Twin::new(shape(1, workers));
     if !has_kube_proxy {
@@ -125,15 +125,15 @@ fn ended_after_restart(step: &Step, workers: usize, has_kube_proxy: bool) -> Dur
     leased.since(restarted)
 }
 
-/// The steps that wait after a restart of the API server: the drain of a control plane, and
-/// `verify-node`, after which the next node may be drained.
+/// The two steps that delay evictions after a restart of the API server. One is the drain of a
+/// control plane. The other is `verify-node`, because the next node may be drained after it.
 fn steps_before_evictions() -> [Step; 2] {
     [drain_step(), Step::VerifyNode { version: FROM }]
 }
 
 // Invariant: DRAIN-4
 #[test]
-fn cluster_without_kube_proxy_delays_evictions_for_a_minute_after_an_api_server_restart() {
+fn evictions_wait_a_minute_after_an_api_server_restart_if_the_cluster_has_no_kube_proxy() {
     for step in steps_before_evictions() {
         let ended = ended_after_restart(&step, 1, false);
         assert!(ended >= Duration::from_mins(1), "{}: {ended:?}", step.name());
@@ -162,7 +162,7 @@ fn drain_does_not_wait_for_a_leader_if_leader_election_is_off() {
 }
 
 #[test]
-fn finished_pods_are_evicted_even_without_the_drain_options_that_running_pods_need() {
+fn finished_pod_is_evicted_without_extra_options_even_if_it_is_unmanaged_and_has_an_empty_dir() {
     let mut leased = worker(&[("job", |pod| {
         pod.controller = None;
         pod.empty_dir = true;

@@ -114,7 +114,7 @@ fn etcd_image_is_pulled_before_the_lease() {
 }
 
 #[test]
-fn etcd_upgrade_is_refused_if_kubeadm_has_another_minor_than_the_cluster() {
+fn etcd_upgrade_is_refused_if_kubeadm_and_the_cluster_have_different_minor_versions() {
     let mut leased = leased(3, "cp2");
     leased.carry_until("upgrade-etcd");
     leased.meddle(|machine| {

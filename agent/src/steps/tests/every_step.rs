@@ -12,8 +12,8 @@ use crate::host::HostError;
 use crate::host::lease::Lease;
 use crate::twin::{Fault, Meanwhile, Picture};
 
-/// The faults that a lease must survive. Each fault is paired with what happens to running commands
-/// before the agent has restarted.
+/// The faults that a lease must survive. The second value of each pair says whether the agent's
+/// commands still run or have ended when the agent restarts.
 pub(super) const FAULTS: [(Fault, Meanwhile); 4] = [
     (Fault::Fails, Meanwhile::StillRunning),
     (Fault::AgentDies, Meanwhile::StillRunning),
@@ -152,8 +152,8 @@ pub(super) fn struck_everywhere(
     }
 }
 
-/// For each fault, checks that the lease continues and ends like a lease without a fault. Returns
-/// the number of faults.
+/// Injects each fault into the lease. Checks that the lease then continues, and that its result is
+/// the same as without a fault. Returns the number of injected faults.
 pub(super) fn continue_after_faults(kind: &str, leased: &Leased) -> usize {
     let mut undisturbed = leased.fork();
     undisturbed.carry_all();
@@ -191,7 +191,7 @@ pub(super) fn retry_after_faults(kind: &str, leased: &Leased, faults: &[(Fault, 
 }
 
 #[test]
-fn retry_needs_nothing_from_the_journal_of_the_interrupted_lease() {
+fn new_lease_upgrades_the_node_even_without_the_journal_of_an_interrupted_lease() {
     for (kind, leased) in &one_of_each() {
         retry_after_faults(kind, leased, &FAULTS[2..]);
     }
@@ -214,7 +214,8 @@ fn interrupted_steps_can_be_undone() {
     }
 }
 
-/// Interrupts the undo of the whole lease before each change, and then continues the undo.
+/// Tests a rollback of all steps of the lease. For each change that the rollback makes, injects a
+/// fault before this change, and checks that the rollback can still be completed.
 pub(super) fn interrupt_undo(kind: &str, leased: &Leased) {
     let before = leased.picture();
     let mut raised = leased.fork();
@@ -239,7 +240,7 @@ pub(super) fn interrupt_undo(kind: &str, leased: &Leased) {
 }
 
 #[test]
-fn next_undo_completes_an_interrupted_undo() {
+fn running_an_undo_again_completes_an_undo_that_was_interrupted() {
     for (kind, leased) in &one_of_each() {
         interrupt_undo(kind, leased);
     }

@@ -17,7 +17,7 @@ fn first_of(control_planes: usize) -> Leased {
 
 // Invariant: ETCD-1
 #[test]
-fn quorum_gate_requires_an_accepted_api_outage_if_etcd_has_one_or_two_members() {
+fn quorum_gate_opens_for_one_or_two_etcd_members_only_if_the_operator_accepts_an_api_outage() {
     for (members, needed) in [(1, true), (2, true), (3, false), (5, false)] {
         let mut leased = first_of(members);
         match leased.carry(&Step::EtcdQuorumGate { allow_api_outage: false }) {
@@ -61,7 +61,7 @@ fn etcd_alarm_closes_the_quorum_gate_at_once() {
 }
 
 #[test]
-fn no_other_node_is_upgraded_before_the_first_control_plane() {
+fn other_nodes_cannot_be_upgraded_until_the_first_control_plane_is_upgraded() {
     for role in [Role::ControlPlane, Role::Worker] {
         let node = if role == Role::Worker { "w1" } else { "cp2" };
         let mut leased = Leased::new(&Twin::new(shape(3, 2)), node, role);
@@ -75,7 +75,7 @@ fn no_other_node_is_upgraded_before_the_first_control_plane() {
 
 // Invariant: BACKUP-1
 #[test]
-fn no_step_changes_a_node_without_a_backup() {
+fn no_step_changes_a_node_that_has_no_backup() {
     for (kind, mut leased) in one_of_each() {
         for step in leased.steps.clone() {
             let changes_the_node =
@@ -138,7 +138,7 @@ fn api_server_that_stops_slowly_delays_the_end_of_the_lease_but_not_the_drain() 
 }
 
 #[test]
-fn error_after_a_failed_kubeadm_contains_its_output() {
+fn error_message_contains_the_output_of_a_failed_kubeadm_command() {
     let mut leased = first_of(3);
     leased.carry_until("kubeadm-upgrade-apply");
     leased.meddle(|machine| machine.stuck.insert("kube-scheduler".to_owned()));
@@ -147,7 +147,7 @@ fn error_after_a_failed_kubeadm_contains_its_output() {
 }
 
 #[test]
-fn silent_kubeadm_is_stopped_and_the_error_names_the_cause() {
+fn kubeadm_is_stopped_if_it_prints_nothing_for_too_long_and_the_error_names_the_cause() {
     let mut leased = first_of(3);
     leased.carry_until("kubeadm-upgrade-apply");
     leased.twin.world().cluster.dns = Some(Replicas { wanted: 2, ready: 0 });

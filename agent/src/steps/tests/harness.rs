@@ -136,7 +136,7 @@ pub(super) fn drain_with(on_blocked: OnBlocked) -> Step {
     }
 }
 
-/// One node of each kind, ready for its lease.
+/// Returns one simulated node of each kind. Each node is ready to run the steps of its lease.
 pub(super) fn one_of_each() -> Vec<(&'static str, Leased)> {
     let twin = Twin::new(shape(3, 2));
     twin.world().cluster.add_pod("app", "w1", |_| {});
@@ -181,7 +181,7 @@ impl Leased {
         }
     }
 
-    /// The same lease on an independent copy of the cluster.
+    /// Copies the simulated cluster, and returns the same lease on the copy.
     pub(super) fn fork(&self) -> Self {
         Self { twin: self.twin.fork(), log: Arc::default(), ..self.clone() }
     }
@@ -414,13 +414,14 @@ impl Leased {
         }
     }
 
-    /// Whether the host was replaced and its files are not restored yet.
+    /// Whether the host has a new operating system, on which the exported files are not restored
+    /// yet.
     pub(super) fn is_bare(&self) -> bool {
         self.twin.world().redeploy.is_some() && self.meddle(|machine| !machine.disk.exists(FENCE.into()))
     }
 
-    /// A lease whose plan replaces the whole host. The agent's configuration has the same command
-    /// as the plan.
+    /// Creates a lease whose plan replaces the host's operating system. The agent's configuration
+    /// and the plan name the same command for this replacement.
     pub(super) fn redeploying(twin: &Twin, node: &'static str, role: Role) -> Self {
         twin.world().redeploy = Some(Arc::new(redeploy::replacement()));
         let mut leased = Self::new(twin, node, role);

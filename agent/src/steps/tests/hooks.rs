@@ -57,7 +57,7 @@ fn hook_gets_the_node_and_versions_in_a_clean_environment() {
 
 // Invariant: HOOK-1
 #[test]
-fn hook_is_not_restarted_after_an_agent_crash_but_is_after_a_power_cut() {
+fn running_hook_is_not_started_again_after_an_agent_crash_but_is_started_again_after_a_power_cut() {
     for (fault, meanwhile, calls) in [
         (Fault::AgentDies, Meanwhile::StillRunning, 1),
         (Fault::AgentDies, Meanwhile::Ended, 1),
@@ -88,7 +88,7 @@ fn successful_hook_is_not_called_again_if_another_hook_fails() {
 
 // Invariant: HOOK-4
 #[test]
-fn hook_that_is_missing_or_writable_by_others_is_refused() {
+fn hook_is_refused_if_it_is_not_configured_or_if_its_program_is_writable_by_other_users() {
     let mut leased = worker(&[OUT]);
     leased.meddle(|machine| machine.disk.put(PROGRAM, "#!", 0o777));
     let why = leased.fail("run-hooks-before");

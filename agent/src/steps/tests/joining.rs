@@ -49,8 +49,8 @@ fn with_machine() -> Twin {
     twin
 }
 
-/// One lease for each way in which a machine joins, a node leaves, or a control plane removes a
-/// node. No step of these leases has run yet.
+/// Returns the leases that the tests use: one for each way in which a machine joins the cluster, a
+/// node leaves it, or a control plane removes a node. No step of these leases has run yet.
 fn one_of_each() -> Vec<(&'static str, Leased)> {
     let mut worker = lease(&with_machine(), "n1", joining(Role::Worker));
     let mut control_plane = lease(&with_machine(), "n1", joining(Role::ControlPlane));
@@ -78,7 +78,7 @@ fn one_of_each() -> Vec<(&'static str, Leased)> {
 }
 
 #[test]
-fn new_machine_joins_and_the_old_one_leaves_completely() {
+fn new_machine_joins_the_cluster_and_an_old_node_is_removed_completely() {
     for role in [Role::Worker, Role::ControlPlane] {
         let (old, count) = (if role.is_control_plane() { "cp3" } else { "w1" }, 3);
         let mut new = lease(&with_machine(), "n1", joining(role));
@@ -121,14 +121,14 @@ fn steps_that_replace_a_node_can_run_twice() {
 
 // Invariant: REPLACE-6
 #[test]
-fn replacement_of_a_node_continues_after_a_fault_at_any_change() {
+fn lease_that_adds_or_removes_a_node_continues_after_a_fault_before_any_of_its_changes() {
     for (kind, leased) in one_of_each() {
         assert!(continue_after_faults(kind, &leased) > 0, "{kind}");
     }
 }
 
 #[test]
-fn no_step_that_replaces_a_node_changes_anything_without_its_lease() {
+fn steps_that_add_or_remove_a_node_change_nothing_without_a_lease() {
     for (kind, leased) in &one_of_each() {
         run_without_lease(kind, leased);
     }

@@ -71,7 +71,7 @@ fn kubeadm_patch_for_an_edited_manifest_is_removed_if_the_edit_is_undone() {
 
 // Invariant: HOLD-7
 #[test]
-fn kubeadm_overwrites_an_edit_made_during_the_lease_only_after_a_retry() {
+fn edit_made_during_the_lease_stops_the_upgrade_and_is_overwritten_only_if_the_operator_retries() {
     let mut leased = before_kubeadm();
     lease_knowing_the_manifest(&mut leased, 8);
     leased.edit_manifest("kube-scheduler", "    - --leader-elect=true\n", "");

@@ -62,7 +62,8 @@ fn refused(leased: &Leased, step: &Step) -> String {
     leased.prepare(step).unwrap_err().to_string()
 }
 
-/// Sets the data folder in etcd's manifest to `named`. Creates a database of this size in `folder`.
+/// Writes a manifest for etcd whose `--data-dir` is `named`. Also creates an etcd database of
+/// `bytes` bytes in `folder`.
 fn etcd_at(leased: &Leased, named: &str, folder: &str, bytes: usize) {
     leased.meddle(|machine| {
         machine.disk.remove_tree("/var/lib/etcd".into());
@@ -75,7 +76,7 @@ fn etcd_at(leased: &Leased, named: &str, folder: &str, bytes: usize) {
 }
 
 #[test]
-fn space_for_backups_includes_etcd_data_in_any_folder() {
+fn space_needed_for_backups_includes_the_data_of_etcd_wherever_its_folder_is() {
     let database = 8 * usize::try_from(MIB).unwrap();
     let step = Step::MeasureSpace { role: Role::ControlPlane };
     // kubeadm copies the folder twice. If the folder is a symbolic link, kubeadm copies only the

@@ -30,7 +30,8 @@ fn worker() -> Leased {
     leased
 }
 
-/// A worker whose protected paths are recorded, before its first change.
+/// Returns a worker on which the step `seal-protected-paths` has run. The upgrade has not changed
+/// the worker yet.
 fn sealed() -> Leased {
     let mut leased = worker();
     leased.carry_until("install-kubeadm");
@@ -90,7 +91,7 @@ fn changes_that_the_upgrade_cannot_have_made_are_reported_but_not_undone() {
 
 // Invariant: PROTECT-1
 #[test]
-fn protected_file_that_cannot_be_restored_fails_the_step_until_a_rule_allows_its_change() {
+fn verification_fails_if_a_changed_protected_file_cannot_be_restored_and_no_rule_allows_the_change() {
     let mut leased = sealed();
     put(&leased, "/etc/default/shop/small", "of another shop", 0o640);
     put(&leased, "/etc/default/shop/new", "", 0o640);

@@ -65,7 +65,7 @@ fn kubeadm_starts_only_after_a_rebooting_control_plane_is_ready() {
 }
 
 #[test]
-fn unready_control_plane_prevents_kubeadm_upgrade_and_is_named_in_the_error() {
+fn control_plane_that_is_not_ready_prevents_the_kubeadm_upgrade_and_is_named_in_the_error() {
     let mut leased = first();
     leased.carry_until("kubeadm-upgrade-apply");
     leased.twin.world().cluster.nodes.get_mut("cp3").unwrap().ready = false;
@@ -411,7 +411,7 @@ fn backup_made_after_the_first_change_of_a_node_is_not_used_for_its_rollback() {
 }
 
 #[test]
-fn worker_runs_kubeadm_even_if_its_files_would_not_change() {
+fn kubeadm_runs_on_a_worker_even_if_the_kubelet_configuration_is_already_up_to_date() {
     let (_, mut leased) = one_of_each().remove(2);
     let unchanged = "kind: KubeletConfiguration\n# written by kubeadm v1.31.2\n";
     leased.meddle(|machine| machine.disk.put("/var/lib/kubelet/config.yaml", unchanged, 0o644));

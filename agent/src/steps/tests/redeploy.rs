@@ -20,8 +20,9 @@ const LOG: &str = "/var/log/kubeadm-join.log";
 const SETTINGS: &str = "/srv/shop/settings/main.conf";
 const NEW: &str = "/etc/os-release";
 
-/// Nodes whose hosts will be replaced, before their leases: a worker of a cluster whose control
-/// plane is already upgraded, and the only control plane of another cluster.
+/// Two test nodes whose operating systems will be replaced. Their leases have not started. The
+/// first is a worker in a cluster whose control plane is already upgraded. The second is the only
+/// control plane of another cluster.
 fn kinds() -> Vec<(&'static str, Leased)> {
     let twin = Twin::new(shape(1, 2));
     Leased::new(&twin, "cp1", Role::FirstControlPlane).carry_all();
@@ -102,7 +103,7 @@ fn system_of_a_host_is_not_replaced_twice() {
 
 // Invariant: HOST-2
 #[test]
-fn interrupted_system_replacement_continues_or_tells_the_operator_to_retry() {
+fn interrupted_redeploy_either_continues_or_tells_the_operator_to_retry() {
     for (kind, mut leased) in kinds() {
         leased.carry_until("redeploy");
         let (step, index) = (leased.step("redeploy"), leased.position("redeploy"));
@@ -158,7 +159,7 @@ fn node_still_works_after_the_replacement_of_its_system_has_failed() {
 }
 
 #[test]
-fn command_that_did_not_replace_the_system_runs_again_only_if_the_operator_retries() {
+fn redeploy_command_that_left_the_old_system_running_is_repeated_only_if_the_operator_retries() {
     let mut leased = worker();
     leased.twin.world().replacing = Replacing::DoesNothing;
     let why = fails(&mut leased);
@@ -196,7 +197,7 @@ fn host_can_be_rolled_back_only_until_its_system_is_replaced() {
 
 // Invariant: HOST-6
 #[test]
-fn host_is_replaced_only_if_its_redeploy_settings_are_valid_and_match_the_plan() {
+fn system_of_a_host_is_replaced_only_if_the_redeploy_settings_are_valid_and_match_the_plan() {
     for (change, word) in [
         ((|it| it.command.push("--now".to_owned())) as fn(&mut Replacement), "--now"),
         (
@@ -219,7 +220,7 @@ fn host_is_replaced_only_if_its_redeploy_settings_are_valid_and_match_the_plan()
 }
 
 #[test]
-fn host_is_not_replaced_if_there_is_no_space_to_save_its_files() {
+fn system_of_a_host_is_not_replaced_if_there_is_no_space_to_export_its_files() {
     let mut leased = worker();
     leased.carry_until("redeploy");
     let small = Space { free: 1 << 20, total: 1 << 30, device: 7 };
@@ -234,7 +235,7 @@ fn host_is_not_replaced_if_there_is_no_space_to_save_its_files() {
 }
 
 #[test]
-fn saved_files_are_not_restored_if_the_replacement_removed_a_path_it_should_keep() {
+fn exported_files_are_not_restored_if_a_path_that_must_survive_a_redeploy_is_missing_afterwards() {
     let mut leased = worker();
     configure(&leased, |replacement| replacement.keeps.push("/srv/shop/settings".into()));
     leased.carry_until("redeploy");
@@ -255,7 +256,8 @@ fn saved_files_are_not_restored_if_the_replacement_removed_a_path_it_should_keep
     leased.carry_all();
 }
 
-/// The host with its new system, before any file was restored.
+/// Returns a test host whose operating system was just replaced. None of its exported files is
+/// restored yet.
 fn bare() -> Leased {
     let mut leased = worker();
     leased.carry_until("redeploy");
@@ -271,7 +273,7 @@ fn bring_back(leased: &Leased, node: &str) -> Result<Imported, ImportError> {
 
 // Invariant: HOST-3
 #[test]
-fn saved_files_are_restored_once_and_never_over_newer_data() {
+fn exported_files_are_restored_only_once_after_a_redeploy_and_never_overwrite_newer_data() {
     let mut leased = bare();
     assert!(matches!(bring_back(&leased, "w1"), Ok(Imported::Back { token: FencingToken(7), .. })));
     leased.meddle(|machine| machine.disk.put(CNI, "changed since", 0o644));
@@ -287,7 +289,7 @@ fn saved_files_are_restored_once_and_never_over_newer_data() {
 
 // Invariant: HOST-3
 #[test]
-fn saved_files_are_not_restored_if_a_journal_shows_that_the_system_is_not_new() {
+fn exported_files_are_not_restored_if_a_journal_shows_that_the_host_has_no_fresh_system() {
     let leased = bare();
     bring_back(&leased, "w1").unwrap();
     let state = Utf8Path::new("/var/lib/liftlock");
@@ -317,7 +319,7 @@ fn saved_files_are_not_restored_if_a_journal_shows_that_the_system_is_not_new() 
 
 // Invariant: HOST-3
 #[test]
-fn saved_files_are_not_restored_if_they_are_damaged_or_belong_to_another_node() {
+fn exported_files_are_not_restored_after_a_redeploy_if_they_are_damaged_or_belong_to_another_node() {
     let leased = bare();
     let (host, node) = (leased.twin.host("w1"), "w1".parse().unwrap());
     let elsewhere = leased.twin.drive(import(&host, &node, "/mnt/elsewhere".into())).done().unwrap();

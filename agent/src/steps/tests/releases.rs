@@ -34,8 +34,8 @@ fn containers(leased: &Leased) -> Containers {
     running.into_iter().map(|container| (container.name, container.created_at_ns)).collect()
 }
 
-/// Runs the lease until `verify-node` has ended. Returns the containers before and after this step.
-/// The containers after it must still run a minute later.
+/// Runs the lease until `verify-node` has ended. Returns the containers that ran before this step,
+/// and those that run after it. Asserts that the latter still run a minute later.
 fn verified(mut leased: Leased) -> (Containers, Containers) {
     leased.carry_until("verify-node");
     let before = containers(&leased);
