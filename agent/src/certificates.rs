@@ -31,7 +31,7 @@ pub struct Certificate {
     /// The certificate's file, or the kubeconfig that contains the certificate. The path does not
     /// include the configured root.
     pub path: Utf8PathBuf,
-    /// When the certificate expires.
+    /// The time at which the certificate expires.
     pub ends: ASN1Time,
     /// The path where the key of the certificate's CA should be, if that key is missing. `None` if
     /// the key exists.
@@ -73,7 +73,7 @@ pub async fn authorities(host: &Host) -> HostResult<Vec<(Utf8PathBuf, ASN1Time)>
     Ok(found)
 }
 
-/// When the certificate in a file expires. `None` if the file has no certificate.
+/// Returns the expiry time of the certificate in a file. `None` if the file has no certificate.
 pub async fn end(host: &Host, path: &Utf8Path) -> HostResult<Option<ASN1Time>> {
     let content = host.files.read(&host.layout.at(path.as_str())).await?;
     Ok(content.and_then(|content| match path.extension() {
@@ -86,7 +86,7 @@ pub async fn end(host: &Host, path: &Utf8Path) -> HostResult<Option<ASN1Time>> {
     }))
 }
 
-/// When the first certificate in a PEM file expires.
+/// Returns the expiry time of the first certificate in a PEM file.
 fn not_after(pem: &[u8]) -> Option<ASN1Time> {
     let pem = Pem::iter_from_buffer(pem).next()?.ok()?;
     Some(pem.parse_x509().ok()?.validity().not_after)

@@ -35,8 +35,8 @@ const TOKEN_FILE: &str = "/etc/liftlock/join-token";
 /// The default folder for the agent's state, relative to the root.
 const STATE_DIR: &str = "/var/lib/liftlock";
 
-/// The default limits for backups. They are enough for several upgrades within half a year, one
-/// minor version after the other.
+/// The default limits for the backups that are kept. They leave room for the backups of several
+/// minor upgrades within half a year.
 const KEEP: Retention =
     Retention { keep: Some(3), age: Some(Age(Duration::from_hours(180 * 24))), size: Some(Size(10 << 30)) };
 
@@ -97,20 +97,25 @@ pub struct Settings {
     /// such as 5GiB. The newest complete one always stays. The default is 10GiB.
     #[arg(long, value_name = "SIZE")]
     pub keep_backups_within: Option<Size>,
-    /// The address and port at which Prometheus reads the agent's metrics. Only in the file.
+    /// The address and port at which Prometheus reads the agent's metrics. This setting has no
+    /// command-line option.
     #[arg(skip)]
     #[serde(default, deserialize_with = "listen_setting")]
     pub metrics_listen: Option<SocketAddr>,
-    /// How this node's packages are installed, and where they come from. Only in the file.
+    /// The package manager of this node, and the source of its packages. This setting has no
+    /// command-line option.
     #[arg(skip)]
     pub packages: Option<PackageSettings>,
-    /// How this host's whole system is replaced. Only in the file.
+    /// The command and the settings for replacing this host's whole system. This setting has no
+    /// command-line option.
     #[arg(skip)]
     pub redeploy: Option<Replacement>,
-    /// Where the add-ons' manifests are, and how they are applied. Only in the file.
+    /// The folder with the add-ons' manifests, and the way in which they are applied. This setting
+    /// has no command-line option.
     #[arg(skip)]
     pub addons: Option<Addons>,
-    /// The commands on this node that a plan may call as hooks. Only in the file.
+    /// The commands on this node that a plan may call as hooks. This setting has no command-line
+    /// option.
     #[arg(skip)]
     pub hooks: Option<HookCommands>,
 }
@@ -205,7 +210,7 @@ impl Config {
         self.layout().at(TOKEN_FILE)
     }
 
-    /// Which backups are kept after a successful rollout.
+    /// The limits for the backups that are kept after a successful rollout.
     pub fn retention(&self) -> Retention {
         Retention {
             keep: self.settings.keep_backups.or(KEEP.keep),
@@ -219,7 +224,7 @@ impl Config {
         self.settings.metrics_listen
     }
 
-    /// How this host's whole system is replaced, if it is configured.
+    /// The settings for replacing this host's whole system. `None` if the configuration has none.
     pub fn redeploy(&self) -> Option<&Replacement> {
         self.settings.redeploy.as_ref()
     }

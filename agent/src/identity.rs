@@ -21,8 +21,8 @@ use crate::disk::Disk;
 const KEY: &str = "key.pem";
 const CA: &str = "ca.pem";
 const COORDINATOR: &str = "coordinator";
-/// The agent's certificate. It is written last, because the agent ignores the other files while
-/// this one is missing.
+/// The file with the agent's certificate. The agent writes this file last, because it ignores the
+/// other files of its identity while the certificate is missing.
 const CERTIFICATE: &str = "cert.pem";
 /// The key of an enrolment that has not finished.
 const NEXT_KEY: &str = "next-key.pem";
@@ -43,10 +43,10 @@ pub struct Enrolled {
     pub coordinator: CoordinatorUrl,
     /// The node that the certificate names.
     pub node: NodeName,
-    /// When to request a new certificate, in milliseconds since the Unix epoch. This is halfway
-    /// through the validity of the current certificate.
+    /// The time at which the agent requests a new certificate, in milliseconds since the Unix
+    /// epoch. This is halfway through the validity of the current certificate.
     pub renew_at_ms: u64,
-    /// When the certificate expires, in milliseconds since the Unix epoch.
+    /// The time at which the certificate expires, in milliseconds since the Unix epoch.
     pub ends_at_ms: u64,
 }
 

@@ -59,9 +59,9 @@ pub trait Invitations: Send + Sync {
     async fn ask(&self, permit: &Permit, plan: &PlanId) -> HostResult<Invitation>;
 }
 
-/// Refuses every request for the data with which a machine joins the cluster. This is the default
-/// while no coordinator is connected, because only the coordinator can forward a request to a
-/// control plane.
+/// An implementation of [`Invitations`] that refuses every request for join credentials. The agent
+/// uses it while no coordinator is connected, because only the coordinator can forward such a
+/// request to a control plane.
 #[derive(Debug)]
 pub struct NoInvitations;
 
@@ -136,15 +136,18 @@ impl TryFrom<v1::Invitation> for Invitation {
     }
 }
 
-/// Creates the data with which a node joins the cluster. Only a control plane can do this.
-/// Everything it creates expires automatically: the token after [`TOKEN_TTL`], the certificates
+/// Creates the credentials with which a machine joins the cluster. Only a control plane can do
+/// this. The bootstrap token expires after [`TOKEN_TTL`], and the uploaded certificates expire
 /// after two hours.
 ///
 /// # Errors
-/// Refuses a control plane if etcd still has a member with its name, because the quorum would then
-/// count both the old and the new member. Also refuses while the cluster has a Ready Node with this
-/// name, because `kubeadm join` would fail. Retry later in that case: the Node stops being Ready
-/// 40 s after its kubelet's last report (`--node-monitor-grace-period`).
+///
+/// Fails for a new control plane if etcd still has a member with the same name. The quorum would
+/// otherwise count both the old and the new member.
+///
+/// Also fails while the cluster has a Ready Node with the same name, because `kubeadm join` would
+/// fail. Retry later in that case: the Node stops being Ready 40 s after its kubelet's last report
+/// (`--node-monitor-grace-period`).
 pub async fn make(host: &Host, idle: &Idle, node: &NodeName, role: Role) -> Result<Invitation, NotInvited> {
     if let Some(why) = refusal(host, node, role).await? {
         return Err(NotInvited::Refused(why));
@@ -165,7 +168,8 @@ pub async fn make(host: &Host, idle: &Idle, node: &NodeName, role: Role) -> Resu
     Ok(Invitation { token, api_server, ca_cert_hashes, certificate_key, certificates_dir })
 }
 
-/// Why this node may not join now, and what to do.
+/// Returns a message if the machine `node` may not join the cluster now. The message gives the
+/// reason and says what to do.
 async fn refusal(host: &Host, node: &NodeName, role: Role) -> HostResult<Option<String>> {
     if host.kube.nodes().await?.iter().any(|one| one.name == node.as_str() && one.ready) {
         return Ok(Some(format!(

@@ -7,9 +7,9 @@ use serde::Deserialize;
 /// The place of a client certificate, which is in PEM format.
 #[derive(Debug, PartialEq, Eq)]
 pub enum ClientCertificate {
-    /// In the kubeconfig itself.
+    /// The certificate is embedded in the kubeconfig.
     Inside(Vec<u8>),
-    /// In a file. A relative path starts at the kubeconfig's folder.
+    /// The certificate is in a separate file. A relative path starts at the kubeconfig's folder.
     File(Utf8PathBuf),
 }
 

@@ -31,7 +31,8 @@ use tonic::Code;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
 
-/// How long a new agent process waits for the end of an earlier one that was just killed.
+/// The time for which a new agent process waits until an earlier agent process, which was just
+/// killed, has ended.
 const LAST_MOMENTS: Duration = Duration::from_secs(3);
 
 fn main() -> ExitCode {
@@ -54,9 +55,10 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Runs all asynchronous work on one thread. Engines, answers to questions and blocking calls get
-/// their own threads, which end when there is no more work. A pool of threads would only use
-/// memory, because a node's agent is idle nearly all of the time.
+/// Runs all asynchronous work on one thread. The engines that run steps, the answers to the
+/// coordinator's questions, and blocking calls get their own threads. These threads end when they
+/// have no more work. A pool of threads would waste memory, because a node's agent is idle nearly
+/// all of the time.
 fn with_runtime(work: impl Future<Output = Result<()>>) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.context("cannot start the agent's event loop")?;
@@ -200,7 +202,7 @@ async fn enroll(args: NodeArgs) -> Result<()> {
     Ok(())
 }
 
-/// Whether the coordinator refused the join token because somebody has enrolled with it.
+/// Whether the coordinator refused the join token because the token was already used.
 fn was_used(error: &anyhow::Error) -> bool {
     match error.downcast_ref() {
         Some(IdentityError::Enrollment(EnrollmentError::Refused { status, .. })) => {

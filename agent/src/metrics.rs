@@ -12,7 +12,7 @@ use crate::host::Host;
 use crate::identity::IdentityStore;
 use crate::session::Contact;
 
-/// Where the metrics come from.
+/// The sources of the agent's metrics.
 pub struct Source {
     /// Gives access to this machine, where the backups are stored.
     pub host: Host,

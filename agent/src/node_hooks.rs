@@ -79,7 +79,7 @@ impl Hooks {
         Some(argv)
     }
 
-    /// Why a command cannot run now. `None` if no problem was found.
+    /// Returns the reason why a hook's command cannot run now. `None` if no problem was found.
     pub async fn refusal(&self, argv: &Argv, host: &Host) -> HostResult<Option<String>> {
         let program = Utf8Path::new(argv.first().map(String::as_str).unwrap_or_default());
         if !host.files.exists(program).await? {

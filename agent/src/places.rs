@@ -13,9 +13,9 @@ pub const CERTIFICATES: &str = "/etc/kubernetes/pki";
 /// kubeadm's default folder for etcd's data.
 const ETCD_DATA: &str = "/var/lib/etcd";
 
-/// Two static pods whose flags show the folder of kubeadm's certificates: the pod's name, the flag
-/// with the path of a certificate, and this certificate's file name. kubeadm replaces the pods'
-/// manifests one after the other, so at least one manifest always exists.
+/// The two static pods whose flags show the folder of kubeadm's certificates. Each entry has the
+/// pod's name, a flag that contains the path of a certificate, and this certificate's file name.
+/// kubeadm replaces the manifests one after the other, so at least one of the two always exists.
 const WITNESSES: [(&str, &str, &str); 2] = [
     ("kube-apiserver", "kubelet-client-certificate", "apiserver-kubelet-client.crt"),
     ("kube-controller-manager", "root-ca-file", "ca.crt"),
@@ -24,9 +24,9 @@ const WITNESSES: [(&str, &str, &str); 2] = [
 /// The folder of this node's certificates. The path is absolute and does not include the root
 /// folder of a simulated node.
 ///
-/// On a worker this is always kubeadm's default folder, even if the kubelet's CA is in another
-/// folder. The reason is that `kubeadm reset` empties the returned folder, and the other folder may
-/// contain files that must stay.
+/// On a worker this is always kubeadm's default folder, even if the kubelet's CA is elsewhere.
+/// `kubeadm reset` empties the returned folder, and the folder with the CA may contain files that
+/// must stay.
 pub async fn certificates(files: &dyn Files, layout: &Layout) -> HostResult<Utf8PathBuf> {
     for (pod, flag, name) in WITNESSES {
         let pod = manifest(files, layout, pod).await?;
@@ -48,8 +48,8 @@ pub async fn etcd_data(files: &dyn Files, layout: &Layout) -> HostResult<Utf8Pat
     Ok(plain(folder.filter(|path| path.is_absolute()).unwrap_or(Utf8Path::new(ETCD_DATA))))
 }
 
-/// Reads a static pod's manifest. A manifest that a power cut has emptied counts as missing until
-/// it is restored.
+/// Reads a static pod's manifest. Returns `None` if the manifest is missing or invalid, for example
+/// because a power cut has emptied it.
 async fn manifest(files: &dyn Files, layout: &Layout, pod: &str) -> HostResult<Option<StaticPod>> {
     match StaticPod::read(files, layout, pod).await {
         Err(HostError::Malformed { .. }) => Ok(None),

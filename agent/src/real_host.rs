@@ -16,8 +16,8 @@ use crate::runtime::RealRuntime;
 /// The folders with programs, unless the configuration names others.
 pub const PATH: [&str; 6] = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
 
-/// How long a step keeps asking an API server that does not answer. On a slow machine an API server
-/// can be unavailable this long while its control plane is upgraded and a load balancer reacts
+/// The default time for which a step keeps asking an API server that does not answer. The API can
+/// be unavailable for this long if a slow control plane is upgraded and the load balancer reacts
 /// late.
 pub const API_TIMEOUT: Duration = Duration::from_mins(3);
 
@@ -38,15 +38,15 @@ pub struct RealConfig {
     /// How long a step keeps asking an API server that does not answer. The default is
     /// [`API_TIMEOUT`].
     pub api_timeout: Duration,
-    /// What the agent may do to shorten `kubeadm upgrade` on a control plane.
+    /// The shortcuts that the agent may take to make `kubeadm upgrade` faster on a control plane.
     pub shortcuts: Shortcuts,
     /// The package manager, and where the packages come from.
     pub packages: PackageSettings,
 }
 
-/// Builds the host of a real or a simulated node. The host reads nothing until one of its methods
-/// is called. The root and the state folder must be absolute, because other paths are compared with
-/// them.
+/// Builds the [`Host`] through which the agent accesses a real or a simulated node. The host reads
+/// nothing until one of its methods is called. The paths of the root folder and the state folder
+/// must be absolute, because other paths are compared with them.
 pub fn host(config: &RealConfig) -> HostResult<Host> {
     let layout = config.layout.clone();
     for folder in [&layout.root, &layout.state_dir] {

@@ -1,8 +1,8 @@
-//! `redeployed.json` in the agent's state folder. It exists if Liftlock has replaced this host's
-//! whole system.
+//! The file `redeployed.json` in the agent's state folder. It exists if Liftlock has replaced this
+//! host's whole system.
 //!
-//! Only this record distinguishes a new system from the old one. Versions and times cannot, because
-//! a package manager could have installed the same kubelet.
+//! Only this file distinguishes a new system from the old one. The kubelet's version and file times
+//! are no proof, because a package manager could have installed the same kubelet on the old system.
 
 use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_proto::name::{FencingToken, PlanId};
@@ -13,9 +13,9 @@ use crate::host::{Host, HostError, HostResult, Layout};
 /// The file in the agent's state folder that records the replacement of the system.
 const NAME: &str = "redeployed.json";
 
-/// The record that the whole system was replaced. When the agent restores the saved files to the
-/// new system, it writes this record after all files except the kubelet's kubeconfig and the
-/// fencing token.
+/// The record that this node's whole system was replaced. The agent writes the record while it
+/// restores the saved files to the new system. Only the kubelet's kubeconfig and the fencing token
+/// are written later.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Record {
@@ -29,7 +29,7 @@ pub struct Record {
 }
 
 impl Record {
-    /// The path of the record.
+    /// The path of the file that records the replacement of this node's system.
     pub fn path(layout: &Layout) -> Utf8PathBuf {
         layout.state_dir.join(NAME)
     }

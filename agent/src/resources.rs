@@ -11,13 +11,13 @@ use crate::redeploy::replacement::Replacement;
 /// Settings of this node and other values that only some steps need.
 #[derive(Clone)]
 pub struct Resources {
-    /// How the whole system of this node is replaced, if its configuration describes that.
+    /// The settings for replacing this node's whole system. `None` if the configuration has none.
     pub redeploy: Option<Arc<Replacement>>,
     /// The folders with add-ons, and how they are applied.
     pub addons: Arc<Addons>,
     /// The commands on this node that a plan may name as hooks.
     pub hooks: Arc<Hooks>,
-    /// Where a new machine asks for the data with which it joins the cluster.
+    /// The source from which a new machine gets the credentials to join the cluster.
     pub invitations: Arc<dyn Invitations>,
 }
 

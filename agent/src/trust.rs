@@ -5,9 +5,10 @@ use camino::Utf8Path;
 use crate::host::trees::{Kind, Survey};
 use crate::host::{HostResult, Layout, Trees};
 
-/// Says why a file cannot be trusted, and what to do. `None` if it can be trusted. A file is not
-/// trusted if users other than the owner of / can write to it or to a folder above it, or if a
-/// symbolic link leads to it.
+/// Returns a message if a file cannot be trusted. The message gives the reason and says what to do.
+///
+/// A file is not trusted if users other than the owner of / can write to the file or to a folder
+/// above it. A file is not trusted either if its path contains a symbolic link.
 pub async fn distrust(trees: &dyn Trees, layout: &Layout, place: &Utf8Path) -> HostResult<Option<String>> {
     let look = async |path: &Utf8Path| HostResult::Ok(trees.survey(Survey::at(path)).await?.root);
     // A survey of / returns no entry, because / has no parent folder. In this case root is the
@@ -46,7 +47,7 @@ mod tests {
 
     // Invariant: PKG-3
     #[tokio::test]
-    async fn files_behind_symbolic_links_or_writable_by_other_users_are_not_trusted() {
+    async fn file_is_not_trusted_if_it_is_behind_a_symbolic_link_or_other_users_can_write_to_it() {
         let folder = TempDir::new().unwrap();
         let root = Utf8PathBuf::from_path_buf(folder.path().canonicalize().unwrap()).unwrap();
         fs::create_dir_all(root.join("srv/offline/v1.31.2")).unwrap();

@@ -44,8 +44,8 @@ fn text(content: &[u8]) -> Result<&str, String> {
     }
 }
 
-/// Describes an error in a text without line breaks. The text starts with the place of the error in
-/// the YAML: its line and column.
+/// Formats a YAML error as one line. The line starts with the error's position in the YAML, if the
+/// position is known.
 pub fn words(error: &Error) -> String {
     let error = error.without_snippet();
     let said = error.to_string();

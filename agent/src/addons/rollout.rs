@@ -2,9 +2,11 @@
 
 use serde_json::Value;
 
-/// Why the rollout of a Deployment or a `DaemonSet` is not complete yet; `None` if it is complete.
-/// Also `None` if there is no rollout to wait for: for other kinds, for a paused Deployment, and
-/// for a `DaemonSet` whose pods are replaced by hand (`OnDelete`).
+/// Returns the reason why the rollout of a Deployment or a `DaemonSet` is not complete yet; `None`
+/// if it is complete.
+///
+/// Also returns `None` for objects that have no rollout to wait for. These are other kinds of
+/// objects, a paused Deployment, and a `DaemonSet` whose pods are replaced by hand (`OnDelete`).
 pub fn missing(object: &Value) -> Option<String> {
     let number = |pointer: &str| object.pointer(pointer).and_then(Value::as_i64).unwrap_or_default();
     let seen = number("/status/observedGeneration") >= number("/metadata/generation");

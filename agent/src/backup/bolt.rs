@@ -27,8 +27,8 @@ const BUCKET_HEADER: usize = 16;
 const BRANCH: u16 = 0x01;
 const LEAF: u16 = 0x02;
 const IS_BUCKET: u32 = 0x01;
-/// The largest accepted depth of a tree. Valid trees are less deep: 2^64 pages with four children
-/// each have a depth of 32.
+/// The largest accepted depth of a B+ tree in the database. No valid tree is this deep: even 2^64
+/// pages with four children each have a depth of only 32.
 const DEEPEST: usize = 40;
 /// The largest accepted size of a page with its overflow pages, in bytes. Valid ones are much
 /// smaller, because by default a request to etcd has at most 1.5 MiB.
@@ -65,8 +65,8 @@ pub fn contents(file: &mut dyn RandomAccess) -> Result<Contents, String> {
     Ok(store.contents())
 }
 
-/// The last revision and the keys, according to the changes that were read so far. The changes must
-/// be read in the order of their revisions.
+/// The latest revision and the keys of an etcd database. The reader updates both with each change
+/// that it reads. It must read the changes in the order of their revisions.
 #[derive(Default)]
 struct Store {
     last: u64,
@@ -75,8 +75,9 @@ struct Store {
 }
 
 impl Store {
-    /// Reads a change of a key in etcd. `key` is `<main, 8 bytes>_<sub, 8 bytes>`, the revision of
-    /// the change. If the change is a deletion, `t` follows.
+    /// Reads one record of etcd's history, which is a change of one key. The argument `key` is the
+    /// revision of the change: `<main, 8 bytes>_<sub, 8 bytes>`. For a deletion, `key` ends with an
+    /// additional `t`.
     fn revision(&mut self, key: &[u8], value: &[u8]) -> Result<(), String> {
         let deleted = match key.get(17..) {
             Some([]) => false,
@@ -103,9 +104,9 @@ impl Store {
         Ok(())
     }
 
-    /// Reads the revision of a compaction from an entry of etcd's bucket `meta`. A compaction may
-    /// remove the last change of a key from the database. In that case only this entry shows the
-    /// database's highest revision.
+    /// Reads the revision of the last compaction from an entry of etcd's bucket `meta`. A
+    /// compaction may remove the newest change from the database. In that case only this entry
+    /// shows the database's highest revision.
     fn meta(&mut self, key: &[u8], value: &[u8]) -> Result<(), String> {
         if key == b"scheduledCompactRev" || key == b"finishedCompactRev" {
             self.last = self.last.max(u64::from_be_bytes(array(value, 0)?));
@@ -358,9 +359,10 @@ mod tests {
     use super::*;
     use crate::twin::bolt;
 
-    /// A real snapshot of etcd 3.4.23. 120 keys were written, every third one twice, every seventh
-    /// one deleted, one value has 9000 bytes, and revision 100 was compacted.
-    /// `etcdctl snapshot status` reports revision 180, and the server counts 103 keys.
+    /// A real snapshot of etcd 3.4.23 with 120 written keys. Every third key was written twice, and
+    /// every seventh key was deleted. One value has 9000 bytes. The history was compacted at
+    /// revision 100. `etcdctl snapshot status` reports revision 180, and the server counts 103
+    /// keys.
     const REAL: &[u8] = include_bytes!("../../../tests/fixtures/real/etcd/snapshot/snapshot.db");
 
     /// A snapshot of etcd 3.6.8. Before the snapshot this etcd was restored with `--bump-revision
@@ -405,7 +407,7 @@ mod tests {
         }
 
         #[test]
-        fn every_written_key_is_counted(keys in prop::collection::vec("[a-z/]{1,20}", 0..300)) {
+        fn every_key_that_was_written_to_an_etcd_database_is_counted(keys in prop::collection::vec("[a-z/]{1,20}", 0..300)) {
             let keys: std::collections::BTreeSet<String> = keys.into_iter().collect();
             let objects: Vec<_> = keys.iter().map(|key| (key.clone(), vec![b'x'; key.len() * 7])).collect();
             let revision = 1 + objects.len() as u64;

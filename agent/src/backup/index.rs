@@ -30,15 +30,15 @@ pub struct Index {
     pub node: NodeName,
     /// The node's role in the plan.
     pub role: Role,
-    /// When the backup was started, in milliseconds since the Unix epoch.
+    /// The time at which the backup was started, in milliseconds since the Unix epoch.
     pub taken_at_ms: u64,
     /// The Kubernetes version in kubeadm-config; only on control planes.
     pub cluster_version: Option<KubernetesVersion>,
     /// The names of the folders with kubeadm's own backups of manifests from earlier upgrades. The
     /// folders are in /etc/kubernetes/tmp.
     pub earlier_kubeadm_backups: Vec<String>,
-    /// The size of the etcd snapshot, and the SHA-256 of everything before the digest at its end.
-    /// Only with a local etcd.
+    /// The size and the SHA-256 of the etcd snapshot. The SHA-256 covers everything except the
+    /// digest that etcd appends. `None` if the node has no local etcd.
     pub snapshot: Option<FileDigest>,
     /// Whether the plan had already changed the node when the backup was made. This happens if the
     /// first backup was lost. A rollback does not use such a backup.

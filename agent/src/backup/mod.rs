@@ -95,7 +95,8 @@ impl Folder {
         Ok(None)
     }
 
-    /// All backup folders of this node, for any plan, closed or not. The newest comes first.
+    /// All backup folders of this node, the newest first. This includes folders of other plans, and
+    /// folders that a rollback has closed.
     pub async fn all(cx: &Context) -> HostResult<Vec<Self>> {
         let backups = cx.host.layout.backups();
         let mut names = cx.host.files.list(&backups).await?;
@@ -190,8 +191,8 @@ pub struct Backup {
 }
 
 impl Backup {
-    /// The newest backup for this plan that is finished and not closed; `None` if there is none. A
-    /// damaged index is an error. If this function returned `None` for it, the agent would make a
+    /// The newest backup for this plan that is finished and was not closed by a rollback; `None` if
+    /// there is none. A damaged index is an error and not `None`. Otherwise the agent would make a
     /// new backup of a node that has already changed.
     pub async fn find(cx: &Context) -> HostResult<Option<Self>> {
         let Some(folder) = Folder::newest(cx).await? else {
@@ -201,8 +202,8 @@ impl Backup {
         Ok(index.map(|index| Self { folder, index }))
     }
 
-    /// Like [`Self::find`], but fails if there is no finished backup, because a step needs one
-    /// before it changes anything.
+    /// Returns the backup as [`Self::find`] does, but fails if there is no finished backup. A step
+    /// needs a finished backup before it changes anything.
     pub async fn require(cx: &Context) -> Result<Self, StepFailure> {
         Self::find(cx).await?.ok_or_else(|| {
             StepFailure::Refused(format!(
@@ -217,9 +218,9 @@ impl Backup {
         })
     }
 
-    /// The backup that was made before the plan changed the node. The undo of a step restores the
-    /// node from it. Fails if there is no such backup. Otherwise a rollback would succeed although
-    /// the node still has the new version.
+    /// Returns the backup that was made before the plan changed the node. A rollback restores the
+    /// node from this backup. Fails if there is no such backup, so that a rollback cannot report
+    /// success while the node still has the new version.
     pub async fn original(cx: &Context) -> Result<Self, StepFailure> {
         Self::find(cx).await?.filter(|backup| !backup.index.late).ok_or_else(|| {
             StepFailure::Refused(format!(

@@ -32,7 +32,8 @@ impl BackupName {
         Self { plan: plan.clone(), node: node.clone(), taken_at: taken_at.unwrap_or_default() }
     }
 
-    /// When the backup was started, in milliseconds since the Unix epoch, rounded to seconds.
+    /// The time at which the backup was started, in milliseconds since the Unix epoch. The time is
+    /// rounded to seconds.
     pub fn taken_at_ms(&self) -> u64 {
         u64::try_from(self.taken_at.as_millisecond()).unwrap_or_default()
     }

@@ -32,24 +32,26 @@ impl PackageState {
     }
 
     /// Reads from the backup which packages were installed and on hold before the plan changed
-    /// anything. After an interrupted installation the node itself no longer shows that.
+    /// anything. After an interrupted installation, the node's package manager no longer has this
+    /// information.
     pub async fn before(cx: &Context, backup: &Backup) -> HostResult<Self> {
         let state = backup.folder.read_json(&cx.host, NAME).await?;
         state.ok_or_else(|| malformed(&backup.folder.path().join(NAME), "it is missing".to_owned()))
     }
 
-    /// The names in `packages` that were on hold.
+    /// Returns those of `packages` that were on hold.
     pub fn held_of(&self, packages: &[&str]) -> Vec<String> {
         self.held.iter().filter(|held| packages.contains(&held.as_str())).cloned().collect()
     }
 
-    /// The names in `packages` that were installed, with their versions.
+    /// Returns those of `packages` that were installed, each with its version.
     pub fn installed_of(&self, packages: &[&str]) -> Vec<(String, String)> {
         let of = self.installed.iter().filter(|(name, _)| packages.contains(&name.as_str()));
         of.map(|(name, version)| (name.clone(), version.clone())).collect()
     }
 
-    /// Writes the state to a folder, and returns the content of the file.
+    /// Writes the list of installed and held packages to a backup folder. Returns the content of
+    /// the written file.
     pub async fn write(&self, cx: &Context, folder: &Folder) -> HostResult<Vec<u8>> {
         folder.write_json(cx, NAME, self).await
     }

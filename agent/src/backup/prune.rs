@@ -21,8 +21,8 @@ pub struct Wish {
     pub dry_run: bool,
 }
 
-/// Removes the backups and kubeadm's folders that a request selects, the oldest backup first.
-/// Returns the removed folders and the number of backups that stay.
+/// Removes the backups that `wish` selects, the oldest first. If `wish` asks for it, also removes
+/// the folders that kubeadm left. Returns the removed folders and the number of backups that stay.
 pub async fn prune(
     host: &Host,
     node: &NodeName,
@@ -49,9 +49,9 @@ pub async fn prune(
     Ok((pruned, kept))
 }
 
-/// The backups that exceed a limit. `backups` is sorted, the oldest first. The newest complete
-/// backup always stays. If none is complete, all stay, because each may be the only copy of the
-/// node's original state.
+/// Returns the backups that exceed a retention limit. `backups` is sorted, the oldest first. The
+/// newest complete backup always stays. If no backup is complete, all backups stay, because each
+/// may be the only copy of the node's original state.
 fn surplus(backups: &[Stored], retention: Retention, now_ms: u64) -> Vec<PrunedBackup> {
     let Some(newest_whole) = backups.iter().rposition(|backup| backup.index.is_ok()) else {
         return Vec::new();
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn newest_backups_within_the_size_limit_stay() {
+    fn pruning_keeps_the_newest_backups_that_fit_into_the_size_limit() {
         let backups = [(3, true), (2, true), (1, true)];
         let twin = node_with_backups(&backups);
         let (host, node) = (twin.host(NODE), NODE.parse().unwrap());

@@ -88,8 +88,9 @@ pub async fn rehearse<C: Clearance>(
     Ok(Rehearsal { contents, with: tool.name() })
 }
 
-/// Returns the name and version of a program on this node that can restore snapshots of the etcd
-/// version `etcd`. `None` if this program or etcdctl is missing, because a real restore needs both.
+/// Looks for a program on this node that can restore snapshots of the etcd version `etcd`. Returns
+/// the program's name and version. Returns `None` if there is no such program or no etcdctl,
+/// because a real restore needs both.
 pub async fn tool(host: &Host, etcd: Option<&str>) -> Option<String> {
     host.commands.read(&argv::etcd_tool_version("etcdctl"), VERSION).await.ok()?;
     Tool::find(host, etcd).await.map(|tool| tool.name())

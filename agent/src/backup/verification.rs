@@ -21,7 +21,7 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    /// Reads every file of a backup.
+    /// Verifies a backup: reads every file and compares it with the backup's index.
     pub async fn of(host: &Host, stored: &Stored) -> HostResult<Self> {
         let mut verdict = Self::default();
         match &stored.index {
@@ -99,8 +99,8 @@ mod tests {
     use crate::twin::Disk;
     use crate::twin::backups::{NODE, node_with_backups};
 
-    /// Changes the only backup of a node with `meddle`, and returns what the verification then
-    /// finds.
+    /// Creates a node with one backup, and changes the backup's files with `meddle`. Returns the
+    /// problems that a verification of the backup then finds.
     fn findings(meddle: impl FnOnce(&mut Disk, &Utf8Path)) -> Vec<String> {
         let twin = node_with_backups(&[(1, true)]);
         let (host, node) = (twin.host(NODE), NODE.parse().unwrap());

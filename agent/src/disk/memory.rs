@@ -30,7 +30,7 @@ struct State {
 }
 
 impl State {
-    /// Reserves space, and returns how many of the bytes still fit.
+    /// Reserves space for `bytes` bytes. Returns how many of them fit on the disk.
     fn take(&mut self, bytes: usize) -> usize {
         let Some(room) = &mut self.room else { return bytes };
         let fits = bytes.min(*room);

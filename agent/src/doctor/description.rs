@@ -10,7 +10,7 @@ use liftlock_proto::v1::AgentDescription;
 use crate::disk::Disk;
 use crate::host::Host;
 
-/// How long `journalctl` may take. A large journal on a slow disk takes long.
+/// The time limit of `journalctl`, which needs a long time for a large journal on a slow disk.
 const READING: Duration = Duration::from_mins(1);
 
 /// The largest part of the log that is sent, in bytes. The coordinator accepts messages of up to

@@ -28,8 +28,9 @@ pub struct Difference {
     pub made: String,
 }
 
-/// Why the manifests cannot be compared; `None` if they can. A kubeadm of another minor writes
-/// different manifests, and these differences would look like an operator's edits.
+/// Returns the reason why the manifests cannot be compared with those that kubeadm would write;
+/// `None` if they can. A kubeadm of another minor writes different manifests, and these differences
+/// would look like an operator's edits.
 pub fn unseen(kubeadm: KubernetesVersion, running: KubernetesVersion) -> Option<String> {
     (kubeadm.minor != running.minor).then(|| {
         format!(
@@ -59,9 +60,9 @@ pub async fn find(host: &Host, running: KubernetesVersion) -> HostResult<Vec<Dif
     Ok(found)
 }
 
-/// Returns the error for a Node without the annotation for the container runtime. A kubeadm before
-/// 1.35 needs this annotation. It is missing if the Node was deleted and the kubelet created the
-/// Node again.
+/// Builds the error for a Node that lacks the annotation with the container runtime's socket. A
+/// kubeadm before 1.35 needs this annotation. The annotation is missing if somebody deleted the
+/// Node and the kubelet created it again.
 async fn without_runtime(host: &Host) -> HostResult<HostError> {
     let (node, runtime) = (host.kube.node().await?.name, host.runtime.endpoint().await?.url);
     Ok(HostError::Malformed {

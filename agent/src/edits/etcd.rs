@@ -12,8 +12,8 @@ use crate::kubeadm_config::ClusterConfiguration;
 pub(super) const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
 
 /// The flags that at least one release of kubeadm sets for etcd
-/// (cmd/kubeadm/app/phases/etcd/local.go, `getEtcdCommand`). Each flag has its value if kubeadm
-/// sets the same value on every node, and `None` otherwise.
+/// (cmd/kubeadm/app/phases/etcd/local.go, `getEtcdCommand`). Each entry is a flag and its value.
+/// The value is `None` unless kubeadm sets the same value on every node.
 const FLAGS: [(&str, Option<&str>); 22] = [
     ("--advertise-client-urls", None),
     ("--cert-file", None),
@@ -68,8 +68,9 @@ pub(super) async fn difference(host: &Host) -> HostResult<Option<Difference>> {
     Ok((!lines.is_empty()).then(|| Difference { path, lines, ..Difference::default() }))
 }
 
-/// Returns the manifest `found` as kubeadm would write it, without the operator's changes. The
-/// flags in `configured` and the environment variables in `variables` are set in kubeadm-config.
+/// Returns the manifest `found` as kubeadm would write it, without the operator's changes.
+/// `configured` and `variables` are the flags and the environment variables that kubeadm-config
+/// sets for etcd.
 fn made(found: &Value, configured: &[(String, String)], variables: &[&str]) -> Value {
     let mut made = found.clone();
     let is_ours = |item: &Value| VOLUMES.iter().any(|name| item["name"] == *name);

@@ -47,21 +47,21 @@ pub const REWRITTEN: [&str; 5] = [
 /// A file that only control planes have. It shows whether a node is a control plane.
 const OF_CONTROL_PLANES: &str = "/etc/kubernetes/controller-manager.conf";
 
-/// The number of characters after which the reported value of a setting is cut.
+/// The largest number of characters in the reported value of a setting. Longer values are cut.
 const LENGTH: usize = 2000;
 
 /// An operator's changes to files and objects that kubeadm overwrites, and the patches that keep
 /// these changes.
 #[derive(Debug, Default)]
 pub struct Edits {
-    /// The changed files, each with its absolute path on the node. For a changed object of the
-    /// cluster, the path is the object's kind and name.
+    /// The files and cluster objects that the operator has changed. A file is named by its absolute
+    /// path on the node, and an object by its kind and name.
     pub files: Vec<EditedFile>,
     /// The patches for kubeadm.
     pub patches: Vec<Patch>,
 }
 
-/// The changes and patches for one file.
+/// An operator's changes to one file, and the patches that keep these changes.
 #[derive(Default)]
 struct Compared {
     edits: Vec<Edit>,
@@ -138,10 +138,10 @@ impl Edits {
         Ok(Some(edits))
     }
 
-    /// Finds what an operator has changed in a file since `copy` was made. `path` is one of
-    /// [`REWRITTEN`], and `kubeadm` is the version that is about to overwrite the file. The result
-    /// includes patches that keep the changes, and [`late_patches`] returns their file names.
-    /// Returns `None` if the file is missing or damaged, for example after a power cut.
+    /// Finds what an operator has changed in a file since its copy `copy` was made. `path` is one
+    /// of [`REWRITTEN`]. `kubeadm` is the version of the kubeadm that is about to overwrite the
+    /// file. The result includes patches that keep the changes; [`late_patches`] returns their file
+    /// names. Returns `None` if the file is missing or damaged, for example after a power cut.
     pub async fn since(
         host: &Host,
         kubeadm: KubernetesVersion,
@@ -181,8 +181,9 @@ impl Edits {
     }
 }
 
-/// A suffix in the file names of the patches that [`Edits::since`] makes. It follows the name of
-/// the patched component. kubeadm ignores the suffix, and applies these patches after the others.
+/// A suffix in the file names of the patches that [`Edits::since`] makes. The suffix follows the
+/// name of the patched component. kubeadm still recognizes the component, and applies these patches
+/// after those without the suffix.
 const LATE: &str = "-late";
 
 /// The names of all patches that [`Edits::since`] can make for a file.

@@ -9,9 +9,9 @@ use serde_json::{Map, Value, json};
 use super::{Compared, Patch, PatchType, edit, told};
 use crate::kubeadm_config::spelled;
 
-/// Lists in a pod, and the field that identifies the items of each list when Kubernetes merges a
-/// patch. A patch replaces any other list completely (`patchMergeKey` in k8s.io/api,
-/// core/v1/types.go).
+/// The lists in a pod that a strategic merge patch merges item by item. Each entry has the list's
+/// name and the field that identifies its items (`patchMergeKey` in k8s.io/api, core/v1/types.go).
+/// A patch replaces any other list completely.
 pub(crate) const KEYS: [(&str, &str); 8] = [
     ("containers", "name"),
     ("env", "name"),
@@ -23,9 +23,9 @@ pub(crate) const KEYS: [(&str, &str); 8] = [
     ("volumes", "name"),
 ];
 
-/// Flags that kubeadm sets and that accept several values. If a command contains such a flag twice,
-/// the component combines the values of both. So a patch cannot replace kubeadm's values, and an
-/// API server does not start if a value appears twice. Therefore these flags are not patched.
+/// Flags that kubeadm sets and that accept several values. Liftlock does not patch these flags. A
+/// patch would add the flag a second time, and the component would then combine both values instead
+/// of replacing kubeadm's value. Also, an API server does not start if a value appears twice.
 const LISTS: [&str; 9] = [
     "--authorization-mode",
     "--controllers",
@@ -132,9 +132,9 @@ fn compare_flags(
     added
 }
 
-/// The strategic merge patch that changes `made` to `found`; `None` if they are equal. `field` is
-/// the path of both values in the whole object. Adds the path and the new value of each changed
-/// field to `changes`. The value is null if the field was removed.
+/// Returns the strategic merge patch that changes `made` to `found`; `None` if they are equal.
+/// `field` is the path of the compared field in the whole object. For each changed field, adds the
+/// field's path and its new value to `changes`. The new value of a removed field is null.
 pub(super) fn difference(
     made: &Value,
     found: &Value,
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn flag_that_a_patch_kept_is_not_duplicated_by_the_next_upgrade() {
+    fn flag_that_an_earlier_patch_added_is_not_duplicated_by_the_next_upgrade() {
         let mut found = real();
         command(&mut found).push(json!("--bind-address=0.0.0.0"));
         let (_, patches) = compared(&found, &[]);

@@ -66,7 +66,7 @@ mod tests {
 
     const SCHEDULER: &str = "/etc/kubernetes/manifests/kube-scheduler.yaml";
 
-    /// What the control plane cp1 reports about a file or an object.
+    /// Returns the report of the simulated control plane cp1 about the file or object at `path`.
     fn reported(path: &str, edits: Option<&EditFacts>, manifests: &[Difference]) -> RewrittenFile {
         let version = "v1.30.4".parse().unwrap();
         let twin = Twin::new(Shape { control_planes: 1, workers: 0, version, offered: version });
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn all_manifest_changes_are_lost_if_kubeadm_supports_no_patches() {
+    fn all_edits_of_a_manifest_are_reported_as_lost_if_kubeadm_supports_no_patches() {
         let lines = ["-    - --v=4", "+    - --leader-elect=true"].map(str::to_owned).to_vec();
         let manifest = Difference { path: SCHEDULER.to_owned(), lines, made: String::new() };
         assert_eq!(reported(SCHEDULER, None, &[manifest]).lost, ["--v=4", "--leader-elect=true (removed)"]);

@@ -22,17 +22,18 @@ pub(crate) async fn admission(host: &Host, nodes: &[NodeState]) -> AdmissionFact
     told(found.await, |facts| &mut facts.unread)
 }
 
-/// True if kubeadm creates the Job with which it checks the cluster, but no node can run this Job.
-/// The Job needs a Ready node, and tolerates only the taint of control planes. If every node is
-/// cordoned, the result is false, because kubeadm then creates no Job
+/// Returns true if kubeadm would create its health check Job, but no node could run it. The Job
+/// needs a Ready node, and tolerates only the taint of control planes. If every node is cordoned,
+/// the result is false, because kubeadm then creates no Job
 /// (cmd/kubeadm/app/phases/upgrade/health.go, `createJob`).
 fn has_no_node(nodes: &[NodeState]) -> bool {
     let mut open = nodes.iter().filter(|node| !node.unschedulable).peekable();
     open.peek().is_some() && open.all(|node| !node.ready || node.dedicated)
 }
 
-/// Why the API server refuses the Job with which kubeadm checks the cluster, or the pod of this
-/// Job. Empty if the API server accepts both. Both requests are dry runs, so nothing is created.
+/// Returns the API server's reason for refusing kubeadm's health check Job or the pod of this Job.
+/// The text is empty if the API server accepts both. Both requests are dry runs, so nothing is
+/// created.
 async fn refusal_of_the_job(host: &Host) -> HostResult<String> {
     let pod = pod_of_the_job(&ClusterConfiguration::read(host).await?);
     let job = json!({"backoffLimit": 0, "template": {"spec": pod}});

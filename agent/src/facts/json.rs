@@ -50,8 +50,8 @@ fn cluster(cluster: &ClusterFacts) -> Value {
     })
 }
 
-/// Converts to JSON the facts that the agent reads independently of each other. If one of these
-/// facts could not be read, the JSON contains the reason in `unread` instead of the fact.
+/// Converts some of a node's facts to JSON: those that the agent reads independently of each other.
+/// For a fact that could not be read, the JSON contains the reason in the field `unread`.
 fn findings(facts: &NodeFacts) -> Value {
     let settings = |all: &[FileSetting]| list(all, |one| json!({"name": one.name, "file": one.file}));
     let cluster = facts.cluster.as_ref();

@@ -23,11 +23,11 @@ const FLAG_FILES: [&str; 3] =
 /// /usr/lib is used.
 const UNIT_FOLDERS: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 
-/// The name that the agent reports as the source of a setting if the setting applies to all
-/// kubelets of the cluster.
+/// The name of the source of settings that apply to all kubelets of the cluster. The agent reports
+/// this name with each such setting.
 const CLUSTERS: &str = "the ConfigMap kubelet-config";
 
-/// How this node's kubelet is started.
+/// Collects facts about the flags and the configuration of this node's kubelet.
 pub(crate) async fn kubelet(host: &Host) -> KubeletFacts {
     told(read(host).await, |facts| &mut facts.unread)
 }
@@ -146,7 +146,7 @@ struct Configuration {
 
 /// A part of the kubelet's configuration. Later layers override earlier ones.
 struct Layer {
-    /// Where this part comes from: a file such as `/var/lib/kubelet/config.yaml`, or the
+    /// The source of these settings: a file such as `/var/lib/kubelet/config.yaml`, or the
     /// `ConfigMap` kubelet-config.
     source: Utf8PathBuf,
     configuration: Configuration,

@@ -12,7 +12,7 @@ const OF_A_NODE: usize = 8 * 1024;
 /// below the 1 MiB that the coordinator accepts.
 const OF_ALL: usize = 256 * 1024;
 
-/// How many bytes a label needs in a report besides its key and value.
+/// The number of bytes that a label needs in a report in addition to its key and value.
 const FRAME: usize = 8;
 
 /// The labels of each Node, or `None` if they are too large for the report. A Node's labels are

@@ -5,7 +5,7 @@ use liftlock_proto::v1::{CgroupFacts, RoomFacts, SwapFacts};
 use super::told;
 use crate::host::{Host, HostError, HostResult};
 
-/// A file that exists only if the machine uses cgroup v2 alone. If both versions are mounted,
+/// A file that exists only if the machine uses cgroup v2 and not v1. If both versions are mounted,
 /// /sys/fs/cgroup belongs to version 1.
 const CGROUP_V2: &str = "/sys/fs/cgroup/cgroup.controllers";
 

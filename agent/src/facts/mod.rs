@@ -42,7 +42,8 @@ impl Errors {
         })
     }
 
-    /// Like `note`, but also returns the error's text, which is empty on success.
+    /// Does the same as [`Self::note`], and also returns the error's text. The text is empty on
+    /// success.
     fn told<T: Default, E: Display>(&mut self, result: Result<T, E>) -> (T, String) {
         let unread = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
         (self.note(result), unread)
@@ -283,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn control_plane_version_is_that_of_the_newest_api_server_container() {
+    fn control_plane_version_is_read_from_the_newest_api_server_container() {
         let running = [
             container("kube-apiserver", "registry:5000/kube-apiserver:v1.19.7", 1),
             container("kube-apiserver", "registry:5000/kube-apiserver:v1.20.2", 2),

@@ -6,9 +6,9 @@ use liftlock_proto::v1::{StoredFacts, StoredKind};
 use super::told;
 use crate::host::{Host, HostResult};
 
-/// The kinds that a Kubernetes minor version removes, each with the API paths that list its objects
-/// in the last versions before the removal. The coordinator's table of minors contains the minor
-/// that removes each kind, and the reason.
+/// The kinds of objects that some Kubernetes minor version removes. Each entry has the kind, and
+/// the API paths that list its objects shortly before the removal. The coordinator's table of
+/// minors says which minor removes each kind, and why.
 pub const VANISHING: [(&str, &[&str]); 11] = [
     ("podpresets.settings.k8s.io", &["/apis/settings.k8s.io/v1alpha1/podpresets"]),
     ("podsecuritypolicies.policy", &["/apis/policy/v1beta1/podsecuritypolicies"]),

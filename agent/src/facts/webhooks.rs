@@ -1,5 +1,6 @@
 //! Finds webhooks that could block a cluster after a drain. All pods of such a webhook run on one
-//! node. While they do not run, the API server refuses every new pod, even the webhook's own pods.
+//! node, so one drain evicts them all. The API server then refuses every new pod, even the
+//! webhook's own pods.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,8 @@ const CONFIGURATIONS: [&str; 2] = [
     "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations",
 ];
 
-/// Finds the webhooks whose pods all run on one node, and names this node.
+/// Finds the webhooks that can block new pods and whose own pods all run on one node. Returns each
+/// webhook with the name of its node.
 pub(super) async fn lone(host: &Host) -> HostResult<Vec<LoneWebhook>> {
     let mut lone = Vec::new();
     for path in CONFIGURATIONS {

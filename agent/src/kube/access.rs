@@ -88,8 +88,8 @@ impl Access {
         }
     }
 
-    /// Sends a request and parses the answer. Returns refusals unchanged, for callers that handle
-    /// some of them.
+    /// Sends a request and parses the answer. If the API server refuses the request, returns the
+    /// refusal unchanged, so that the caller can examine it.
     pub(super) async fn try_json<T: DeserializeOwned>(
         &self,
         request: &Request<Vec<u8>>,

@@ -55,7 +55,7 @@ struct Term {
 pub(super) struct Bounds {
     /// The names of the allowed nodes; `None` if all nodes are allowed.
     pub(super) only_on: Option<BTreeSet<String>>,
-    /// Whether other rules restrict the nodes too. These other rules are not evaluated.
+    /// True if further rules, which the agent does not evaluate, also restrict the nodes.
     pub(super) otherwise: bool,
 }
 
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn only_hostname_and_node_name_rules_of_a_node_affinity_are_evaluated() {
+    fn node_affinity_is_evaluated_only_for_rules_that_select_nodes_by_name_or_hostname() {
         let is = |key: &str, values: &[&str]| json!({"key": key, "operator": "In", "values": values});
         let hosts = |values: &[&str]| json!({"matchExpressions": [is(HOSTNAME, values)]});
         let some = |names: &[&str]| Some(names.iter().map(|&name| name.to_owned()).collect());

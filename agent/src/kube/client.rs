@@ -34,7 +34,8 @@ const CONNECT: Duration = Duration::from_secs(5);
 /// The error if rustls rejects the certificates.
 const CERTIFICATES: &str = "cannot use the certificates of the kubeconfig";
 
-/// Creates a client for the server in `config`. Only connecting has a time limit.
+/// Creates a client for the server in `config`. The client has a time limit for connecting, but
+/// none for requests.
 pub(super) fn client(config: &Config) -> Result<Client> {
     let mut http = HttpConnector::new();
     http.enforce_http(false);

@@ -170,10 +170,11 @@ impl Asked {
 }
 
 impl PodSpec {
-    /// The resources that the scheduler reserves. This is the larger of two sums: all containers
-    /// together, or an init container with the sidecars that already run
+    /// The resources that the scheduler reserves for the pod. The scheduler takes the larger of two
+    /// sums. One sum is over all containers and sidecars. The other is over an init container and
+    /// the sidecars that start before it
     /// (<https://kubernetes.io/docs/concepts/workloads/pods/sidecar-containers/#resource-sharing-within-containers>).
-    /// Requests of the pod as a whole override these sums
+    /// Pod-level requests override these sums
     /// (<https://kubernetes.io/docs/tasks/configure-pod-container/assign-pod-level-resources/>).
     fn asked(&self) -> Asked {
         let requests = |container: &Container| container.resources.requests.cpu_and_memory();
@@ -253,7 +254,7 @@ pub(super) struct Evictable {
     nodes: BTreeMap<String, (v1::NodeRoom, BTreeMap<String, String>)>,
     /// The names of Nodes by their hostname label.
     hostnames: BTreeMap<String, BTreeSet<String>>,
-    /// For each group of pods, the node of each pod.
+    /// Maps each group of similar pods to the nodes of these pods, with one entry for each pod.
     pods: BTreeMap<Alike, Vec<String>>,
     /// The nodes where the volume of a claim is available, by the claim's namespace and name.
     volumes: BTreeMap<(String, String), Bounds>,
@@ -366,8 +367,8 @@ impl Evictable {
         self.pods.entry(alike).or_default().push(spec.node_name);
     }
 
-    /// The nodes that the pod's node selector and node affinity allow. Of these rules, only those
-    /// that name nodes are evaluated.
+    /// The nodes that the pod's node selector and node affinity allow. This function evaluates only
+    /// the rules that select nodes by name or hostname.
     fn named_by(&self, spec: &PodSpec) -> Bounds {
         let hostname = spec.node_selector.get(HOSTNAME);
         let named = |hostname| self.hostnames.get(hostname).cloned().unwrap_or_default();
@@ -400,7 +401,8 @@ impl Evictable {
         }
     }
 
-    /// Subtracts the resources of a pod that no drain moves from the free resources of its node.
+    /// Subtracts a pod's requests from the free resources of its node. Called for pods that stay on
+    /// the node during a drain.
     fn take(&mut self, node: &str, asked: Asked) {
         if let Some((v1::NodeRoom { free: Some(free), unmoved: Some(unmoved), .. }, _)) =
             self.nodes.get_mut(node)

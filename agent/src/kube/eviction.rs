@@ -6,8 +6,8 @@ use kube::core::Status;
 use super::access::in_words;
 use crate::host::{Eviction, PodState};
 
-/// What a refusal means for the pod. `None` if the refusal does not concern the pod, for example
-/// because the API server is overloaded or cannot reach etcd.
+/// Converts the API server's refusal of an eviction to a result for the pod. `None` if the refusal
+/// does not concern the pod, for example because the API server is overloaded or cannot reach etcd.
 pub(super) fn refused(status: &Status, pod: &PodState) -> Option<Eviction> {
     let blocked = |message| Some(Eviction::Blocked { message });
     if has_two_budgets(status) {
@@ -36,9 +36,9 @@ pub(super) fn knows_no_such_eviction(status: &Status) -> bool {
     status.code == 400 && status.message.contains("no kind \"Eviction\" is registered")
 }
 
-/// Whether the eviction was refused because several budgets select the pod. This is the only
-/// refusal with the code 500 that a retry cannot overcome. The API server gives it no reason and no
-/// cause, so this function checks the message.
+/// Whether the eviction was refused because several budgets select the pod. Among the refusals with
+/// the code 500, only this one is permanent. The API server sets no reason and no cause for it, so
+/// this function checks the message.
 fn has_two_budgets(status: &Status) -> bool {
     status.code == 500 && status.message.contains("more than one PodDisruptionBudget")
 }

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use crate::host::{EtcdPin, HostError, HostResult};
 use crate::yaml;
 
-/// The annotation that keeps the operator's tag of etcd's image while another tag is set. Empty if
-/// the operator had set no tag.
+/// The annotation that stores the operator's tag of etcd's image while Liftlock has set another
+/// tag. The annotation's value is empty if the operator had set no tag.
 const BEFORE: &str = "liftlock.dev/etcd-image-tag-before";
 
 /// kubeadm's default image registry.

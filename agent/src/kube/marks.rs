@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn taints_that_other_clients_set_with_the_same_key_stay() {
+    fn taints_of_other_clients_are_kept_even_if_they_have_the_key_of_the_liftlock_taint() {
         let valued = json!({"key": KEY, "effect": EFFECT, "value": "theirs"});
         let stronger = json!({"key": KEY, "effect": "NoSchedule", "timeAdded": "2026-01-01T00:00:00Z"});
         assert_eq!(node(&json!([valued])).patch(true), None, "the API accepts one taint per key and effect");

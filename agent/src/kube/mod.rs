@@ -88,7 +88,8 @@ const BUDGETS: [&str; 2] =
 const PAGE: u32 = 250;
 /// How many pods one request returns. Pods are larger than all other objects that are listed.
 const PAGE_OF_PODS: u32 = 100;
-/// How many times a change is tried if other clients modify the object between reading and writing.
+/// The largest number of attempts to change an object. An attempt fails if another client modifies
+/// the object after the agent has read it.
 const CHANGE_ATTEMPTS: u32 = 5;
 
 /// The client for the Kubernetes API, with this node's credentials.
@@ -107,9 +108,9 @@ impl RealKube {
         Self { node, layout, files, kubelet: Access::new(kubelet), admin: Access::new(admin) }
     }
 
-    /// Uses admin.conf if the node has it, and the kubelet's credentials otherwise. kubeadm lets
-    /// every node read kubeadm-config (Role `kubeadm:nodes-kubeadm-config`). Before 1.32 the API
-    /// server also lets nodes list the Nodes.
+    /// Returns the credentials in admin.conf if the node has this file, and the kubelet's
+    /// credentials otherwise. The kubelet's credentials can read kubeadm-config (Role
+    /// `kubeadm:nodes-kubeadm-config`). Before 1.32 they can also list the Nodes.
     async fn best_access(&self) -> HostResult<&Access> {
         let there = self.files.exists(&self.layout.admin_kubeconfig()).await?;
         Ok(if there { &self.admin } else { &self.kubelet })

@@ -97,8 +97,8 @@ pub(super) struct Taint {
 }
 
 impl Taint {
-    /// Whether pods need a toleration for this taint. The taint of a cordon does not count, because
-    /// `spec.unschedulable` covers it.
+    /// Whether pods need a toleration for this taint. Returns false for the taint of a cordon,
+    /// because the agent reads cordons from `spec.unschedulable`.
     pub(super) fn keeps_away(&self) -> bool {
         self.key != CORDON_TAINT && matches!(self.effect.as_str(), "NoSchedule" | "NoExecute")
     }

@@ -24,8 +24,8 @@ pub(super) struct Requirement {
 }
 
 impl Selector {
-    /// Whether the selector has no conditions. The API that uses it decides what an empty selector
-    /// selects.
+    /// Whether the selector has no conditions. The meaning of an empty selector depends on the kind
+    /// of object that contains it.
     pub fn is_empty(&self) -> bool {
         self.match_labels.is_empty() && self.match_expressions.is_empty()
     }

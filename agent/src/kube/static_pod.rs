@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn last_value_of_a_repeated_flag_counts_with_or_without_an_equals_sign() {
+    fn last_value_of_a_repeated_flag_is_used_whether_or_not_it_follows_an_equals_sign() {
         let manifest = b"spec: {containers: [{name: x, command: [x, --a, '1', --b], args: [--a=2, --c]}]}";
         let pod = StaticPod::parse("x", manifest).unwrap();
         assert_eq!((pod.flag("a"), pod.flag("b"), pod.flag("c")), (Some("2"), None, None));

@@ -195,7 +195,7 @@ async fn pods_that_the_kubelet_runs_are_read_through_the_api_server() {
 }
 
 #[tokio::test]
-async fn eviction_contains_the_pods_uid_and_is_accepted() {
+async fn eviction_request_contains_the_uid_of_the_pod_and_is_accepted() {
     let (eviction, asked) = evict([replay(recorded!("api/eviction-accepted"))]).await;
     assert_eq!(eviction.unwrap(), Eviction::Accepted);
     let [asked] = asked.as_slice() else { panic!("{asked:?}") };
@@ -235,7 +235,7 @@ async fn pod_that_was_deleted_or_replaced_counts_as_evicted() {
 }
 
 #[tokio::test]
-async fn deleting_a_pod_does_not_delete_a_later_pod_with_the_same_name() {
+async fn request_to_delete_a_pod_names_its_uid_so_that_a_new_pod_with_the_same_name_stays() {
     for (grace, seconds) in [(None, Value::Null), (Some(Duration::ZERO), json!(0))] {
         let server = Server::start([refusal(409, "the UID in the precondition does not match")]).await;
         server.kube().delete_pod(&permit(), &app(), grace).await.unwrap();
@@ -298,7 +298,7 @@ fn node(version: &str, ready: &str) -> Value {
 const CONDITION: NodeCondition = NodeCondition { kubelet_version: Some(KubernetesVersion::new(1, 20, 2)) };
 
 #[tokio::test]
-async fn waiting_for_a_node_continues_if_the_watch_ends_or_expires_or_breaks() {
+async fn wait_for_a_node_continues_if_the_watch_ends_or_expires_or_breaks() {
     let expired = json!({"kind": "Status", "status": "Failure", "code": 410, "reason": "Expired", "message": "too old resource version"});
     let server = Server::start([
         list(&[node("v1.19.7", "True")]),
@@ -331,7 +331,7 @@ fn pod(uid: &str) -> Value {
 }
 
 #[tokio::test]
-async fn waiting_for_pod_deletions_ends_after_the_first_one_and_returns_the_remaining_pods() {
+async fn wait_for_pod_deletions_ends_when_one_pod_is_gone_and_returns_the_remaining_pods() {
     let uids = ["a".to_owned(), "b".to_owned()];
     let changes = [("MODIFIED", pod("a")), ("DELETED", pod("c")), ("DELETED", pod("b"))];
     let server = Server::start([list(&["a", "b", "c"].map(pod)), events(&changes)]).await;
@@ -342,7 +342,7 @@ async fn waiting_for_pod_deletions_ends_after_the_first_one_and_returns_the_rema
 }
 
 #[tokio::test]
-async fn waiting_for_pod_deletions_fails_only_if_the_api_is_unavailable() {
+async fn wait_for_pod_deletions_returns_the_remaining_pods_at_its_time_limit_but_fails_if_the_api_is_down() {
     let uids = ["a".to_owned()];
     let server = Server::start([list(&[pod("a")])]).await;
     assert_eq!(server.kube().wait_for_pods_gone(&uids, SHORT).await.unwrap(), ["a"]);
@@ -444,7 +444,7 @@ fn kube_proxies([generation, observed, desired, updated, available]: [i64; 5]) -
 
 // Invariant: DRAIN-4
 #[tokio::test]
-async fn waiting_for_kube_proxy_ends_when_all_its_pods_have_the_new_template() {
+async fn wait_for_kube_proxy_ends_when_all_its_pods_have_the_new_template() {
     let changes = [[2, 2, 2, 1, 2], [2, 2, 2, 2, 1], [2, 2, 2, 2, 2]]
         .map(|numbers| ("MODIFIED", kube_proxies(numbers)));
     let server = Server::of_admin([list(&[kube_proxies([2, 1, 2, 2, 2])]), events(&changes)]).await;
@@ -454,7 +454,7 @@ async fn waiting_for_kube_proxy_ends_when_all_its_pods_have_the_new_template() {
 
 // Invariant: DRAIN-5
 #[tokio::test]
-async fn waiting_for_an_uncordoned_node_ends_when_its_cordon_taint_is_removed() {
+async fn wait_for_an_uncordoned_node_ends_when_its_cordon_taint_is_removed() {
     let node = |taints: &[Value]| json!({"metadata": {"name": "w1"}, "spec": {"taints": taints}});
     let [other, cordon] =
         ["a", "node.kubernetes.io/unschedulable"].map(|key| json!({"key": key, "effect": "NoSchedule"}));
@@ -467,7 +467,7 @@ async fn waiting_for_an_uncordoned_node_ends_when_its_cordon_taint_is_removed() 
 }
 
 #[tokio::test]
-async fn agent_waits_for_updated_kube_proxies_only_in_small_clusters() {
+async fn agent_waits_for_the_rollout_of_kube_proxy_only_in_small_clusters() {
     for (sets, expected) in [
         (vec![], true),
         (vec![kube_proxies([2, 1, 4, 0, 0])], true),
@@ -566,8 +566,8 @@ fn bound_pod(name: &str, changes: &Value) -> Value {
     pod
 }
 
-/// The groups that result from these pods. The server lists one pod per page. All pods are on node
-/// w1, and a policy/v1 budget covers all of them.
+/// Returns the groups that the client forms from `pods`. The test server lists one pod per page.
+/// All pods are on node w1, and a policy/v1 budget covers all of them.
 async fn groups(pods: &[Value]) -> Vec<liftlock_proto::v1::PodGroup> {
     let node = json!({"metadata": {"name": "w1"}, "status": {"allocatable": {"cpu": "4"}}});
     let last = pods.len() - 1;
@@ -758,7 +758,7 @@ async fn local_volumes_and_hostnames_bind_pods_to_nodes() {
 }
 
 #[tokio::test]
-async fn only_nodes_whose_taint_must_change_are_patched_and_a_conflict_is_retried() {
+async fn taint_update_patches_only_the_nodes_that_must_change_and_retries_after_a_conflict() {
     let node = |name: &str, version: &str, taints: &[&Value]| json!({"metadata": {"name": name, "resourceVersion": version}, "spec": {"taints": taints}});
     let ours = json!({"key": "liftlock.dev/not-raised", "effect": "PreferNoSchedule"});
     let shop = json!({"key": "shop", "effect": "NoSchedule"});

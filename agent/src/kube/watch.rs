@@ -11,25 +11,25 @@ use super::access::{Access, REQUEST, Refusal};
 use super::objects::List;
 use crate::host::{HostError, HostResult};
 
-/// How long a watch lasts before the objects are listed again, in seconds. This time is short,
-/// because a broken connection does not always cause an error.
+/// The duration of one watch, in seconds. After this time the agent lists the objects again. The
+/// time is short, because a broken connection does not always cause an error.
 const SECONDS: u64 = 30;
-/// The pause before the next request to an API server that did not answer. No event reports when it
-/// is available again.
+/// The pause before the next request to an API server that did not answer. The agent must poll,
+/// because no event reports that the server is available again.
 pub(super) const PAUSE: Duration = Duration::from_millis(250);
 
-/// What a list or a watch reports.
+/// The result of a list request, or an event of a watch.
 pub(super) enum Seen<T> {
     /// All existing objects.
     All(Vec<T>),
-    /// An object was created or changed.
+    /// The watch reports that this object was created or changed.
     Is(T),
     /// An object was deleted.
     Gone(T),
 }
 
 impl<T> Seen<T> {
-    /// The reported objects that exist.
+    /// The objects in this list or watch event, except for a deleted object.
     pub(super) fn objects(self) -> Vec<T> {
         match self {
             Self::All(objects) => objects,
@@ -41,16 +41,16 @@ impl<T> Seen<T> {
 
 /// Why a watch did not succeed within its time limit.
 pub(super) enum Missed {
-    /// The expected change did not happen.
+    /// The time limit passed before the expected change happened.
     Limit,
-    /// The API server did not answer. This is the last error.
+    /// The API server did not answer. The field is the error of the last attempt.
     Unasked(HostError),
 }
 
-/// Watches the objects at a list's path until `decide` returns a result. `what` is the beginning of
-/// error messages. `path` must contain a `?`, because more parameters are added with `&`. If the
-/// API server is unavailable, for example during its upgrade, it is asked again until the time
-/// limit.
+/// Watches the objects that the API lists at `path`, until `decide` returns a result. `what` is the
+/// beginning of error messages. `path` must contain a `?`, because more parameters are added with
+/// `&`. If the API server is unavailable, for example during its upgrade, this function retries
+/// until the time limit.
 pub(super) async fn watch<T, R>(
     access: &Access,
     what: &str,

@@ -61,9 +61,9 @@ impl Workload {
         self.status.observed_generation >= self.metadata.generation
     }
 
-    /// The workload's kind and name, and how many of its pods are wanted and ready. `None` if all
-    /// pods are ready and follow the current template. Also `None` for the cluster's DNS, which is
-    /// checked separately.
+    /// If the workload has too few ready pods, returns its kind and name, and the numbers of wanted
+    /// and ready pods. A pod counts as ready only if it has the current template. Always returns
+    /// `None` for the cluster's DNS, which is checked separately.
     pub(super) fn unready(self, kind: &str) -> Option<(String, Replicas)> {
         let pods = Replicas {
             wanted: self.spec.replicas + self.status.desired_number_scheduled,
@@ -73,8 +73,8 @@ impl Workload {
         unready.then(|| (format!("{kind} {}", self.metadata.name), pods))
     }
 
-    /// The number of ready pods with the current template. 0 until the controller has seen this
-    /// template, because until then it counts the pods of the earlier one.
+    /// The number of ready pods with the current template. The number is 0 until the controller has
+    /// seen this template, because the status still counts the pods of the earlier template.
     fn ready(&self) -> u32 {
         let status = &self.status;
         let ready = status.ready_replicas + status.number_ready;

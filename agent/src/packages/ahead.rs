@@ -98,8 +98,9 @@ impl Ahead {
         Ok(Some(View { parts: offers, ..self.view_of(NOTHING.into()) }))
     }
 
-    /// All sources of the node, as they will be after the switch to the version's minor. `None` if
-    /// the node's source files name this minor already, or if no repository is split by minor.
+    /// Returns the node's package sources as they will be after a switch to the minor of `version`.
+    /// `None` if no switch is needed: the source files name this minor already, or they name no
+    /// repository for a single minor.
     pub(super) async fn view(&self, version: KubernetesVersion) -> HostResult<Option<View>> {
         let Machine { layout, files, .. } = &*self.machine;
         let led = led_to(&self.machine.split().await?, version.minor);

@@ -1,9 +1,9 @@
 //! Installs kubeadm, kubelet and kubectl with apt.
 //!
 //! With `--allow-change-held-packages` apt removes the hold of the packages that it changes (seen
-//! with apt 2.6, fixture `upgrade/cp1-showhold-after`). So the agent sets these packages on hold
-//! again afterwards. Until then a file lists them. After a crash, packages in this file do not
-//! count as installed, so that the installation is repeated.
+//! with apt 2.6, fixture `upgrade/cp1-showhold-after`). So the agent lists the held packages in a
+//! file, and sets them on hold again after the installation. After a crash, the packages that are
+//! still in this file do not count as installed. The agent then repeats the installation.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ impl Apt {
         Self { machine, directory, ahead }
     }
 
-    /// The file that lists the packages that must be set on hold again.
+    /// The path of the file that lists the packages to set on hold again after an installation.
     fn note(&self) -> Utf8PathBuf {
         self.machine.layout.state_dir.join("packages-to-hold.json")
     }

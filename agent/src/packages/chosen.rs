@@ -44,7 +44,7 @@ fn absolute<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Utf8Path
     clean(&path).map(Some).map_err(refuse)
 }
 
-/// The packages of this node, through the chosen package manager.
+/// Manages the packages of this node with the configured or detected package manager.
 pub struct NodePackages {
     machine: Arc<Machine>,
     /// Reads the cluster's configuration, which names the image repository.
@@ -118,8 +118,8 @@ impl NodePackages {
         Ok(self.plain.place("kubelet").await?.map(|_| PackageManager::Files))
     }
 
-    /// Whether a query lists kubeadm or kubelet, in any state. The query fails if its package
-    /// manager is not installed. This counts as an empty answer.
+    /// Whether the output of a package manager's query lists kubeadm or kubelet, in any state.
+    /// Returns false if the query fails, for example because this package manager is not installed.
     async fn lists_ours(&self, query: &Argv) -> bool {
         let answer = self.machine.ask(query).await.unwrap_or_default();
         answer.lines().any(|line| line.starts_with("kubeadm\t") || line.starts_with("kubelet\t"))

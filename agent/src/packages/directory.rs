@@ -47,10 +47,10 @@ pub(super) struct Offer {
     file: String,
 }
 
-/// The version that is needed.
+/// The version of a package or program that the agent looks for in the package folder.
 #[derive(Debug, Clone, Copy)]
 enum Wanted<'a> {
-    /// Any build of this release.
+    /// Any package build of this Kubernetes release.
     Release(KubernetesVersion),
     /// An exact package version: `1.30.4-1.1`.
     Exact(&'a str),
@@ -111,7 +111,7 @@ impl Directory {
         })
     }
 
-    /// Reads a list: the SHA-256 of each file.
+    /// Reads a `SHA256SUMS` file, and returns the SHA-256 of each file that it lists.
     async fn read(&self, list: &Utf8Path) -> HostResult<BTreeMap<String, String>> {
         let malformed = |why: String| HostError::Malformed { what: format!("the list {list}"), why };
         let Some(text) = self.files.read(list).await? else { return Err(no_list(list)) };
@@ -201,8 +201,8 @@ impl Directory {
         self.take_offer(&self.listed().await?, name, wanted).await
     }
 
-    /// The newest listed build of a version. Builds for this machine's architecture come first,
-    /// because one folder may serve nodes with different architectures.
+    /// Finds the newest listed build of a version. Prefers builds for this machine's architecture,
+    /// because one package folder may serve nodes with different architectures.
     fn offer_of<'a>(
         &self,
         listed: &'a BTreeMap<String, String>,
@@ -459,7 +459,7 @@ mod tests {
 
     // Invariant: PKG-4
     #[test]
-    fn upgrade_installs_the_newest_build_and_rollback_installs_the_earlier_one() {
+    fn upgrade_takes_the_newest_package_build_and_rollback_takes_the_build_that_was_installed() {
         for (format, name, build) in [
             (PackageFormat::Deb, "kubeadm_VERSION_amd64.deb", "1"),
             (PackageFormat::Rpm, "kubeadm-VERSION.x86_64.rpm", "150500.1"),

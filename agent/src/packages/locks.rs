@@ -16,7 +16,8 @@ use crate::host::lease::Permit;
 use crate::host::outputs::Origin;
 use crate::host::{Bounds, Commands, HostError, HostResult, Limits, Lines, Silent};
 
-/// How long to wait for a lock. `apt-daily` may download all updates of the machine in this time.
+/// The time limit for waiting for a package manager's lock. It is long enough for `apt-daily` to
+/// download all updates of the machine.
 const PATIENCE: Duration = Duration::from_mins(15);
 /// How long a query waits for a lock. A plan waits only one minute for the answers to its queries.
 const BRIEFLY: Duration = Duration::from_secs(40);
@@ -101,7 +102,7 @@ impl WaitingForLocks {
     }
 }
 
-/// The wait for the locks of one command.
+/// The state of one command while it waits for a package manager's locks.
 struct Wait<'a> {
     terms: &'a WaitingForLocks,
     lines: &'a dyn Lines,
@@ -121,7 +122,8 @@ impl<'a> Wait<'a> {
         New { lines: self.lines, said: &self.said, saying: &self.saying }
     }
 
-    /// Prints which lock is taken, and waits a moment. Fails when the time limit has passed.
+    /// Prints which lock another process holds, and waits a moment. Fails if the time limit has
+    /// passed.
     async fn pause(&mut self, lock: String) -> HostResult<()> {
         if self.since.elapsed() >= self.terms.patience {
             return Err(HostError::Timeout {
@@ -191,7 +193,8 @@ mod tests {
 
     const LISTS: &str = recorded!("apt/update-locked", "stderr");
 
-    /// Runs a command that fails with this output for a number of attempts, and then succeeds.
+    /// Runs a fake command that fails `attempts` times with `output`, and then succeeds. Returns
+    /// the result and the printed lines.
     async fn run(attempts: u32, output: &'static str) -> (HostResult<()>, Vec<String>) {
         let plan = "p-0123456789ab".parse().unwrap();
         let origin = Some(Origin { plan, step: "install-kubelet", token: FencingToken(1) });
@@ -227,7 +230,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn waiting_for_a_package_manager_lock_has_a_time_limit() {
+    async fn wait_for_a_package_manager_lock_has_a_time_limit() {
         let why = run(u32::MAX, LISTS).await.0.unwrap_err().to_string();
         assert!(why.contains("2s") && why.contains("/var/lib/apt/lists/lock"), "{why}");
     }

@@ -20,8 +20,8 @@ use crate::host::real::scratch::{Folder, Scratch};
 use crate::host::{Bounds, Commands, Files, HostError, HostResult, Layout, Limits, Lines};
 use crate::protect::rules::{Program, Rules};
 
-/// Time limits for lists, downloads and installations. They allow for slow mirrors and for a busy
-/// dpkg lock, for which apt itself waits five minutes.
+/// The time limits for refreshing package lists, for downloads and for installations. They are long
+/// enough for slow mirrors, and for the five minutes that apt waits for dpkg's lock.
 pub(super) const REFRESH: Limits = Limits { time: Duration::from_mins(10), silence: Duration::from_mins(6) };
 pub(super) const DOWNLOAD: Limits =
     Limits { time: Duration::from_mins(30), silence: Duration::from_mins(10) };
@@ -30,13 +30,15 @@ pub(super) const INSTALL: Limits = Limits { time: Duration::from_mins(20), silen
 /// The time limit for queries.
 pub(super) const ASKING: Duration = Duration::from_mins(1);
 
-/// How many later Kubernetes minors the agent looks for, counted from the minor in the node's
-/// package sources. Kubernetes releases about three minors a year.
+/// The largest number of later Kubernetes minors that the agent looks for. The count starts at the
+/// minor that the node's package sources name. Kubernetes releases about three minors a year.
 pub(super) const FURTHEST: u16 = 8;
 
-/// The operations that differ between package managers. Methods without a comment do the same as in
-/// [`Packages`][crate::host::Packages]. Programs that belong to no package have no repository. For
-/// them the methods about repositories keep their default, which is an error.
+/// The operations that differ between package managers. A method without a comment does the same as
+/// the method of that name in [`Packages`][crate::host::Packages].
+///
+/// Programs that belong to no package have no repository. Their implementation keeps the default
+/// methods for repositories, which return an error.
 #[async_trait]
 pub(super) trait Manager: Send + Sync {
     /// The package manager's name in the settings.
@@ -47,8 +49,8 @@ pub(super) trait Manager: Send + Sync {
     async fn admit(&self) -> HostResult<()> {
         Ok(())
     }
-    /// The installed version of each package. Packages that are not completely installed are
-    /// missing.
+    /// The installed version of each package. Leaves out packages that are not completely
+    /// installed.
     async fn installed(&self) -> HostResult<BTreeMap<String, String>>;
     async fn held(&self) -> HostResult<Vec<String>> {
         Ok(Vec::new())
@@ -57,7 +59,8 @@ pub(super) trait Manager: Send + Sync {
     async fn known(&self) -> HostResult<Vec<KubernetesVersion>> {
         Err(no_directory())
     }
-    /// The versions of later minors, if each minor has a repository of its own.
+    /// The offered Kubernetes versions of later minors. This applies only if each minor has its own
+    /// repository.
     async fn known_ahead(&self) -> HostResult<Vec<KubernetesVersion>> {
         Err(no_directory())
     }
@@ -84,10 +87,11 @@ pub(super) trait Manager: Send + Sync {
     async fn reinstall(&self, cx: &Change<'_>, packages: &[(String, String)]) -> HostResult<()>;
 }
 
-/// What every installation needs: the permit, the packages on hold, and a receiver for the output.
+/// The values that every installation needs: the lease's permit, the packages on hold, and a
+/// receiver for the output.
 pub(super) struct Change<'a> {
     pub(super) permit: &'a Permit,
-    /// The packages to set on hold again afterwards.
+    /// The packages that must be set on hold again after the installation.
     pub(super) held: &'a [String],
     pub(super) lines: &'a dyn Lines,
 }
@@ -111,7 +115,8 @@ pub(super) struct Machine {
     pub(super) commands: WaitingForLocks,
     /// Runs queries. They wait only briefly for other package managers.
     asking: WaitingForLocks,
-    /// Locked while the scratch folder or the copies of source files are in use.
+    /// A lock that the agent holds while it uses the scratch folder or the copies of package source
+    /// files.
     pub(super) scratch: Mutex<()>,
 }
 
@@ -126,12 +131,13 @@ impl Machine {
         self.asking.read(argv, ASKING).await
     }
 
-    /// Updates package lists without a lease.
+    /// Runs a command that updates the package lists. This needs no lease.
     pub(super) async fn refresh(&self, unit: &str, argv: &Argv, lines: &dyn Lines) -> HostResult<()> {
         self.asking.run_undisturbing(unit, argv, REFRESH, lines).await
     }
 
-    /// Updates the package lists of a later minor. False if its repository does not answer.
+    /// Runs a command that updates the package lists of a later Kubernetes minor. Returns false if
+    /// the repository of this minor does not answer.
     pub(super) async fn finds_minor(
         &self,
         minor: u16,
@@ -162,9 +168,9 @@ impl Machine {
         split_files(self.files.as_ref(), &self.layout).await
     }
 
-    /// Copies the folder `from`, which contains package source files, as it will be after a switch
-    /// to another minor. `led` contains the files that the switch changes, with their new content.
-    /// If `all` is true, the copy also has links to the unchanged files.
+    /// Copies the package source files from the folder `from` to the folder `to`, and switches the
+    /// copies to another minor. `led` contains the files that the switch changes, with their new
+    /// content. If `all` is true, `to` also gets links to the unchanged files.
     pub(super) async fn copy_sources(
         &self,
         from: &str,

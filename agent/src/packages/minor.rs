@@ -64,9 +64,9 @@ pub fn minors_of(files: &[SplitFile]) -> BTreeSet<u16> {
     files.iter().flat_map(|file| minors(&file.content)).collect()
 }
 
-/// The package source files that must change so that packages of `minor` can be installed, with
-/// their new content. In the new content, `minor` replaces the newest minor that the files name.
-/// Empty if a file already names `minor`.
+/// Returns the package source files that must change before packages of `minor` can be installed.
+/// Each file has its new content, in which `minor` replaces the newest minor that the files name.
+/// The list is empty if a file already names `minor`.
 pub fn led_to(files: &[SplitFile], minor: u16) -> Vec<SplitFile> {
     let there = minors_of(files);
     let Some(newest) = there.last().copied().filter(|_| !there.contains(&minor)) else { return Vec::new() };
@@ -106,8 +106,9 @@ fn separates(letter: char) -> bool {
     letter.is_whitespace() || "=,\"'<>[]".contains(letter)
 }
 
-/// Each line with its newline, and whether it is active. Comments are not active, and the lines of
-/// a disabled section (dnf) or stanza (apt's `.sources`) are not active either.
+/// Returns each line of a package source file, including its newline, and whether the line is
+/// active. Comments are not active. The lines of a disabled section (dnf) or stanza (apt's
+/// `.sources`) are not active either.
 fn lines(content: &str) -> Vec<(&str, bool)> {
     let lines: Vec<&str> = content.split_inclusive('\n').collect();
     let is_section = |line: &str| line.trim().starts_with('[') && line.trim().ends_with(']');
@@ -129,8 +130,8 @@ fn switches_off(line: &str) -> bool {
         && ["0", "no", "false", "off", "without", "disable"].contains(&value.as_str())
 }
 
-/// The minor in the URL of a repository that is split by minor: the position of the digits after
-/// `v1.`, and their value.
+/// Finds the minor version in the URL of a repository for a single minor. Returns the position of
+/// the digits after `v1.`, and their value.
 fn in_url(word: &str) -> Option<(Range<usize>, u16)> {
     let (scheme, rest) = word.trim_end_matches(separates).split_once("://")?;
     let (authority, path) = rest.split_once('/')?;
@@ -214,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn repository_that_has_only_one_minor_is_recognized_by_its_path_or_host() {
+    fn repository_for_a_single_minor_version_is_recognized_by_the_path_or_host_in_its_url() {
         for url in [
             "https://pkgs.k8s.io/isv:/kubernetes:/core:/stable:/v1.30/deb/",
             "https://pkgs.k8s.io/anything/v1.30/deb/",

@@ -8,8 +8,8 @@ use std::cmp::Ordering;
 
 use liftlock_proto::packages::PackageFormat;
 
-/// Compares two versions of a package. Programs without a package have no builds, so they are
-/// equal.
+/// Compares two versions of a package. For programs that belong to no package, the result is always
+/// equality, because such programs have no builds.
 pub(super) fn compare(format: PackageFormat, one: &str, other: &str) -> Ordering {
     let part = match format {
         PackageFormat::Deb => dpkgs_part,
@@ -62,14 +62,14 @@ fn rpms_part(mut one: &str, mut other: &str) -> Ordering {
     }
 }
 
-/// The parts that rpm compares, in rpm's order.
+/// A segment of a version, as rpm compares it. The variants are sorted as rpm sorts them.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Segment<'a> {
-    /// A version with a tilde is lower than the same version without it.
+    /// A tilde. A version with a tilde is lower than the same version without it.
     Tilde,
     End,
-    /// A version with a caret is higher than the same version without it, but lower than longer
-    /// versions: `1.0 < 1.0^1 < 1.0.1`.
+    /// A caret. A version with a caret is higher than the same version without it, but lower than
+    /// longer versions: `1.0 < 1.0^1 < 1.0.1`.
     Caret,
     Letters(&'a str),
     Number(Number<'a>),

@@ -60,7 +60,8 @@ fn by_name(text: &str) -> BTreeMap<&str, Vec<&str>> {
     installed
 }
 
-/// Package → version, for packages that are installed in only one version.
+/// Maps each installed package to its version. Leaves out packages that are installed in several
+/// versions.
 pub(super) fn installed_once(text: &str) -> BTreeMap<String, String> {
     let once = by_name(text).into_iter().filter_map(|(name, versions)| match versions.as_slice() {
         [version] => Some((name.to_owned(), (*version).to_owned())),
@@ -195,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn version_is_offered_only_if_every_package_is_available_in_it() {
+    fn kubernetes_version_is_offered_only_if_all_packages_are_available_at_that_version() {
         let by_dnf = |text: &str| offered_by_all(&dnf::rows(Ok(text.to_owned())).unwrap(), &PACKAGES);
         let text = " kubeadm | 1.30.4-1.1 | https://x Packages\n kubeadm | 1.31.2-1.1 | https://x Packages\n\
                     kubelet | 1.31.2-1.1 | https://x Packages\n kubectl | 1.31.2-1.1 | https://x Packages\n\
@@ -230,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn kubectl_version_is_that_of_the_client() {
+    fn kubectl_version_is_read_from_the_client_version_in_its_output() {
         let text = r#"{"clientVersion": {"major": "1", "gitVersion": "v1.30.4"}, "kustomizeVersion": "v5"}"#;
         assert_eq!(kubectl_version(text).unwrap(), version("v1.30.4"));
         assert!(kubectl_version("{}").is_err());

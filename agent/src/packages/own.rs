@@ -26,7 +26,8 @@ const NAME: &str = "liftlock-agent";
 /// The agent's package as it is installed on this node.
 struct Own {
     commands: WaitingForLocks,
-    /// dnf or zypper; `None` if apt has installed the package.
+    /// The package manager that has installed the agent's package: dnf or zypper, or `None` for
+    /// apt.
     installer: Option<&'static Installer>,
     version: String,
 }
@@ -44,8 +45,9 @@ pub async fn describe(host: &Host, wanted: &DescribeAgentPackage) -> HostResult<
     Ok(AgentPackage { installed: own.version, offered })
 }
 
-/// Installs a version of the agent's package that [`describe`] has offered. The package restarts
-/// the agent before the package manager ends, so this function returns only if something fails.
+/// Installs a version of the agent's package that [`describe`] has offered. The installation
+/// restarts the agent while the package manager still runs. So this function returns only if
+/// something fails.
 pub async fn upgrade(host: &Host, idle: &Idle, version: &str) -> HostError {
     match install(host, idle, version).await {
         Err(error) => error,
@@ -181,8 +183,8 @@ mod tests {
         100 /var/lib/dpkg/status
 ";
 
-    /// The answer of a node whose package was installed by apt, or by dnf if `by_dnf` is true.
-    /// `held` is the output of `apt-mark showhold`.
+    /// Calls `describe` on a simulated node, and returns the result. dnf has installed the agent's
+    /// package if `by_dnf` is true, and apt otherwise. `held` is the output of `apt-mark showhold`.
     fn described(by_dnf: bool, held: &'static str, wanted: &str) -> HostResult<AgentPackage> {
         let twin = twin();
         let commands =
@@ -221,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn package_on_hold_is_not_offered() {
+    fn agent_package_on_hold_is_not_offered_for_an_upgrade() {
         let why = described(false, "liftlock-agent\n", "").unwrap_err().to_string();
         assert!(why.contains("`apt-mark unhold liftlock-agent`"), "{why}");
         let without_newer = described(false, "liftlock-agent\n", "0.1.0").unwrap();

@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn program_behind_a_symbolic_link_is_refused_during_preparation() {
+    async fn download_is_refused_if_an_installed_program_is_a_symbolic_link() {
         let (twin, place) = (twin(), NodeFolder::new());
         place.put("usr/bin/kubeadm", "a program", 0o755);
         std::os::unix::fs::symlink("../../v1.30.4", place.at("usr/bin/kubelet")).unwrap();
@@ -265,7 +265,7 @@ mod tests {
 
     // Invariant: PKG-9
     #[test]
-    fn power_cut_leaves_no_incomplete_copy_of_a_program() {
+    fn power_cut_never_leaves_an_incomplete_copy_of_a_program() {
         for nth in 1.. {
             let (twin, programs) = node();
             let before = before(&twin, &programs);

@@ -31,15 +31,16 @@ pub(super) struct Installer {
     /// The folder with the package manager's repository files.
     pub(super) repositories: &'static str,
     /// Whether the package manager also uses the node's other repositories when it downloads a
-    /// package of a later Kubernetes minor. False for a package manager that would then download
-    /// the metadata of all these repositories again.
+    /// package of a later Kubernetes minor. This is false if using them would make the package
+    /// manager download all their metadata again.
     pub(super) looks_at_all: bool,
     /// Refuses a version of the package manager that Liftlock does not support.
     pub(super) admit: fn(version: &str) -> HostResult<()>,
     /// Parses the names and versions of packages in the output of the command
     /// [`RpmCommands::query`].
     pub(super) rows: fn(answer: HostResult<String>) -> HostResult<Rows>,
-    /// Converts the result of a command that changes packages: harmless errors count as success.
+    /// A function that gets the result of a command that changes packages, and turns harmless
+    /// errors into success.
     pub(super) end: fn(ended: HostResult<()>, lines: &dyn Lines) -> HostResult<()>,
 }
 
@@ -71,9 +72,9 @@ impl Rpm {
         self.installer.commands.with_repositories(argv, folder.as_str(), cache.path().as_str())
     }
 
-    /// Creates a folder with repository files that lead to the repositories of this minor. If `all`
-    /// is true, the folder also contains the node's other repository files. `None` if the node's
-    /// own files can be used unchanged.
+    /// Creates a folder with copies of the node's repository files, switched to the repositories of
+    /// `minor`. If `all` is true, the folder also contains the files that need no switch. Returns
+    /// `None` if the node's own files can be used unchanged.
     async fn led(&self, found: &[SplitFile], minor: u16, all: bool) -> HostResult<Option<Utf8PathBuf>> {
         let led = led_to(found, minor);
         if led.is_empty() {

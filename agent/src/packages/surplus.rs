@@ -25,8 +25,8 @@ const APT_ARCHIVES: &str = "/var/cache/apt/archives";
 
 const FORMATS: [PackageFormat; 3] = [PackageFormat::Deb, PackageFormat::Rpm, PackageFormat::Program];
 
-/// Removes files that no upgrade and no rollback needs, and returns their paths. Removes nothing if
-/// a backup does not name its packages.
+/// Removes the package files and program files that no upgrade and no rollback needs. Returns their
+/// paths. Removes nothing if a complete backup has no list of its packages.
 pub async fn remove(host: &Host, node: &NodeName, idle: &Idle) -> HostResult<Vec<Utf8PathBuf>> {
     let Some(needed) = needed(host, node).await? else {
         return Ok(Vec::new());
@@ -55,8 +55,8 @@ pub async fn remove(host: &Host, node: &NodeName, idle: &Idle) -> HostResult<Vec
     Ok(removed)
 }
 
-/// The versions that are installed or named by backups. `None` if a backup does not name its
-/// packages.
+/// The Kubernetes versions that are installed or that a backup names. `None` if a complete backup
+/// has no list of its packages.
 async fn needed(host: &Host, node: &NodeName) -> HostResult<Option<BTreeSet<KubernetesVersion>>> {
     let mut states = vec![host.packages.installed().await?];
     for backup in Inventory::take(host, node).await?.backups {
@@ -165,7 +165,7 @@ mod tests {
 
     // Invariant: PKG-5
     #[test]
-    fn no_package_file_is_removed_if_a_complete_backup_names_no_packages() {
+    fn no_package_file_is_removed_if_a_complete_backup_has_no_list_of_packages() {
         let twin = node_with_backups(&[(9, true)]);
         put_all(&twin, &["1.26.0"]);
         assert_eq!(removed(&twin), 0);

@@ -17,7 +17,7 @@ pub enum Class {
     /// the same folder on the same mount, and a log must still begin with its earlier content. The
     /// content of folders is never read.
     Live,
-    /// A path inside a protected path. Its changes are ignored.
+    /// The class of a path whose changes are ignored although it is inside a protected path.
     Except,
 }
 
@@ -28,10 +28,10 @@ pub const KUBERNETES: &str = "/etc/kubernetes";
 /// this folder.
 pub const LOGS: &str = "/var/log";
 
-/// The paths that are protected by default. They are the paths that Jelastic's Kubernetes keeps
-/// when it replaces a node, with the equivalents for containerd and for Debian's kubelet package.
-/// Missing paths are ignored. Some files in /root are excepted, because a login as root changes
-/// them.
+/// The paths that are protected by default. The list is based on the paths that Jelastic's
+/// Kubernetes keeps when it replaces a node. It adds the equivalent paths of containerd and of
+/// Debian's kubelet package. Missing paths are ignored. Some files in /root are not protected,
+/// because a login as root changes them.
 pub const DEFAULTS: [(&str, Class); 27] = [
     ("/data", Class::Live),
     ("/etc/cni", Class::Sealed),
@@ -64,7 +64,7 @@ pub const DEFAULTS: [(&str, Class); 27] = [
 ];
 
 impl Class {
-    /// Whether all or most of the content of a path of this class must stay exactly the same.
+    /// Whether this class requires that all or most of a path's content stays exactly the same.
     pub fn is_compared(self) -> bool {
         matches!(self, Self::Sealed | Self::Managed)
     }

@@ -5,7 +5,7 @@ use std::fmt;
 
 use crate::host::trees::{Entry, Kind, Name, Tree};
 
-/// How a file or folder differs from its earlier state.
+/// The way in which a file or folder differs from its earlier state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Difference {
     /// The file or folder no longer exists.
@@ -26,7 +26,7 @@ pub enum Difference {
     Attributes,
     /// The file has another modification time. Times of folders are not compared.
     Time,
-    /// The file has other hard links in the tree than before.
+    /// The file's hard links within the protected path have changed.
     Links,
     /// Another file system is mounted at the path.
     Mount,
@@ -56,11 +56,11 @@ impl fmt::Display for Difference {
     }
 }
 
-/// The differences by path, relative to the tree's root.
+/// The differences of each changed file or folder, by its path relative to the protected path.
 pub type Differences = BTreeMap<Name, BTreeSet<Difference>>;
 
-/// All differences of a tree that must not change. Ignores every path for which `skip` returns
-/// true. For a new folder only the folder itself is listed, not its content.
+/// Returns all differences between two states of a protected path that must not change. Ignores
+/// every path for which `skip` returns true. Lists a new folder without its content.
 pub fn sealed(before: &Tree, now: &Tree, skip: impl Fn(&Name) -> bool) -> Differences {
     let mut differences = Differences::new();
     let (links_before, links_now) = (first_names(before), first_names(now));
@@ -92,8 +92,8 @@ pub fn sealed(before: &Tree, now: &Tree, skip: impl Fn(&Name) -> bool) -> Differ
     differences
 }
 
-/// How a path of the class `live` differs from its earlier state. `None` if it does not differ, or
-/// did not exist before.
+/// Compares a protected path of the class `live` with its earlier state, and returns the
+/// difference. `None` if there is no difference, or if the path did not exist before.
 pub fn live(before: &Tree, now: &Tree) -> Option<Difference> {
     let was = before.root.as_ref()?;
     let Some(is) = now.root.as_ref() else {
@@ -139,8 +139,8 @@ fn of_entries(was: &Entry, is: &Entry) -> BTreeSet<Difference> {
     found
 }
 
-/// Finds the files that have several hard links in the tree. Maps each path of such a file to the
-/// file's alphabetically first path.
+/// Finds the files that have several hard links within `tree`. Maps each path of such a file to the
+/// alphabetically first of its paths.
 pub fn first_names(tree: &Tree) -> BTreeMap<Name, Name> {
     let mut groups: HashMap<(u64, u64), Vec<Name>> = HashMap::new();
     for (path, entry) in tree.entries() {
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn restored_tree_is_equal_despite_new_inodes_and_change_times() {
+    fn restored_folder_counts_as_unchanged_despite_new_inodes_and_change_times() {
         let mut now = few();
         for entry in now.folders.values_mut().flat_map(|listing| Arc::make_mut(listing).values_mut()) {
             entry.stamp.inode += 100;
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn live_protected_path_must_stay_the_same_folder_on_the_same_mount() {
+    fn protected_path_of_the_class_live_counts_as_changed_if_it_is_gone_or_replaced_or_on_another_mount() {
         let mount = |source: &str| Mount {
             point: "/var/lib/etcd".to_owned(),
             kind: "ext4".to_owned(),
@@ -319,7 +319,7 @@ mod tests {
         }
 
         #[test]
-        fn comparison_finds_the_same_paths_in_both_directions(one in any_tree(), other in any_tree()) {
+        fn comparison_finds_the_same_changed_paths_if_the_two_states_are_swapped(one in any_tree(), other in any_tree()) {
             let there = sealed(&one, &other, |_| false);
             let back = sealed(&other, &one, |_| false);
             let keys = |differences: &Differences| differences.keys().cloned().collect::<Vec<_>>();
@@ -331,7 +331,7 @@ mod tests {
         }
 
         #[test]
-        fn skipped_path_is_never_reported(one in any_tree(), other in any_tree()) {
+        fn comparison_never_reports_a_path_that_the_caller_excludes(one in any_tree(), other in any_tree()) {
             prop_assert!(sealed(&one, &other, |path| path == &"a".into()).keys().all(|path| path != &"a".into()));
         }
     }

@@ -22,7 +22,7 @@ pub struct Finding {
     /// The absolute path, without the root folder of a simulated node. It is for messages; use
     /// `place` to open the file.
     pub path: Utf8PathBuf,
-    /// The position in the protected tree.
+    /// The location of the file or folder inside its protected path.
     pub place: Place,
     /// How the file or folder differs from its earlier state.
     pub differences: BTreeSet<Difference>,
@@ -35,20 +35,21 @@ pub struct Finding {
 pub enum Cure {
     /// Restore the content and the metadata.
     Content(Entry, Hash, Slice),
-    /// Restore the metadata. This restores folders and links completely, because only files have
-    /// further content.
+    /// Restore only the metadata. This is enough for folders and links, because they have no
+    /// content to restore.
     Metadata(Entry),
-    /// Replace the changed file by a hard link to the file with this name in the same tree.
+    /// Replace the changed file with a hard link. The field names the link's target, a file below
+    /// the same protected path.
     Link(Name),
     /// Move the file or folder to the backup folder.
     Aside,
     /// Do nothing. The file will be correct as soon as the agent has restored the other hard links
     /// to it.
     Follows,
-    /// The file or folder cannot be restored, for this reason.
+    /// The file or folder cannot be restored. The field gives the reason.
     None(&'static str),
-    /// Leave the file as it is. The upgrade cannot write there, so somebody else changed it on
-    /// purpose.
+    /// Leave the file as it is. The upgrade cannot write to this file, so somebody else changed it
+    /// on purpose.
     Left,
 }
 
@@ -86,10 +87,11 @@ impl Finding {
 }
 
 /// Compares every protected path with its earlier state in `manifest`. Ignores changes that the
-/// current rules allow, because the operator may have added a rule since then. `plan` is the plan
-/// of the backup that contains `manifest`. If that plan has replaced the node's whole system, the
-/// agent has created the saved folders again. Such a folder does not count as changed just because
-/// it is new or on another mount.
+/// current rules allow, because the operator may have added a rule in the meantime.
+///
+/// `plan` is the plan whose backup contains `manifest`. If this plan has replaced the node's whole
+/// system, the agent has recreated the saved folders. A recreated folder may be new or on another
+/// mount without counting as changed.
 pub async fn find(
     host: &Host,
     plan: &PlanId,
@@ -118,7 +120,8 @@ pub async fn find(
     Ok(findings)
 }
 
-/// The changes in a sealed path. `written` is true if the upgrade may write there.
+/// Finds the changes below a protected path of the class `sealed` or `managed`. `written` is true
+/// if the upgrade may write to this path.
 async fn sealed(
     host: &Host,
     rules: &Rules,
@@ -169,7 +172,7 @@ async fn in_use(host: &Host, rules: &Rules, tree: &Protected, moved: bool) -> Ho
     }))
 }
 
-/// Decides how the differences of one tree can be restored.
+/// Decides how to restore each changed file or folder below one protected path.
 struct Cures<'a> {
     manifest: &'a Manifest,
     tree: &'a Protected,

@@ -1,9 +1,9 @@
-//! `protected.pack`: the contents of sealed files in one file, so that one sync makes all of them
-//! durable.
+//! `protected.pack` contains copies of the protected files of the class `sealed`. All copies are in
+//! this one file, so that one sync makes them durable.
 //!
-//! The files with a node's identity and configuration are small. A tree with more than
+//! The files with a node's identity and configuration are small. A protected path with more than
 //! [`TREE_LIMIT`] bytes, such as a large /root, is compared but not copied. A copy would delay the
-//! lease and could fill the disk.
+//! upgrade and could fill the disk.
 
 use std::collections::BTreeMap;
 
@@ -84,7 +84,8 @@ impl Contents {
         Ok(Self(bytes))
     }
 
-    /// The content with this hash; `None` if it is missing or damaged.
+    /// Returns the copied file content at `slice`. `None` if the copy is missing or does not have
+    /// the hash `hash`.
     pub fn get(&self, slice: Slice, hash: Hash) -> Option<Vec<u8>> {
         let start = usize::try_from(slice.offset).ok()?;
         let end = start.checked_add(usize::try_from(slice.length).ok()?)?;

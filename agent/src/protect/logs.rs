@@ -1,5 +1,5 @@
-//! Checks that the earlier content of a log still exists, either at its beginning or in a rotated
-//! file.
+//! Checks that a log's earlier content still exists, either at the beginning of the log or in a
+//! rotated file.
 
 use async_trait::async_trait;
 use camino::Utf8Path;
@@ -10,9 +10,9 @@ use crate::host::{ChunkSink, Host, HostResult};
 /// The extensions of compressed logs. Their content is not checked.
 const PACKED: [&str; 4] = ["bz2", "gz", "xz", "zst"];
 
-/// Whether the log at `path`, or a file that was rotated from it, begins with `size` bytes that
-/// have this hash. Also true if there is a compressed rotated file. `path` includes the configured
-/// root.
+/// Whether a log's earlier content still exists. This content had `size` bytes and the hash `hash`.
+/// Returns true if the log at `path` or one of its rotated files begins with this content. Also
+/// returns true if a rotated file is compressed. `path` includes the configured root.
 pub(super) async fn hold(host: &Host, path: &Utf8Path, size: u64, hash: Hash) -> HostResult<bool> {
     let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
         return Ok(false);

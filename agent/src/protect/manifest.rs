@@ -55,23 +55,24 @@ pub struct Protected {
     pub class: Class,
     /// Whether the agent copied the contents of the path's files.
     pub kept: bool,
-    /// Everything at the path, with metadata and digests. For a path of the class `live` this is
-    /// only the path itself, without the files in the folder.
+    /// The files and folders at the path, with metadata and digests. For a folder of the class
+    /// `live`, this is only the folder itself without its content.
     pub tree: Arc<Tree>,
 }
 
-/// A part of a file.
+/// A range of bytes in a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Slice {
-    /// The position of the first byte.
+    /// The position of the range's first byte in the file.
     pub offset: u64,
-    /// The number of bytes.
+    /// The length of the range, in bytes.
     pub length: u64,
 }
 
 impl Manifest {
-    /// Surveys all protected paths. Files that have not changed since `known` are not read again.
+    /// Reads the current state of all protected paths. `known` is an earlier state. Files that have
+    /// not changed since that state are not read again.
     pub async fn take(host: &Host, rules: &Rules, known: Option<&Self>) -> HostResult<Self> {
         let mut trees = Vec::new();
         for rule in rules.iter().filter(|rule| rule.class != Class::Except) {
@@ -92,9 +93,8 @@ impl Manifest {
         Self::read(host, &backup.folder, &backup.index).await
     }
 
-    /// The most recent state of the protected paths that an earlier backup of this node has
-    /// recorded. With this state, the agent need not read unchanged files again. Damaged records
-    /// are skipped.
+    /// Finds the most recent state of the protected paths in the earlier backups of this node. With
+    /// this state, the agent need not read unchanged files again. Damaged records are skipped.
     pub async fn earlier(cx: &Context) -> HostResult<Option<Self>> {
         for folder in Folder::all(cx).await? {
             if let Ok(Some(index)) = Index::read(&cx.host, &folder).await
@@ -137,7 +137,7 @@ impl Manifest {
     }
 }
 
-/// Surveys one protected path, as deep as its class requires.
+/// Reads the current state of one protected path. The path's class decides how much is read.
 pub(super) async fn look(
     host: &Host,
     rules: &Rules,

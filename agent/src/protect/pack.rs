@@ -34,7 +34,7 @@ impl Pack {
         Ok(whole.then_some(Slice { offset, length: self.length - offset }))
     }
 
-    /// Syncs the pack and gives the file its name.
+    /// Syncs the pack to the disk, and then gives the file its final name.
     pub async fn finish(self) -> HostResult<()> {
         self.file.finish().await
     }

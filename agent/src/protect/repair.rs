@@ -1,10 +1,11 @@
-//! Restores sealed files that changed. The changed versions are kept in the backup folder, so that
-//! an intended change is not lost.
+//! Restores changed files of the protection class `sealed`. The changed versions are kept in the
+//! backup folder, so that an intended change is not lost.
 //!
-//! Only files that the upgrade could have written are restored. All other changes were made by
-//! somebody else, and restoring an old copy would destroy these changes. But in a folder to which
-//! the upgrade can write, a person or a network add-on may have changed a file too. So the
-//! rollout's status names every restored file, and where its newer version is.
+//! The agent restores only files that the upgrade could have written. Somebody else has changed the
+//! other files, and an old copy would destroy that work.
+//!
+//! A person or a network add-on may also change a file that the upgrade can write. So the rollout's
+//! status names every restored file, and the place of its newer version.
 
 use std::collections::BTreeSet;
 
@@ -22,9 +23,9 @@ use crate::engine::step::StepFailure;
 use crate::host::trees::{Content, Kind, Place};
 use crate::host::{ChunkSink, HostResult, NewFile};
 
-/// How often the agent at most compares all protected paths and restores the changed ones. One
-/// round may not be enough: after a file with hard links is restored, the next round may find other
-/// names that must be linked to it.
+/// The largest number of rounds in a restore. Each round compares all protected paths and restores
+/// the changed ones. One round may not be enough: after a file with hard links is restored, the
+/// next round may find other names that must be linked to this file.
 const ROUNDS: usize = 3;
 
 /// The largest number of paths in an error message. The log contains all of them.
@@ -72,7 +73,8 @@ fn report_restored(cx: &Context, restored: &[Finding], aside: &Utf8Path) {
     cx.reporter.warn(cx.step, &format!("{what}: {}{kept}", named(&restored)));
 }
 
-/// Fails if changes that the upgrade made could not be undone, and names them.
+/// Fails if the upgrade has changed protected paths that the agent could not restore. The error
+/// names these paths.
 fn verdict(cx: &Context, left: &[Finding]) -> Result<(), StepFailure> {
     let left: Vec<&Finding> = left.iter().filter(|finding| finding.is_upgrades()).collect();
     if left.is_empty() {
@@ -118,7 +120,7 @@ fn named(findings: &[&Finding]) -> String {
 struct Repair<'a> {
     cx: &'a Context,
     manifest: &'a Manifest,
-    /// The folder for the files that are replaced.
+    /// The folder that keeps the changed version of each file that the agent restores.
     aside: &'a Utf8Path,
     contents: Contents,
 }

@@ -21,12 +21,12 @@ use crate::places;
 
 /// The folder where operators add and change rules.
 pub const FOLDER: &str = "/etc/liftlock/protect.d";
-/// The file of Jelastic's add-on, with one path on each line.
+/// The file in which Jelastic's add-on lists the paths to keep, one on each line.
 pub const REDEPLOY: &str = "/etc/jelastic/redeploy.conf";
 
-/// The sealed folders into which Kubernetes packages install files. Those in `/etc/default` and
-/// `/etc/sysconfig` are configuration files, which dpkg replaces with a rename. Only old packages
-/// of the network plugins have files in `/etc/cni`.
+/// The folders of the class `sealed` into which Kubernetes packages install files. In
+/// `/etc/default` and `/etc/sysconfig`, packages have configuration files, which dpkg replaces with
+/// a rename. Only old packages of the network plugins have files in `/etc/cni`.
 const OF_PACKAGES: [&str; 3] = ["/etc/cni", "/etc/default", "/etc/sysconfig"];
 
 /// A protected path and its class.
@@ -47,7 +47,7 @@ pub struct Rules(Vec<Rule>);
 /// The program whose write access is restricted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Program {
-    /// kubeadm. It must not write to any sealed path.
+    /// kubeadm, which must not write to any path of the class `sealed`.
     Kubeadm,
     /// The package manager. It may install files in some sealed paths.
     PackageManager,
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn redeploy_conf_adds_protected_paths_without_changing_the_default_classes() {
+    fn jelastic_redeploy_conf_adds_protected_paths_but_does_not_change_the_class_of_default_paths() {
         let rules = read(Some("/etc/kubernetes\n/var/lib/etcd\n/srv/x\n"), &[]).unwrap();
         assert_eq!(class_of(&rules, "/etc/kubernetes"), Some(Class::Managed));
         assert_eq!(class_of(&rules, "/var/lib/etcd"), Some(Class::Live));

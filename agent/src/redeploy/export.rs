@@ -1,9 +1,8 @@
-//! Copies all data that the node must not lose into the store, the folder that survives when the
-//! node's system is replaced. No program may write to these files at the same time: if a file
-//! changes while it is read, the export fails.
+//! Saves all data that the node must not lose. The data goes to the store, a folder that survives
+//! when the node's system is replaced. If a file changes while it is read, the export fails.
 //!
-//! An export is one file with an index, not a copy of the tree. So the store's file system need not
-//! support owners, attributes or hard links, and one sync is enough.
+//! An export is one file with an index, not a copy of the folders. So the store's file system need
+//! not support owners, attributes or hard links, and one sync is enough.
 
 use std::collections::BTreeSet;
 use std::collections::btree_map::Entry::Vacant;
@@ -68,7 +67,8 @@ pub async fn export(cx: &Context, replacement: &Replacement) -> Result<Export, S
     Ok(export)
 }
 
-/// Surveys everything that must be exported, and adds the results to `index`.
+/// Reads the state of all paths that must be saved before the node's system is replaced. Adds the
+/// results to `index`.
 async fn look(cx: &Context, replacement: &Replacement, index: &mut Index) -> Result<(), StepFailure> {
     let (host, layout) = (&cx.host, &cx.host.layout);
     let rules = Rules::load(host).await?;
@@ -104,8 +104,8 @@ async fn look(cx: &Context, replacement: &Replacement, index: &mut Index) -> Res
     Ok(())
 }
 
-/// Whether an exported tree already contains this path. Paths on other mounts are not part of the
-/// tree.
+/// Whether `path` is already saved as a part of `exported`. An exported path does not include other
+/// file systems that are mounted below it.
 fn holds(exported: &Exported, path: &Utf8Path) -> bool {
     let seen =
         |tree: &Tree, path: &Name| tree.entry(path).is_some_and(|entry| entry.kind != Kind::MountPoint);

@@ -42,7 +42,7 @@ impl Clearance for Bare {}
 /// The result of an import.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Imported {
-    /// Nothing was imported, for this reason.
+    /// Nothing was imported. The field gives the reason.
     Nothing(String),
     /// All data were imported.
     Back {
@@ -102,7 +102,7 @@ pub enum ImportError {
         "{0}; then run `systemctl start liftlock-agent`, which also restores the files. Nothing was changed"
     )]
     Distrusted(String),
-    /// Data that should have survived the replacement are missing.
+    /// Data that should have survived the replacement of the node's system is missing.
     #[error(
         "{0} should have survived the replacement of the system but is missing or empty. Nothing was \
          changed; mount it, then run `systemctl start liftlock-agent`, which also restores the files"
@@ -176,8 +176,8 @@ pub async fn import(host: &Host, node: &NodeName, store: &Utf8Path) -> Result<Im
 /// saved, or a newer lease. `fence` is the content of the file with the fencing token. If this file
 /// is missing or damaged, the function searches the journals instead.
 ///
-/// An interrupted import may have restored the open journal of the lease that saved the files, but
-/// not yet the fencing token. So this journal proves nothing if the file with the token is missing.
+/// If the file is missing, the open journal of the lease that saved the files is no proof. An
+/// interrupted import may have restored this journal but not yet the fencing token.
 async fn seen_since(
     host: &Host,
     export: &Export,

@@ -18,11 +18,11 @@ use crate::trust::distrust;
 /// The default time limit of the command that replaces the system.
 const TIME: Duration = Duration::from_hours(1);
 
-/// How long the command that replaces the system may print nothing, unless the configuration says
-/// otherwise. Unpacking an image may take long without output.
+/// The default time for which the command that replaces the system may print nothing. The command
+/// may unpack an image for a long time without any output.
 const SILENCE: Duration = Duration::from_mins(30);
 
-/// How the whole system of this node is replaced.
+/// The settings for replacing the whole system of this node.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "Words")]
 pub struct Replacement {
@@ -30,7 +30,7 @@ pub struct Replacement {
     pub command: Argv,
     /// The folder for the exported data, which survives the replacement. The path is absolute.
     pub store: Utf8PathBuf,
-    /// Other paths that the replacement does not change. They are not exported.
+    /// Further paths that survive the replacement of the system. The agent does not save them.
     pub keeps: Vec<Utf8PathBuf>,
     /// The time limits of `command`.
     pub limits: Limits,
@@ -89,10 +89,9 @@ impl Replacement {
         self.keeps.iter().any(|kept| path.starts_with(kept))
     }
 
-    /// Whether a path survives the replacement of the system. It survives if `keeps` contains it,
-    /// or if it is on the same mount as the folder for the saved files and this mount is not the
-    /// root file system. `path` is absolute and does not include the root folder of a simulated
-    /// node.
+    /// Whether a path survives the replacement of the system. Paths in `keeps` survive. Paths on
+    /// the same mount as the folder for the saved files survive too, unless this mount is the root
+    /// file system. `path` is absolute and does not include the root folder of a simulated node.
     pub async fn outlives(&self, host: &Host, path: &Utf8Path) -> HostResult<bool> {
         if self.keeps(path) {
             return Ok(true);
@@ -116,7 +115,8 @@ impl Replacement {
         argv
     }
 
-    /// Why the system cannot be replaced now; `None` if no problem was found.
+    /// Returns the reason why the node's system cannot be replaced now; `None` if no problem was
+    /// found.
     pub async fn refusal(&self, host: &Host) -> HostResult<Option<String>> {
         let (files, store, command) = (&host.files, self.store(&host.layout), self.argv(&host.layout));
         let program = Utf8Path::new(command.first().map(String::as_str).unwrap_or_default());
@@ -153,7 +153,7 @@ impl Replacement {
         Ok(None)
     }
 
-    /// What the agent reports to the coordinator about the replacement of this node's system.
+    /// Collects the facts about a replacement of this node's system, for the coordinator.
     pub async fn facts(&self, host: &Host) -> HostResult<RedeployFacts> {
         Ok(RedeployFacts {
             command: self.command.clone(),
@@ -168,10 +168,11 @@ async fn mount(host: &Host, path: Utf8PathBuf) -> HostResult<Option<Mount>> {
     Ok(host.trees.survey(Survey::at(path)).await?.mount)
 }
 
-/// Whether the folder that `mount` mounts is inside the folder that `of` mounts. Both mounts must
-/// be of the same file system. Comparing only the file systems is not enough: a node in a container
-/// has many folders of its host's file system mounted, and not all of them survive the replacement
-/// of the node's system.
+/// Returns true if the source folder of `mount` is inside the source folder of `of`. Both mounts
+/// must be of the same file system.
+///
+/// It is not enough to compare the file systems. A node in a container mounts many folders of its
+/// host's file system, and only some of them survive the replacement of the node's system.
 fn is_part(mount: &Mount, of: &Mount) -> bool {
     Utf8Path::new(&mount.root).starts_with(&of.root)
 }

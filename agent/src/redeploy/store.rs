@@ -21,7 +21,7 @@ pub struct Export {
 }
 
 impl Export {
-    /// The export that a node makes under this lease.
+    /// The export that a node makes under the lease with this fencing token.
     pub fn of(store: &Utf8Path, node: &NodeName, token: FencingToken) -> Self {
         Self { node: node.clone(), token, folder: store.join(format!("{node}-{token}")) }
     }
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn folder_with_a_nodes_saved_files_is_named_after_the_node_and_its_lease() {
+    fn folder_for_saved_files_is_named_after_the_node_and_the_fencing_token() {
         let store = Utf8Path::new("/mnt/store");
         let export = Export::of(store, &"ip-10-0-0-1.internal".parse().unwrap(), FencingToken(7));
         assert_eq!(Export::parse(store, export.folder.file_name().unwrap()), Some(export));

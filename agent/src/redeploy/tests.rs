@@ -96,7 +96,7 @@ impl Bench {
         import(&self.host, &self.node, &self.replacement.store(&self.host.layout)).await
     }
 
-    /// Adds a path to those that the replacement of the system does not change.
+    /// Adds a path to `keeps`, the paths that survive the replacement of the system.
     fn keep(&mut self, path: &str) {
         self.replacement.keeps.push(path.into());
     }
@@ -105,7 +105,8 @@ impl Bench {
         fs::set_permissions(self.at(path), std::os::unix::fs::PermissionsExt::from_mode(mode)).unwrap();
     }
 
-    /// Removes everything except the store, and creates the folders of a new system.
+    /// Simulates the replacement of the system. Removes everything except the folder for the saved
+    /// files, and creates the folders of a new system.
     fn replace(&self) {
         for folder in ["var", "data", "root", "etc"] {
             fs::remove_dir_all(self.at(folder)).unwrap();
@@ -122,7 +123,7 @@ impl Bench {
 
 // Invariant: HOST-1
 #[tokio::test]
-async fn imported_files_keep_their_links_and_holes_and_attributes_and_modes_and_times() {
+async fn import_restores_links_sparse_files_attributes_modes_and_times() {
     let bench = Bench::new();
     bench.put("data/one", "content");
     fs::hard_link(bench.at("data/one"), bench.at("data/d/two")).unwrap();
@@ -180,7 +181,7 @@ async fn exported_files_are_private_and_equal_contents_are_stored_once() {
 
 // Invariant: HOST-1
 #[tokio::test]
-async fn import_moves_a_file_aside_if_the_saved_one_has_another_type() {
+async fn import_moves_an_existing_file_aside_if_the_saved_file_has_another_file_type() {
     let bench = Bench::new();
     bench.put("data/file", "ours");
     fs::create_dir_all(bench.at("data/folder")).unwrap();

@@ -21,8 +21,8 @@ pub fn database(revision: u64, objects: &[(String, Vec<u8>)]) -> Vec<u8> {
     of_changes(revision, &changes(revision, objects))
 }
 
-/// Like [`database`], but after `snapshot restore --bump-revision --mark-compacted`, which makes
-/// etcd continue at revision `on`.
+/// Creates a database as [`database`] does, and then raises its revision to `on`. A real etcd has
+/// such a database after `snapshot restore --bump-revision --mark-compacted`.
 pub fn with_skipped_revisions(revision: u64, objects: &[(String, Vec<u8>)], on: u64) -> Vec<u8> {
     let mut changes = changes(revision, objects);
     changes.push((revision_key(on), Vec::new(), 0));

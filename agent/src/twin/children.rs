@@ -112,7 +112,7 @@ impl Op {
         }
     }
 
-    /// Whether the action still has to wait.
+    /// Returns true if the action cannot be carried out yet.
     fn waits_for(&self, world: &World, node: &str) -> bool {
         match self {
             // kubeadm reads the pod's hash through the API.

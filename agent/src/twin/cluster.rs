@@ -71,7 +71,7 @@ pub struct Budget {
 pub struct Pin {
     /// The tag of etcd's image that the operator has set. Empty if kubeadm chooses the tag.
     pub image_tag: String,
-    /// The tag of etcd's image that Liftlock has set instead of the operator's.
+    /// The tag of etcd's image that Liftlock has set in place of the operator's tag.
     pub replaced_by: Option<String>,
 }
 

@@ -14,8 +14,8 @@ use async_trait::async_trait;
 /// also end in the middle of a page of the database.
 const CHUNK: usize = 7000;
 
-/// The revision and the number of keys of every member. They do not change with the cluster's
-/// objects, because no test needs that.
+/// The revision and the number of keys that every simulated etcd member reports. Both stay the same
+/// when the cluster's objects change, because no test needs them to change.
 const REVISION: u64 = 42;
 const KEYS: u64 = 17;
 

@@ -25,12 +25,12 @@ pub trait Watch: Send + Sync {
     fn before(&self, world: &World, node: &str, change: &str) -> Option<Fault>;
 }
 
-/// What is wrong with a snapshot of etcd.
+/// A defect that the simulation puts into a snapshot of etcd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SnapshotFault {
-    /// One bit is wrong.
+    /// One bit of the snapshot is flipped.
     Flipped,
-    /// The end is missing, although the stream ended without an error.
+    /// The end of the snapshot is missing, although the stream ended without an error.
     CutOff,
     /// The database itself is damaged, so its checksum still matches.
     CorruptAtSource,
@@ -38,8 +38,8 @@ pub enum SnapshotFault {
     Behind,
 }
 
-/// The state of fault injection: the planned fault, the change that this fault has prevented, and a
-/// list of all changes on the nodes so far.
+/// The state of fault injection. It contains the planned fault, the change that this fault has
+/// prevented, and all changes on the nodes so far.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Faults {
     armed: Option<Armed>,

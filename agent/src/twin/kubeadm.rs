@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn simulated_kubeadm_upgrade_prints_lines_of_the_real_kubeadm_in_order() {
+    fn output_of_simulated_kubeadm_upgrade_appears_in_the_real_output_in_the_same_order() {
         let twin = cluster();
         let apply = argv::kubeadm_upgrade_apply(TO, &[]);
         as_recorded(&twin, "cp1", &apply, transcript!("upgrade/cp1-apply"));
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn real_kubeadm_upgrade_leaves_every_backup_file_that_the_simulated_one_leaves() {
+    fn every_backup_file_of_the_simulated_kubeadm_upgrade_also_exists_after_a_real_upgrade() {
         const TMP: &str = "/etc/kubernetes/tmp";
         let twin = cluster();
         let apply = argv::kubeadm_upgrade_apply(TO, &[]);
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn simulated_kubeadm_join_and_reset_print_lines_of_the_real_kubeadm_in_order() {
+    fn output_of_simulated_kubeadm_join_and_reset_appears_in_the_real_output_in_the_same_order() {
         let twin = Twin::new(Shape { control_planes: 3, workers: 1, version: FROM, offered: FROM });
         for (machine, control_plane) in [("n1", true), ("n2", false)] {
             let token = "abcdef.0123456789abcdef";

@@ -14,7 +14,8 @@ use crate::host::Space;
 
 const SOURCES: &str = "/etc/apt/sources.list.d/kubernetes.list";
 
-/// After an API server starts, the controller-manager and the scheduler need this long to restart.
+/// The time that the controller-manager and the scheduler need to restart after an API server has
+/// started.
 pub(super) const BACK_OFF: Duration = Duration::from_secs(30);
 
 /// A package on the machine.
@@ -40,9 +41,9 @@ impl Package {
 pub struct Kubelet {
     /// The process id. It changes with every start.
     pub pid: u32,
-    /// When the kubelet started.
+    /// The time at which the kubelet started.
     pub started: Duration,
-    /// The version of the binary at the start.
+    /// The version that the kubelet's binary had when the process started.
     pub version: KubernetesVersion,
     /// Whether the kubelet has checked for containers that belong to none of its pods.
     pub has_looked: bool,
@@ -55,7 +56,7 @@ pub struct Container {
     pub image: String,
     /// The manifest from which the container was started.
     pub(super) manifest: Vec<u8>,
-    /// When the container was created.
+    /// The time at which the container was created.
     pub(super) created: Duration,
     /// The minor version of the kubelet that started the container.
     pub(super) minor: u16,
@@ -74,12 +75,13 @@ pub(super) struct Unit {
     pub(super) argv: Vec<String>,
     /// The actions that the unit's command has not carried out yet.
     pub(super) ops: VecDeque<Op>,
-    /// The manifests that kubeadm moves back if it fails: the current path and the original one.
+    /// The manifests that kubeadm moves back if it fails. Each entry has a manifest's current path
+    /// and its original path.
     pub(super) moved: Vec<(Utf8PathBuf, Utf8PathBuf)>,
     pub(super) failure: Option<Failure>,
 }
 
-/// Why a command failed.
+/// The reason why a simulated command failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Failure {
     /// The command ended with this message.
@@ -110,7 +112,8 @@ pub struct Machine {
     pub unsynced: BTreeMap<String, Duration>,
     /// The containers of static pods by name.
     pub containers: BTreeMap<String, Container>,
-    /// Old containers that are still stopping: component, image, and when they end.
+    /// Old containers that are still stopping. Each entry has the component, the image, and the
+    /// time at which the container ends.
     pub lingering: Vec<(String, String, Duration)>,
     /// Static pods whose manifests the kubelet ignores.
     pub stuck: BTreeSet<String>,

@@ -66,7 +66,7 @@ pub struct Shape {
     pub workers: usize,
     /// The version of all nodes.
     pub version: KubernetesVersion,
-    /// Another version that the package repositories offer.
+    /// A Kubernetes version that the package repositories offer besides the installed version.
     pub offered: KubernetesVersion,
 }
 
@@ -97,8 +97,8 @@ impl<T> Outcome<T> {
     }
 }
 
-/// What a running command, such as kubeadm, does after its agent has died and before the agent is
-/// restarted.
+/// The behaviour of a running command, such as kubeadm, between the death of its agent and the
+/// agent's restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Meanwhile {
     /// The command makes no progress, so it is still running when the agent restarts.

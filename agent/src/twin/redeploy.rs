@@ -17,10 +17,10 @@ pub const COMMAND: &str = "/usr/local/sbin/replace-system";
 /// The folder that is kept when a host's system is replaced.
 pub const PERSISTENT: &str = "/mnt/persistent";
 
-/// What the command that replaces a host's system does.
+/// The possible behaviours of the simulated command that replaces a host's system.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Replacing {
-    /// The command installs another system.
+    /// The command succeeds and replaces the host's system.
     #[default]
     Works,
     /// The command fails with exit status 1 before it changes anything.
@@ -29,7 +29,8 @@ pub enum Replacing {
     DoesNothing,
 }
 
-/// Settings for the replacement of a host. The host's files are saved in the folder [`PERSISTENT`].
+/// Returns settings for replacing a host's whole system. With these settings, the host's files are
+/// saved in the folder [`PERSISTENT`].
 pub fn replacement() -> Replacement {
     let time = Duration::from_hours(1);
     Replacement {

@@ -22,23 +22,22 @@ use crate::redeploy::replacement::Replacement;
 /// How long the kubelet needs to notice a changed manifest. A container needs the same time to
 /// start.
 const STATIC_POD_DELAY: Duration = Duration::from_millis(800);
-/// How long the kubelet needs to stop a static pod whose manifest is missing. The kubelet stops the
-/// pod even if the manifest has been restored in the meantime.
+/// The time that the kubelet needs to stop a static pod whose manifest is missing. The kubelet
+/// stops the pod even if the manifest has been restored in the meantime.
 const REMOVED_POD: Duration = Duration::from_secs(4);
-/// How long the kubelet waits before it starts a new etcd. The kubelet first tries to delete the
-/// old mirror pod. The API server cannot delete the pod without etcd, so the kubelet gives up after
-/// this time.
+/// The delay before the kubelet starts a new etcd. The kubelet first tries to delete the old mirror
+/// pod. The API server cannot delete the pod without etcd, so the kubelet gives up after this time.
 const MIRROR_POD: Duration = Duration::from_secs(34);
-/// How long the kubelet waits before it starts a new controller-manager or scheduler. At the
-/// kubelet's first check the old container still runs, so the new container starts only at the
-/// second check. A real kubelet waits 10 to 15 s. This value is lower because the tests go through
-/// the wait thousands of times.
+/// The delay before the kubelet starts a new controller-manager or scheduler. At the kubelet's
+/// first check the old container still runs, so the new container starts only at the second check.
+/// A real kubelet waits 10 to 15 s. The simulated delay is shorter, because the tests go through it
+/// thousands of times.
 const SECOND_CHECK: Duration = Duration::from_secs(5);
 /// How long a kubelet needs to report its status after a start.
 const REPORT_DELAY: Duration = Duration::from_secs(5);
-/// How long a kubelet needs to stop containers that it does not know, such as those of static pods
-/// that a kubelet of another minor started. The kubelet does this only after its node has been
-/// Ready for some time.
+/// The time after which a kubelet stops containers that it does not know. An example is a static
+/// pod's container that a kubelet of another minor started. The kubelet stops such containers only
+/// after its node has been Ready for some time.
 const UNKNOWN_CONTAINERS: Duration = Duration::from_secs(8);
 /// How long a pod needs to start.
 const POD_START: Duration = Duration::from_secs(2);
@@ -53,8 +52,9 @@ enum Event {
     LookAtManifests(String),
     /// The kubelet checks for containers that it does not know.
     LookAtContainers(String),
-    /// The container of a static pod stops, because the pod's manifest was missing. The last field
-    /// is the time at which this container was created. A newer container does not stop.
+    /// A static pod's container stops because the pod's manifest was missing. The last field is the
+    /// creation time of the container to stop. If a newer container has replaced it, the newer one
+    /// keeps running.
     StopContainer(String, String, Duration),
     /// A static pod's container starts.
     StartContainer(String, String),
@@ -80,30 +80,31 @@ pub struct World {
     machines: BTreeMap<String, Machine>,
     /// The state that the API server reports.
     pub cluster: Cluster,
-    /// What is wrong with the next snapshots of etcd.
+    /// The defect that the next snapshots of etcd will have, if any.
     pub snapshot_fault: Option<SnapshotFault>,
     /// The active alarms of etcd.
     pub etcd_alarms: Vec<String>,
     /// The API does not answer before this time.
     pub api_is_away_until: Duration,
-    /// Until this time, the new kube-proxy pods do not run on all nodes yet.
+    /// The time at which the new kube-proxy pods will run on all nodes.
     pub kube_proxies_roll_until: Duration,
     /// Kubernetes versions in the package repositories, oldest first.
     pub offered: Vec<KubernetesVersion>,
     /// For each node with a wrong wall clock: how many milliseconds this clock is ahead.
     pub wall_clock_off_by: BTreeMap<String, i64>,
-    /// How the whole system of a node is replaced. All nodes have the same configuration.
+    /// The settings for replacing a node's whole system. All nodes have the same settings.
     pub redeploy: Option<Arc<Replacement>>,
     /// `[addons]` in the configuration of all nodes.
     pub addons: Arc<Addons>,
     /// `[hooks]` in the configuration of all nodes.
     pub hooks: Arc<Hooks>,
-    /// What the command that replaces a node's system does.
+    /// The behaviour of the simulated command that replaces a node's system.
     pub replacing: Replacing,
 }
 
 /// The state of a node and its cluster at one moment, with one line of text for each file or
-/// object. Pods and the agent's own files are left out, because a rollback does not restore them.
+/// object. Tests use it to check rollbacks. Pods and the agent's own files are left out, because a
+/// rollback does not restore them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Picture(BTreeMap<String, String>);
 
@@ -418,8 +419,8 @@ impl World {
 
     /// Stops a container. A running kubelet restarts it shortly afterwards.
     ///
-    /// If the container is the API server, the kubelet also starts a pending new etcd. The kubelet
-    /// had delayed this etcd only because it was waiting for an answer from the API server.
+    /// The kubelet delays the start of a new etcd while it waits for an answer from the API server.
+    /// So if the stopped container is the API server, the kubelet also starts the delayed etcd.
     pub(super) fn end_container(&mut self, node: &str, name: &str) {
         if let Some(machine) = self.machines.get_mut(node) {
             machine.containers.remove(name);

@@ -63,7 +63,7 @@ async fn delete_request_contains_the_uid_of_the_object() {
 }
 
 #[tokio::test]
-async fn only_an_existing_object_is_replaced() {
+async fn replacing_an_object_returns_false_if_the_object_does_not_exist() {
     let server = Server::of_admin([ok("{}"), refusal(404, "no")]).await;
     let (kube, object) = (server.kube(), json!({"spec": {"replicas": 2}}));
     assert!(kube.replace(&permit(), &deployments(), &dns(), &object).await.unwrap());

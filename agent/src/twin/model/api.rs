@@ -20,8 +20,8 @@ pub const SERVED: [(&str, &str, &str, bool); 5] = [
 /// The API server's message if a disruption budget does not allow an eviction.
 pub const OVER_BUDGET: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
 
-/// Why a disruption budget does not allow the eviction of a ready pod. `None` if the budget allows
-/// the eviction.
+/// Returns the reason why a disruption budget forbids the eviction of a ready pod. `None` if the
+/// budget allows the eviction.
 pub fn over_budget(budget: &str, needed: usize, healthy: usize) -> Option<String> {
     (healthy <= needed).then(|| {
         format!("The disruption budget {budget} needs {needed} healthy pods and has {healthy} currently")

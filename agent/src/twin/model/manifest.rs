@@ -110,7 +110,7 @@ fn flags(component: &str, Node { name, address }: &Node, members: &[Node]) -> Ve
     }
 }
 
-/// The image in a manifest. `None` if the manifest is incomplete, so that no pod would run.
+/// The image in a static pod's manifest. `None` if the manifest is incomplete and names no image.
 pub fn image_of(manifest: &str) -> Option<&str> {
     manifest.lines().find_map(|line| line.trim_start().strip_prefix("image: "))
 }

@@ -36,7 +36,7 @@ pub struct Newcomer {
     /// The members of etcd. If the machine becomes a control plane, they include its own new
     /// member.
     pub members: Vec<Node>,
-    /// Where kubeadm writes the cluster's CA.
+    /// The path to which kubeadm writes the cluster's CA.
     pub authority: Utf8PathBuf,
 }
 
@@ -111,8 +111,8 @@ impl Newcomer {
     }
 }
 
-/// The actions of `kubeadm reset`. It empties folders and keeps them, as `CleanDir` and
-/// `resetConfigDir` do.
+/// The actions of `kubeadm reset`. The command empties folders but does not remove them, as
+/// kubeadm's functions `CleanDir` and `resetConfigDir` do.
 pub fn reset(is_member: bool) -> Vec<Action> {
     let say = |line: &str| Action::Say(line.to_owned());
     let mut actions = vec![say("[preflight] Running pre-flight checks")];

@@ -43,7 +43,7 @@ pub enum Action {
     WriteAuthority(Utf8PathBuf),
     /// Issues the certificates or the kubeconfig of a component again.
     IssueCertificates(&'static str),
-    /// Prints the hash of a running static pod. It changes with the manifest.
+    /// Prints the hash of a running static pod. The hash changes when the pod's manifest changes.
     ReadHash(&'static str),
     /// Moves a manifest. If kubeadm fails later, it moves the old manifest back.
     MoveManifest(Utf8PathBuf, Utf8PathBuf),
