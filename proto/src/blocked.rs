@@ -14,8 +14,8 @@ pub const ON_BLOCKED: &str = "liftlock.dev/on-blocked";
 pub const NOT_EVICTED: &str = "these cannot be evicted yet";
 
 named! {
-    /// What happens to a worker if evictions are still refused when its drain reaches the time
-    /// limit.
+    /// The action to take if a worker's drain reaches its time limit while evictions are still
+    /// refused.
     #[derive(Default)]
     pub enum OnBlocked {
         /// The node counts as failed. The plan's `on_failure` decides what follows.
@@ -28,7 +28,7 @@ named! {
     }
 }
 
-/// An operator's setting for the case that one worker cannot be drained.
+/// An operator's setting for a single worker: the action to take if this worker cannot be drained.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct NodePolicy {

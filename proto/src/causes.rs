@@ -4,8 +4,8 @@ use std::error::Error;
 use std::io;
 use std::iter::successors;
 
-/// The error and its causes, outermost first. An I/O or TLS error can wrap another error that its
-/// `source` skips. This function returns the wrapped error too.
+/// Returns the error and its causes, outermost first. An I/O or TLS error can wrap another error
+/// without returning it from `source`. The result includes such wrapped errors too.
 pub fn chain<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
     successors(Some(error), |&error| inner(error).or_else(|| error.source()))
 }
@@ -25,8 +25,8 @@ pub fn find_cause<'a, T: Error + 'static>(error: &'a (dyn Error + 'static)) -> O
     chain(error).find_map(|error| error.downcast_ref())
 }
 
-/// The texts of the error and its causes in one line. A text that an earlier one already contains
-/// is left out.
+/// Joins the messages of an error and of its causes into one line. A message is left out if an
+/// earlier message already contains it.
 pub fn causes(error: &(dyn Error + 'static)) -> String {
     let mut said: Vec<String> = Vec::new();
     for error in chain(error) {

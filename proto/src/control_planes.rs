@@ -14,8 +14,8 @@ pub struct ControlPlanes {
     /// control plane too, and then replaces the control planes with other machines, one at a time.
     #[serde(skip_serializing_if = "is_default")]
     pub strategy: Strategy,
-    /// With [`Strategy::Surge`]: the names of all control planes that the cluster has in the end,
-    /// as the operator wrote them.
+    /// The names of all control planes that the cluster has after a replacement with
+    /// [`Strategy::Surge`]. The names are kept as the operator wrote them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<String>,
 }

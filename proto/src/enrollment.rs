@@ -21,9 +21,9 @@ use crate::v1::agent_service_client::AgentServiceClient;
 /// The time limit for a connection, including TLS.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The time between two checks of an idle connection, and also the time limit for the answer to a
-/// check. So a client notices after at most twice this time that the coordinator lost power or
-/// hangs. This is well before a lease ends.
+/// The interval between keep-alive checks of an idle connection. The answer to a check must arrive
+/// within the same time. So if the coordinator hangs or loses power, a client notices within twice
+/// this time, which is well before a lease expires.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
 /// Why a connection could not be made.
@@ -45,9 +45,9 @@ pub async fn dial(endpoint: &Endpoint) -> Result<Channel, DialError> {
     }
 }
 
-/// Creates a P-256 key as PKCS#8 PEM. Store the key before you request a certificate for it. If the
-/// coordinator's answer is lost, the same token still works with the same key: the coordinator
-/// certifies one key per token, however often it is asked.
+/// Creates a P-256 key as PKCS#8 PEM. Store the key before you request a certificate for it. The
+/// coordinator certifies only one key per join token, but accepts repeated requests for that key.
+/// So if the coordinator's answer is lost, you can try again with the stored key.
 pub fn new_key() -> Result<String, rcgen::Error> {
     Ok(KeyPair::generate()?.serialize_pem())
 }
@@ -153,7 +153,8 @@ pub enum EnrollmentError {
 }
 
 /// Exchanges a join token for a certificate. `subject` is the name of the node or operator for
-/// which the token was created; operators may leave it empty. `key_pem` is a key from [`new_key`].
+/// which the token was created. For an operator, `subject` may be empty. `key_pem` is a key from
+/// [`new_key`].
 pub async fn enroll(
     coordinator: &CoordinatorUrl,
     token: &JoinToken,
@@ -200,7 +201,8 @@ pub async fn enroll(
     })
 }
 
-/// Whether the coordinator would refuse the same request again.
+/// Returns whether `status` is a final refusal, which means that the coordinator would refuse the
+/// same request again.
 fn is_refusal(status: &Status) -> bool {
     let final_word = matches!(
         status.code(),

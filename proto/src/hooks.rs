@@ -52,11 +52,11 @@ pub struct NodeHook {
 }
 
 named! {
-    /// When a node calls hooks.
+    /// The moment at which a node calls its hooks: before or after its upgrade.
     pub enum NodeMoment {
-        /// Before the node is changed.
+        /// The hook runs before the node is changed.
         BeforeNode = "before-node",
-        /// After the upgrade, when the node accepts pods again.
+        /// The hook runs after the upgrade, when the node accepts pods again.
         AfterNode = "after-node",
     }
 }

@@ -2,7 +2,7 @@
 //! Kubernetes replaces the pods one by one.
 
 /// Liftlock waits for the new kube-proxy pods only if the cluster has at most this many nodes. In a
-/// larger cluster, only a small part of the nodes lacks a kube-proxy pod at any time. But the
-/// replacement of all pods can take longer than the upgrade: kubelets of 1.20 needed up to a minute
-/// for each pod.
+/// larger cluster, the replacement of all pods can take longer than the upgrade: kubelets of 1.20
+/// needed up to a minute for each pod. Besides, only a small share of a large cluster's nodes lacks
+/// a kube-proxy pod at any time.
 pub const FEW_NODES: u32 = 10;

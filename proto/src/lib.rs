@@ -51,8 +51,8 @@ pub mod v1 {
     /// The descriptors of `liftlock.v1`, for gRPC reflection.
     pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/liftlock.v1.bin"));
 
-    /// An invitation has the secrets with which a machine joins the cluster. So its `Debug` form
-    /// shows only the address of the API server.
+    /// An invitation contains the secrets that a machine needs to join the cluster. So the `Debug`
+    /// output shows only the address of the API server.
     impl std::fmt::Debug for Invitation {
         fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
             f.debug_struct("Invitation").field("api_server", &self.api_server).finish_non_exhaustive()

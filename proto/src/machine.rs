@@ -11,8 +11,9 @@ const WORD: &[u8] = b"liftlock.dev/machine\n";
 /// The file with the machine-id. The id changes only when the system is installed again.
 pub const MACHINE_ID: &str = "/etc/machine-id";
 
-/// The hash for the content of [`MACHINE_ID`], in lower-case hexadecimal. `None` if the file has no
-/// machine-id: it is empty in images, and `uninitialized` until systemd has created one.
+/// Hashes the content of [`MACHINE_ID`], and returns the hash in lower-case hexadecimal. Returns
+/// `None` if the file has no machine-id yet. The file is empty in system images, and contains
+/// `uninitialized` until systemd has created an id.
 pub fn mark(machine_id: &str) -> Option<String> {
     let id = machine_id.trim();
     let is_id = id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit());

@@ -26,11 +26,11 @@ same_variants! { PackageManager { Apt, Dnf, Files, Zypper } }
 /// The format of the files from which kubeadm, kubelet and kubectl are installed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PackageFormat {
-    /// `kubeadm_1.31.2-1.1_amd64.deb`
+    /// The file is a Debian package: `kubeadm_1.31.2-1.1_amd64.deb`.
     Deb,
-    /// `kubeadm-1.31.2-150500.1.1.x86_64.rpm`
+    /// The file is an RPM package: `kubeadm-1.31.2-150500.1.1.x86_64.rpm`.
     Rpm,
-    /// The program itself: `kubeadm-v1.31.2`.
+    /// The file is the executable itself, not a package: `kubeadm-v1.31.2`.
     Program,
 }
 

@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn coordinator_with_another_ca_than_the_pinned_one_is_refused() {
+    fn coordinator_whose_ca_differs_from_the_pinned_ca_is_refused() {
         let (ours, theirs) = (coordinator("lift.example"), coordinator("lift.example"));
         let pin = certificate_sha256(&ours.ca);
         let error = verify(&pin, (&theirs.own, &theirs.ca), "lift.example").unwrap_err();

@@ -17,11 +17,12 @@ named! {
     /// The role of a node in a plan.
     #[derive(PartialOrd, Ord, Hash)]
     pub enum Role {
-        /// Runs `kubeadm upgrade apply`.
+        /// The first control plane to be upgraded. It runs `kubeadm upgrade apply`.
         FirstControlPlane = "first-control-plane",
-        /// Runs `kubeadm upgrade node`, which upgrades its static pods and etcd.
+        /// A control plane other than the first one. It runs `kubeadm upgrade node`, which upgrades
+        /// its static pods and etcd.
         ControlPlane = "control-plane",
-        /// Runs `kubeadm upgrade node`.
+        /// A worker. It runs `kubeadm upgrade node`.
         Worker = "worker",
     }
 }
@@ -30,10 +31,10 @@ named! {
     /// The purpose of a lease.
     #[derive(Default)]
     pub enum Purpose {
-        /// Run the steps of the plan.
+        /// The lease is for running the steps of the plan.
         #[default]
         Raise = "raise",
-        /// Undo the changes of the steps, the last one first.
+        /// The lease is for undoing the steps of the plan, the last step first.
         RollBack = "roll-back",
     }
 }
@@ -68,8 +69,8 @@ pub struct Policy {
     pub accepted: Vec<String>,
     /// What happens after a node has failed permanently.
     pub on_failure: OnFailure,
-    /// Let the command in each node's configuration replace the node's whole system, instead of
-    /// installing packages of kubelet and kubectl.
+    /// If true, a command from each node's configuration replaces the node's whole system. Liftlock
+    /// then does not install the kubelet and kubectl packages.
     #[serde(skip_serializing_if = "is_default")]
     pub redeploy: bool,
     /// On a path, upgrade workers only at the last stop. Workers are also upgraded at an earlier
@@ -168,8 +169,8 @@ impl Default for Policy {
 }
 
 impl Policy {
-    /// Whether the operator accepts this gate even if it does not pass. The letter case of the
-    /// accepted names does not matter.
+    /// Returns whether the operator allows the upgrade even if the gate `gate` is closed. Gate
+    /// names are compared case-insensitively.
     pub fn accepts(&self, gate: &str) -> bool {
         self.accepted.iter().any(|accepted| accepted.eq_ignore_ascii_case(gate))
     }

@@ -1,9 +1,9 @@
 //! Masks secrets in texts and settings before `liftlock bundle` and `liftlock report` put them into
 //! a file that people send to others.
 //!
-//! No program can recognise every secret, so these functions mask more than necessary: everything
-//! after the name of a secret setting or after `--flag=`, everything but the host of a URL, and the
-//! arguments and the output of operators' own commands.
+//! No program can recognise every secret, so these functions mask more than necessary. They mask
+//! everything after the name of a secret setting or after `--flag=`. In a URL, they keep only the
+//! host. They also mask the arguments and the output of commands that an operator has configured.
 
 use serde_json::Value;
 
@@ -17,8 +17,8 @@ const SECRETS: [&str; 8] =
 /// If the name of a setting ends with one of these words, its value is a path and not a secret.
 const PATHS: [&str; 4] = ["file", "path", "dir", "folder"];
 
-/// Names of fields that can contain the value of any setting of an operator. The value can be a
-/// secret, so it is always masked.
+/// The names of fields that can hold the value of an arbitrary operator setting. Such a value can
+/// be a secret, so these fields are always masked.
 const VALUES: [&str; 2] = ["value", "instead"];
 
 /// In an error, the output of a failed command follows these words.
@@ -62,9 +62,11 @@ pub fn cleaned(name: &str, value: Value) -> Value {
     }
 }
 
-/// Whether `words`, the value of the field `name`, is a command from an operator's configuration
-/// and has arguments. The field `commands` can also contain Liftlock's own commands. An operator's
-/// command starts with the path of a program, and Liftlock's commands start with only its name.
+/// Returns whether `words` is a command that an operator has configured, and has arguments. `words`
+/// is the value of the field `name`.
+///
+/// The field `commands` can also contain Liftlock's own commands. These start with the bare name of
+/// a program, whereas an operator's command starts with a path.
 fn is_own_command(name: &str, words: &[Value]) -> bool {
     let Some(program) = words.first().and_then(Value::as_str) else { return false };
     words.len() > 1 && (name == "command" || (name == "commands" && is_operators_own(program)))
@@ -91,8 +93,8 @@ pub fn masked_output(command: &str, output: &str) -> String {
     if is_operators_own(command) { format!("{MASK}\n") } else { masked_lines(output, |_| true) }
 }
 
-/// Whether a command comes from an operator's configuration. Only such a command starts with the
-/// path of its program.
+/// Returns whether a command comes from an operator's configuration. These commands start with the
+/// path of a program, whereas Liftlock's own commands start with a bare name.
 pub fn is_operators_own(command: &str) -> bool {
     command.starts_with('/')
 }
@@ -131,16 +133,16 @@ fn without_private_keys(text: &str) -> String {
     parts.map(|(number, part)| if number % 2 == 1 { MASK } else { part }).collect::<Vec<_>>().join(LABEL)
 }
 
-/// Removes from an error message the lines that it quotes from a configuration file, and everything
-/// after them.
+/// Cuts off an error message where it starts to quote lines from a configuration file.
 fn without_quoted_lines(message: &str) -> String {
     let Some((before, after)) = message.split_once(QUOTES) else { return message.to_owned() };
     let position = after.split(['\n', '\\', ':']).next().unwrap_or_default();
     format!("{before}{QUOTES}{position} {MASK}")
 }
 
-/// Masks the arguments and the output of commands that an operator has configured. Liftlock's
-/// messages show such a command in backquotes, and the command starts with the path of its program.
+/// Masks the arguments and the output of commands that an operator has configured. The function
+/// recognises such a command in a message by its form: it is in backquotes and starts with the path
+/// of a program.
 fn without_own_commands(message: &str) -> String {
     let mut parts = message.split('`');
     let mut shown = parts.next().unwrap_or_default().to_owned();
@@ -171,8 +173,8 @@ fn masked_line(line: &str) -> String {
     if hidden.is_empty() { shown } else { shown + MASK }
 }
 
-/// The position in a line at which the value of the first secret setting starts; `None` if the line
-/// has no such setting.
+/// Returns the position in a line at which the value of the first secret setting starts. Returns
+/// `None` if the line has no secret setting.
 fn secret_begins(line: &str) -> Option<usize> {
     let is_separator = |c: char| matches!(c, '=' | ':' | ' ');
     let found = line.match_indices(is_separator).find(|&(at, separator)| {
@@ -186,8 +188,9 @@ fn secret_begins(line: &str) -> Option<usize> {
     found.map(|(at, separator)| at + separator.len())
 }
 
-/// Whether the last word of `before` shows that the next word is a secret. In these examples the
-/// secret is `x`: `--token x`, `Bearer x`, `-p x`, `passwd x`, `token "x"`, `-u name:x`.
+/// Returns whether the last word of `before` indicates that the next word is a secret. In these
+/// examples the secret is `x`: `--token x`, `Bearer x`, `-p x`, `passwd x`, `token "x"`, `-u
+/// name:x`.
 fn announces_next_word(before: &str, after: &str) -> bool {
     let word = before.rsplit(' ').next().unwrap_or_default();
     let is_quoted = after.starts_with(['"', '\'']);
@@ -258,7 +261,8 @@ fn without_paths_of_urls(text: &str) -> String {
     shown + rest
 }
 
-/// Masks words that look random, such as API tokens. Hashes of images are no secrets.
+/// Masks words that look random, such as API tokens. Image digests are not masked, because they are
+/// not secrets.
 fn without_random_words(text: &str) -> String {
     let is_code = |c: char| c.is_ascii_alphanumeric() || matches!(c, '+' | '/' | '=' | '_' | '-');
     let mut shown = String::with_capacity(text.len());
@@ -372,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn masked_settings_keep_paths_and_hosts_but_no_command_arguments() {
+    fn masking_of_settings_keeps_file_paths_and_host_names_but_hides_command_arguments() {
         let settings = json!({
             "names": ["lift.example"],
             "hooks": {

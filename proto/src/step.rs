@@ -21,21 +21,24 @@ pub const STEP_LIST_VERSION: u32 = 5;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields)]
 pub enum Step {
-    /// Updates the package lists of the repositories. Disturbs nothing.
+    /// Updates the package lists of the repositories. The step does not disrupt the node.
     RefreshPackages {},
-    /// Downloads kubeadm, kubelet and kubectl without installing them. Disturbs nothing.
+    /// Downloads kubeadm, kubelet and kubectl without installing them. The step does not disrupt
+    /// the node.
     FetchPackages {
         /// The target version.
         version: KubernetesVersion,
     },
-    /// Pulls the images that kubeadm lists for the target version and this role. Disturbs nothing.
+    /// Pulls the images that kubeadm lists for the target version and the node's role. The step
+    /// does not disrupt the node.
     PullImages {
         /// The target version.
         version: KubernetesVersion,
         /// The role of the node. Workers need fewer images.
         role: Role,
     },
-    /// Pulls an image of etcd from the registry in kubeadm-config. Disturbs nothing.
+    /// Pulls an image of etcd from the registry in kubeadm-config. The step does not disrupt the
+    /// node.
     PullEtcdImage {
         /// The Kubernetes version that the cluster runs. The file names of image archives contain
         /// this version.
@@ -118,7 +121,8 @@ pub enum Step {
         delete_empty_dir_data: bool,
         /// Drain the node even if no other node accepts pods.
         allow_only_schedulable_node: bool,
-        /// What happens if evictions are still refused when the time limit is reached.
+        /// The action to take if the drain reaches its time limit while evictions are still
+        /// refused.
         #[serde(default, skip_serializing_if = "is_default")]
         on_blocked: OnBlocked,
     },
@@ -190,12 +194,12 @@ pub enum Step {
     ApplyAddons {
         /// The target version.
         version: KubernetesVersion,
-        /// SHA-256 of the add-on manifests, as every control plane reported it for the plan. An
-        /// agent refuses the step if its manifests have another hash.
+        /// The SHA-256 of the add-on manifests, which every control plane reported when the plan
+        /// was made. An agent refuses the step if its manifests have a different hash.
         digest: String,
     },
-    /// Calls hooks of the node's own configuration one after the other. An interrupted hook is
-    /// called again.
+    /// Calls hooks one after the other. Their commands come from the agent's configuration on the
+    /// node. An interrupted hook is called again.
     RunHooks {
         /// Whether the hooks run before or after the upgrade of the node.
         moment: NodeMoment,
@@ -214,10 +218,10 @@ pub enum Step {
 pub enum Reversal {
     /// The step changes nothing that must be undone.
     Nothing,
-    /// The agent restores the state that it captured before the step.
+    /// To undo the step, the agent restores the state that it captured before the step.
     Automatic,
-    /// The agent runs `kubeadm upgrade apply --force` with the earlier version. This works only if
-    /// the upgrade did not change etcd's minor version.
+    /// To undo the step, the agent runs `kubeadm upgrade apply --force` with the earlier version.
+    /// This works only if the upgrade did not change etcd's minor version.
     KubeadmForce,
     /// Only an operator can undo the step, because the earlier state is lost.
     Never,

@@ -30,8 +30,9 @@ impl Strategy {
 }
 
 named! {
-    /// What a node does in a plan, for example join or leave the cluster. The value follows from
-    /// the node's steps. The coordinator passes the value's name to its hooks in `LIFTLOCK_PART`.
+    /// The part that a node has in a plan, for example to join or to leave the cluster. The part is
+    /// derived from the node's steps. The coordinator passes the name of the part to its hooks in
+    /// `LIFTLOCK_PART`.
     #[derive(PartialOrd, Ord, Default)]
     pub enum Part {
         /// The node is upgraded in place.
@@ -43,11 +44,11 @@ named! {
         Empty = "empty",
         /// The node leaves the cluster.
         Leave = "leave",
-        /// The node is a control plane that stays in the cluster while other nodes are replaced. It
-        /// removes the etcd members and Nodes of machines that have left, or it takes a snapshot of
-        /// etcd before machines join.
+        /// The node is a control plane that stays in the cluster while other nodes are replaced.
+        /// Its task is either to take a snapshot of etcd before machines join, or to remove the
+        /// etcd members and Nodes of machines that have left.
         End = "end",
-        /// A control plane of which only etcd is upgraded.
+        /// The node is a control plane on which the plan upgrades only etcd.
         UpgradeEtcd = "upgrade-etcd",
     }
 }
@@ -60,7 +61,7 @@ impl Part {
 }
 
 impl PlannedNode {
-    /// What this node does in its plan.
+    /// Returns this node's part in the plan, for example to be upgraded, to join or to leave.
     pub fn part(&self) -> Part {
         let has = |wanted: fn(&Step) -> bool| self.steps.iter().any(wanted);
         if has(|step| matches!(step, Step::KubeadmJoin { .. })) {

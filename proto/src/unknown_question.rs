@@ -1,6 +1,6 @@
-//! What an agent answers to a question that only newer versions of Liftlock know.
+//! The answer of an agent that is too old to know a question from the coordinator.
 
-/// Part of an agent's answer to a question that only newer versions of Liftlock know.
-/// `liftlock upgrade-agents` looks for this text. Do not change it, because released agents send it
+/// Part of the answer that an agent gives if it is too old to know a question. `liftlock
+/// upgrade-agents` looks for this text. Do not change the text, because released agents send it
 /// too.
 pub const UNKNOWN_QUESTION: &str = "does not know this question";

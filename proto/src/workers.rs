@@ -42,17 +42,18 @@ pub struct Workers {
     /// Whether workers are upgraded in place or replaced with other machines.
     #[serde(skip_serializing_if = "is_default")]
     pub strategy: Strategy,
-    /// With [`Strategy::Surge`]: how many machines join before the same number of workers leaves.
-    /// `None`: one.
+    /// The number of machines that join at once with [`Strategy::Surge`], before as many workers
+    /// leave. `None` means one machine.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_surge: Option<Share>,
-    /// The names of the machines that join the cluster if the strategy replaces workers, as the
-    /// operator wrote them. The machines join in this order. If the list is empty, Liftlock chooses
-    /// machines that are not in the cluster yet, in the order of their names.
+    /// The names of the machines that join the cluster if the strategy replaces workers. The names
+    /// are kept as the operator wrote them, and the machines join in this order. If the list is
+    /// empty, Liftlock chooses machines that are not in the cluster yet, in the order of their
+    /// names.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub with: Vec<String>,
-    /// With [`Strategy::BlueGreen`]: how long the new nodes run before the old ones leave, in
-    /// seconds. `None`: [`SOAK_SECONDS`].
+    /// The time for which the new nodes run before the old nodes leave, in seconds. Applies only to
+    /// [`Strategy::BlueGreen`]. `None` means [`SOAK_SECONDS`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub soak_seconds: Option<u32>,
 }
@@ -86,16 +87,16 @@ pub struct Pool {
     pub name: String,
     /// A label selector in kubectl's syntax: `pool=gpu,tier in (a,b),!legacy`.
     pub selector: String,
-    /// For this pool, replaces [`Workers::max_unavailable`].
+    /// The limit of unavailable workers in this pool. Overrides [`Workers::max_unavailable`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_unavailable: Option<Share>,
-    /// For this pool, replaces [`Workers::canary`].
+    /// The canaries of this pool. Overrides [`Workers::canary`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub canary: Option<Canary>,
     /// Pause the rollout after this pool, until an operator resumes it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub pause_after: bool,
-    /// For this pool, replaces the plan's setting for blocked drains.
+    /// The action to take if a worker of this pool cannot be drained. Overrides the plan's setting.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_blocked: Option<OnBlocked>,
 }
@@ -116,7 +117,8 @@ pub struct PlannedPool {
     /// Pause the rollout after this pool, until an operator resumes it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub pause_after: bool,
-    /// What happens if a worker of the pool cannot be drained. `None`: the setting for all workers.
+    /// The action to take if a worker of the pool cannot be drained. If `None`, the setting for all
+    /// workers applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_blocked: Option<OnBlocked>,
 }
@@ -213,8 +215,8 @@ impl Serialize for Share {
 }
 
 impl<'de> Deserialize<'de> for Share {
-    /// Reads a number of workers, or a text with a percentage. The text `"2"` is no percentage, so
-    /// it is refused.
+    /// Reads either an integer, which is a number of workers, or a string with a percentage. The
+    /// string `"2"` is neither, so it is refused.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct NumberOrPercentage;
 

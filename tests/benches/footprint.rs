@@ -21,8 +21,8 @@ const TO: &str = "v1.31.2";
 const LIMIT: Duration = Duration::from_mins(3);
 /// The most memory that an idle agent may use, in bytes.
 const AT_MOST: u64 = 12_000_000;
-/// The time until an agent is idle after a rollout. Before that, the agent reads its facts again,
-/// and its idle threads end after ten seconds.
+/// The time that an agent needs to become idle after a rollout. During this time, the agent reads
+/// its facts again, and its unused threads exit after ten seconds.
 const UNTIL_IDLE: Duration = Duration::from_secs(15);
 
 #[tokio::main]

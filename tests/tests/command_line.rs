@@ -58,7 +58,8 @@ fn transcript(arguments: &[&str], output: &Output) -> String {
     format!("$ liftlock {}\n{}{stderr}--- exit code {}\n", arguments.join(" "), output.stdout, output.code)
 }
 
-/// Compares a program's help with a golden file. An empty verb stands for the program itself.
+/// Compares the `--help` output of each subcommand in `verbs` with a golden file. An empty string
+/// in `verbs` selects the help of the program itself.
 async fn help(name: &str, program: &Utf8Path, verbs: &[&str]) {
     let mut text = String::new();
     for verb in verbs {
@@ -187,9 +188,10 @@ fn write_document(path: &Utf8Path) {
     std::fs::write(path, text).unwrap();
 }
 
-/// Sorts the events of nodes that work in parallel, and removes the number of each event. Replaces
-/// `step-adopted` by `step-succeeded`, because timing decides whether the agent finds a step
-/// complete or waits for its end.
+/// Makes the printed history independent of timing. Sorts the events of nodes that work in
+/// parallel, and removes the number of each event. Also replaces `step-adopted` with
+/// `step-succeeded`, because timing decides whether the agent finds a step complete or waits for
+/// its end.
 fn ordered(history: &str) -> String {
     let mut lines: Vec<String> = history
         .lines()

@@ -1,5 +1,6 @@
-//! Checks that no folder is part of a circle of imports. Only files in the same folder may import
-//! each other in a circle. So a reader can understand a folder without the code that uses it.
+//! Checks that there are no circular imports between folders. Circular imports are allowed only
+//! between files in the same folder. So a reader can understand a folder without reading the code
+//! that uses it.
 
 #![expect(clippy::disallowed_methods, reason = "tests use files directly")]
 
@@ -12,11 +13,13 @@ use camino::{Utf8Path, Utf8PathBuf};
 use syn::visit::{self, Visit};
 use syn::{Attribute, Ident, Item, ItemMod, ItemUse, UseTree};
 
-/// Maps each module to the sibling modules that it imports. Each imported module has a description
-/// that names a file with the import. A module is written as a path, such as `host/real`.
+/// Maps each module to the sibling modules that it imports. For each import, the map has a
+/// description that names a file in which the import occurs. Modules are written as paths, such as
+/// `host/real`.
 type Imports = BTreeMap<Utf8PathBuf, BTreeMap<Utf8PathBuf, String>>;
 
-/// What a file declares and uses. Leaves out the code of tests, and the arguments of macros.
+/// The modules that a source file declares, and the paths that it uses. Test code and the arguments
+/// of macros are ignored.
 #[derive(Default)]
 struct Code {
     /// The module that is being read.
@@ -94,9 +97,9 @@ fn follow(path: Utf8PathBuf, name: &Ident) -> Utf8PathBuf {
     }
 }
 
-/// The two sibling modules that contain the modules `user` and `target`. For `a/x` and `b/y`, the
-/// siblings are `a` and `b`. Returns `None` if one path contains the other, because the file `a.rs`
-/// counts as part of the folder `a`.
+/// Returns the two sibling modules that contain the modules `user` and `target`. For `a/x` and
+/// `b/y`, the siblings are `a` and `b`. Returns `None` if one module is inside the other, because
+/// the file `a.rs` counts as part of the folder `a`.
 fn neighbours<'a>(user: &'a Utf8Path, target: &'a Utf8Path) -> Option<(&'a Utf8Path, &'a Utf8Path)> {
     let folder = user.ancestors().find(|folder| target.starts_with(folder))?;
     let inside = |path: &'a Utf8Path| path.ancestors().find(|part| part.parent() == Some(folder));
@@ -143,8 +146,8 @@ fn circle_through(module: &Utf8Path, imports: &Imports) -> Option<Vec<String>> {
     None
 }
 
-/// A circle of imports that contains a folder, with one line for each import. Empty if there is
-/// none.
+/// Finds circular imports that involve a folder. Returns one line for each import in the circle, or
+/// no lines if there is no circle.
 fn circle(source: &Utf8Path) -> Result<Vec<String>> {
     let imports = imports(source)?;
     let mut folders = imports.keys().filter(|module| source.join(module).is_dir());
@@ -160,7 +163,8 @@ fn no_folder_is_part_of_a_circle_of_imports() {
     }
 }
 
-/// A circle of imports in a crate with these files. Empty if there is none.
+/// Finds circular imports in a crate that consists of `files`. The result is empty if there are
+/// none.
 fn circle_of(files: &[(&str, &str)]) -> Result<Vec<String>> {
     let folder = tempfile::tempdir()?;
     let source = Utf8Path::from_path(folder.path()).context("the temporary folder's name is not UTF-8")?;

@@ -240,8 +240,8 @@ fn write_store(folder: &Path, acknowledge: &mut dyn FnMut(&str)) {
     }
 }
 
-/// Writes commits, and opens the store again before each of them. sled writes the most when it
-/// starts after changes.
+/// Writes commits to the store, and reopens the store before each commit. The reason is that sled
+/// writes the most data when it opens a store that has changed.
 fn write_restarted_store(folder: &Path, acknowledge: &mut dyn FnMut(&str)) {
     wait_to_be_followed().unwrap();
     for number in 1..=4 {
@@ -268,8 +268,8 @@ fn write_unsynced_store(folder: &Path, acknowledge: &mut dyn FnMut(&str)) {
     }
 }
 
-/// Checks that the store has every acknowledged commit, has no partial one, and accepts the next
-/// one.
+/// Checks that the store contains every acknowledged commit and no partial commit, and that it
+/// accepts a new commit.
 fn store_is_whole(state: &State) -> Result<(), String> {
     let folder = state.restored().unwrap();
     let acknowledged = state.acknowledged.iter().filter(|said| *said == "committed").count();
@@ -314,7 +314,7 @@ fn no_commit_is_lost_if_the_power_fails_while_the_store_is_being_opened() {
 
 // Invariant: CRASH-6
 #[test]
-fn power_cut_test_detects_a_store_that_does_not_sync() {
+fn power_cut_test_detects_a_store_that_does_not_sync_its_writes_to_disk() {
     let recording = recorded("flush-only");
     let last = recording.state(recording.calls.len(), Mixture::Nothing);
     assert_eq!(last.acknowledged.len(), 1 + usize::try_from(COMMITS).unwrap());
@@ -382,8 +382,8 @@ fn furnish(root: &Path) {
     }
 }
 
-/// The root folder of the simulated node. It is next to `folder`, which contains the node's backups
-/// and whose changes the test records.
+/// Returns the root folder of the simulated node, which is next to `folder`. `folder` contains the
+/// node's backups, and the test records the changes in it.
 fn node_of(folder: &Path) -> Utf8PathBuf {
     utf8(folder).with_file_name("node")
 }

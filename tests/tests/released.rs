@@ -30,7 +30,8 @@ fn released(program: &str) -> Result<&'static Utf8Path> {
     Ok(Box::leak(Utf8PathBuf::from(folder).join(program).into_boxed_path()))
 }
 
-/// Starts the usual upgrade. The cluster has one control plane, so its API has an outage.
+/// Starts the tests' default upgrade. The cluster has only one control plane, so the upgrade
+/// interrupts its API.
 async fn apply(fleet: &Fleet) -> Result<()> {
     let policy =
         Policy { drain_timeout_seconds: 60, accepted: vec!["api-outage".to_owned()], ..Policy::default() };
@@ -62,7 +63,7 @@ async fn agents_of_the_last_release_work_with_the_current_coordinator() -> Resul
 
 #[tokio::test]
 #[ignore = "it needs the programs of the last release: run tests/released/run"]
-async fn coordinator_continues_an_upgrade_that_its_last_release_has_started() -> Result<()> {
+async fn new_coordinator_continues_an_upgrade_that_a_coordinator_of_the_last_release_started() -> Result<()> {
     let terms = Terms { coordinator: Some(released("liftlock")?), ..Terms::default() };
     let mut fleet = Fleet::start_on(&Shape::new(1, 2), terms).await?;
     let node = fleet.cluster.machine("w1")?.tree.clone();
@@ -85,8 +86,8 @@ async fn liftlock_says_how_to_upgrade_agents_of_the_last_release_by_hand() -> Re
     Ok(())
 }
 
-/// The released command line must print the same fields with the current coordinator as with the
-/// released one, because users' programs read these fields.
+/// The `liftlock` program of the last release must print the same JSON fields with the current
+/// coordinator as with the released coordinator. Users' programs read these fields.
 #[tokio::test]
 #[ignore = "it needs the programs of the last release: run tests/released/run"]
 async fn old_command_line_prints_the_same_json_fields_with_a_new_coordinator() -> Result<()> {
@@ -105,7 +106,8 @@ async fn old_command_line_prints_the_same_json_fields_with_a_new_coordinator() -
     Ok(())
 }
 
-/// Upgrades the cluster with the released command line. Returns the fields that each verb prints.
+/// Upgrades the cluster with the `liftlock` program of the last release. Returns the JSON fields
+/// that each subcommand prints.
 async fn printed(
     fleet: &Fleet,
     version: KubernetesVersion,
@@ -133,7 +135,7 @@ async fn printed(
     Ok(printed)
 }
 
-/// Adds the path of every field with a value: `.nodes[].name`.
+/// Adds the JSON path of every non-null field to `found`, such as `.nodes[].name`.
 fn collect_fields(value: &Value, path: &str, found: &mut BTreeSet<String>) {
     match value {
         Value::Null => {}

@@ -1,6 +1,6 @@
-//! Simulated rollouts with a fault at every point. While one machine replaces another, an agent or
-//! its machine crashes after any record of its journal. While workers are upgraded in parallel, the
-//! coordinator crashes before or after any of its commits.
+//! Simulated rollouts that are repeated with a crash at each possible point. During the replacement
+//! of a node, an agent or its machine crashes after each journal record in turn. During a parallel
+//! upgrade of workers, the coordinator crashes before or after each commit in turn.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 

@@ -1,5 +1,5 @@
-//! Runs some of the rollouts that `cargo simulate` runs in large numbers, and checks that the
-//! simulation finds faults in the code.
+//! Runs a small sample of the simulated rollouts that `cargo simulate` runs. Also checks that the
+//! simulation detects deliberate bugs.
 
 use liftlock_tests::simulation::run::run;
 use liftlock_tests::simulation::sabotage::Sabotage;

@@ -70,7 +70,8 @@ async fn shape_of_rpms() -> RealShape {
     started(Shape::new(1, 0), [(30, 4), (30, 6), (31, 2)]).await
 }
 
-/// Starts a cluster. The first release runs, and the others are available.
+/// Starts a cluster that runs the first of `releases`. Its package repository offers the other
+/// releases.
 async fn started<const N: usize>(shape: Shape, releases: [(u16, u16); N]) -> RealShape {
     let releases = releases.map(|(minor, patch)| KubernetesVersion::new(1, minor, patch));
     let shape = Shape { version: releases[0], offered: releases[1..].to_vec(), ..shape };
@@ -634,8 +635,8 @@ async fn client(config: Kubeconfig) -> kube::Client {
     kube::Client::try_from(config).unwrap()
 }
 
-/// Sends the request that curl sent for the transcript, and compares the answer's code and main
-/// fields.
+/// Repeats the curl request that is recorded in a transcript. Compares the status code and the main
+/// fields of the answer with the recorded answer.
 async fn same_answer(client: &kube::Client, transcript: &str) {
     let recorded = Transcript::read(transcript).unwrap();
     let after = |option: &str| {
@@ -682,7 +683,7 @@ async fn same_answer(client: &kube::Client, transcript: &str) {
 }
 
 #[tokio::test]
-async fn fake_api_server_is_upgraded_even_while_etcd_cannot_start() {
+async fn fake_kubelet_starts_the_new_api_server_even_while_etcd_cannot_start() {
     let RealShape { _folder, cluster } = started(Shape::new(1, 0), [(30, 4), (31, 2)]).await;
     let (limit, address) = (Duration::from_secs(30), cluster.machine("cp1").unwrap().facts.address);
     let runs = |cluster: &Cluster, name: &str, tag: &str| {

@@ -60,10 +60,10 @@ pub struct RestoredMember<'a> {
     /// The value of `--initial-cluster-token`. It must be new, so that no member of the old etcd
     /// cluster joins the restored cluster.
     pub token: &'a str,
-    /// Whether the restored etcd continues with much higher revisions than the snapshot has, and
-    /// marks all earlier revisions as compacted. Then clients that watch Kubernetes objects list
-    /// them again. Otherwise etcd would reuse revisions that clients have already seen, and the
-    /// clients would miss changes. All members must have the same value.
+    /// If true, the restored etcd continues with much higher revisions than the snapshot has, and
+    /// marks all earlier revisions as compacted. This forces clients that watch Kubernetes objects
+    /// to list them again. Otherwise etcd would reuse revisions that clients have already seen, and
+    /// the clients would miss changes. This setting must be the same for all members.
     pub skip_revisions: bool,
 }
 

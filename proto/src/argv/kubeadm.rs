@@ -41,9 +41,10 @@ pub const PHASES: u16 = 32;
 /// installs, even with `--force`.
 const NEWER_COREDNS: [&str; 2] = ["CoreDNSUnsupportedPlugins", "CoreDNSMigration"];
 
-/// Returns to an earlier version with the kubeadm of that version. kubeadm cannot downgrade
-/// `CoreDNS`. If this kubeadm has phases, the command skips `CoreDNS`: `kubeadm upgrade apply
-/// v1.35.3 --force --yes --ignore-preflight-errors=… --skip-phases=addon/coredns`.
+/// The command that rolls back to an earlier version. It must run with the kubeadm of that version.
+/// kubeadm cannot downgrade `CoreDNS`, so the command skips `CoreDNS` if this kubeadm version can
+/// skip phases: `kubeadm upgrade apply v1.35.3 --force --yes --ignore-preflight-errors=…
+/// --skip-phases=addon/coredns`.
 pub fn kubeadm_upgrade_apply_back(version: KubernetesVersion, ignored: &[String]) -> Argv {
     if version.minor < PHASES {
         return kubeadm_upgrade_apply_force(version, ignored);
@@ -53,10 +54,10 @@ pub fn kubeadm_upgrade_apply_back(version: KubernetesVersion, ignored: &[String]
     argv
 }
 
-/// The command that Liftlock uses after a restore of etcd. It updates kubeadm-config,
+/// The kubeadm command that Liftlock uses after a restore of etcd. It updates kubeadm-config,
 /// kubelet-config and kube-proxy to the version that the nodes run. From 1.32 on, the command
-/// changes neither files on this node nor `CoreDNS`, so it keeps the operator's settings there.
-/// Ignores errors of the preflight checks in `ignored`.
+/// leaves the node's files and `CoreDNS` unchanged, so the operator's settings in them are kept. It
+/// ignores errors of the preflight checks in `ignored`.
 pub fn kubeadm_upgrade_objects(version: KubernetesVersion, ignored: &[String]) -> Argv {
     let mut argv = kubeadm_upgrade_apply_force(version, ignored);
     if version.minor >= PHASES {
@@ -119,8 +120,8 @@ pub fn preflight_check_name(text: &str) -> bool {
 /// The name that stands for all preflight checks in `--ignore-preflight-errors`.
 const ALL: &str = "all";
 
-/// Whether kubeadm ignores the errors of this preflight check if `--ignore-preflight-errors` has
-/// these names. kubeadm does not distinguish upper and lower case in them
+/// Returns whether kubeadm ignores errors of the preflight check `check` when
+/// `--ignore-preflight-errors` lists `names`. kubeadm compares the names case-insensitively
 /// (`ValidateIgnorePreflightErrors`).
 pub fn ignores(names: &[String], check: &str) -> bool {
     names.iter().any(|name| name.eq_ignore_ascii_case(check) || name.eq_ignore_ascii_case(ALL))
@@ -158,10 +159,10 @@ pub fn with_patches(mut kubeadm: Argv, folder: Option<&str>) -> Argv {
     kubeadm
 }
 
-/// Makes `kubeadm upgrade` skip some of kubeadm's own add-ons. From 1.32 on, kubeadm would
-/// otherwise install add-ons that the cluster does not use (kubernetes/kubeadm issue 3137). Earlier
-/// versions need no option: they skip an add-on if its `ConfigMap` is missing. A command that runs
-/// a single phase is returned unchanged, because it applies no add-ons and does not accept
+/// Makes `kubeadm upgrade` skip the given add-ons. From 1.32 on, kubeadm would otherwise install
+/// add-ons that the cluster does not use (kubernetes/kubeadm issue 3137). Earlier versions need no
+/// option: they skip an add-on if its `ConfigMap` is missing. If the command runs only a single
+/// phase, it is returned unchanged. Such a command applies no add-ons and does not accept
 /// `--skip-phases`.
 pub fn without_addons(mut kubeadm: Argv, version: KubernetesVersion, addons: &[&str]) -> Argv {
     if version.minor >= PHASES && !kubeadm.iter().any(|word| word == "phase") {
@@ -175,8 +176,9 @@ pub fn kubeadm_version() -> Argv {
     argv(&["kubeadm", "version", "--output=short"])
 }
 
-/// The newest version of the configuration API that this kubeadm version reads without a warning
-/// (<https://kubernetes.io/docs/reference/config-api/>): v1beta3 came with 1.22, v1beta4 with 1.31.
+/// Returns the newest version of kubeadm's configuration API that kubeadm `version` reads without a
+/// warning. Kubernetes 1.22 added v1beta3, and 1.31 added v1beta4
+/// (<https://kubernetes.io/docs/reference/config-api/>).
 pub fn kubeadm_api_version(version: KubernetesVersion) -> &'static str {
     match version.minor {
         ..=21 => "kubeadm.k8s.io/v1beta2",

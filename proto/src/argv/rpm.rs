@@ -21,8 +21,8 @@ pub trait RpmCommands: PackageCommands {
     /// Installs package files without any repository. If `again` is true, the command reinstalls
     /// packages that are already installed.
     fn files(&self, files: &[String], again: bool) -> Argv;
-    /// Makes a command respect the operator's list of excluded packages. The commands for the
-    /// packages of Kubernetes ignore this list.
+    /// Makes a command respect the operator's list of excluded packages. The commands that install
+    /// the Kubernetes packages ignore this list.
     fn with_excludes(&self, argv: Argv) -> Argv {
         argv
     }
@@ -51,8 +51,8 @@ pub fn rpm_erase(packages: &[String]) -> Argv {
     [argv(&["rpm", "--erase", "--nodeps", "--noscripts", "--notriggers"]), packages.to_vec()].concat()
 }
 
-/// `rpm --install` of a file into a folder with a database of its own. This unpacks the package
-/// without running its scripts.
+/// `rpm --install` of a package file into `folder`, with a separate rpm database. The command
+/// unpacks the package without running its scripts.
 pub fn rpm_extract(file: &str, folder: &str) -> Argv {
     argv(&[
         "rpm",

@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn silent_clients_are_disconnected_so_that_others_get_metrics() {
+    async fn clients_that_send_nothing_are_disconnected_so_that_other_clients_can_get_metrics() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(serve_on(listener, || async { "x 1\n".to_owned() }));

@@ -31,7 +31,7 @@ const LIMIT: Duration = Duration::from_mins(1);
 /// The number of times that a test may press Tab to reach an element.
 const TABS: usize = 100;
 
-/// The options with which Chromium contacts no server except that of the page.
+/// The options that stop Chromium from contacting any server except the one that serves the page.
 const QUIET: [&str; 7] = [
     "--headless",
     "--disable-gpu",

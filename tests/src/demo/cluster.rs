@@ -1,5 +1,5 @@
-//! The functions that the demo needs with and without `--hold`: one starts an app on the cluster,
-//! and one ends the fleet.
+//! Helper functions that the demo uses both with and without `--hold`. They start an app on the
+//! cluster, and stop the coordinator, the agents and the cluster.
 
 use std::path::Path;
 use std::time::Duration;

@@ -23,8 +23,8 @@ struct Options {
     releases: Releases,
 }
 
-/// Runs the program `liftlock-playground`. If it is called by another name, it is a program of a
-/// simulated node, such as kubeadm.
+/// Runs the program `liftlock-playground`. If the binary is called by another name, such as
+/// `kubeadm`, it acts as that program on a simulated node.
 pub fn main() -> ExitCode {
     let called = std::env::args_os().next().unwrap_or_default();
     if Path::new(&called).file_name().is_none_or(|name| name != PLAYGROUND) {

@@ -56,7 +56,7 @@ impl Narrator {
         self.line(&format!("{}{}", " ".repeat(INDENT), self.paint("1;31", text)));
     }
 
-    /// Prints how Liftlock recovers.
+    /// Prints a message about Liftlock's recovery from a fault.
     pub(super) fn relief(&self, text: &str) {
         self.line(&format!("{}{}", " ".repeat(INDENT), self.paint("32", text)));
     }
@@ -80,7 +80,7 @@ impl Narrator {
         self.column.set(start + step.len());
     }
 
-    /// Ends the line of a node with these words.
+    /// Prints `words` at the end of the line that shows a node's progress.
     pub(super) fn node_done(&self, words: &str) {
         if self.column.replace(0) > 0 {
             self.write(&format!("  {}\n", self.paint("32", words)));

@@ -31,8 +31,8 @@ const RESTART: Duration = Duration::from_secs(1);
 /// The node on which the user of the demo can cause a failure.
 const FAILS: &str = "w1";
 
-/// A loopback address that no stand-in node uses. So if a port is in use at this address, another
-/// program must be listening on that port at all addresses.
+/// A loopback address that no stand-in node uses. If a port is in use at this address, another
+/// program must be listening on that port at the wildcard address.
 const SPARE: Ipv4Addr = Ipv4Addr::new(127, 64, 0, 1);
 
 /// The Kubernetes releases of the cluster.
@@ -109,8 +109,8 @@ async fn start(releases: Releases, tempo: Tempo) -> Result<Fleet> {
     Ok(fleet)
 }
 
-/// Fails if another program, such as a real API server, listens on this port at all addresses of
-/// the machine.
+/// Fails if another program, such as a real API server, already listens on `port` at the wildcard
+/// address.
 fn must_be_free(port: u16) -> Result<()> {
     let bound = TcpListener::bind((SPARE, port));
     ensure!(
@@ -121,8 +121,8 @@ fn must_be_free(port: u16) -> Result<()> {
     Ok(())
 }
 
-/// The line that the user copies into a shell. It makes the shell find `liftlock`. It also makes
-/// `liftlock` connect to the demo's coordinator, even if the user has configured another
+/// The line that the user copies into a shell. The line lets the shell find `liftlock`. It also
+/// makes `liftlock` connect to the demo's coordinator, even if the user has configured another
 /// coordinator.
 fn environment(programs: &str, identity: &str, coordinator: &str) -> String {
     format!(
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn demo_refuses_unknown_minors_and_targets_that_are_not_newer() {
+    fn demo_refuses_an_unknown_minor_version_and_a_target_that_is_not_newer_than_the_cluster() {
         releases("v1.33.4", "v1.33.5").check().unwrap();
         for (from, to, named) in [
             ("v1.31.2", "v1.31.2", "--to"),

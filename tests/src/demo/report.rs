@@ -21,14 +21,14 @@ pub(super) struct Report {
     pub(super) left_behind: Vec<String>,
 }
 
-/// How long the upgrade of a node took, in seconds.
+/// The durations that the demo measured for the upgrade of one node, in seconds.
 #[derive(Debug, Serialize)]
 pub(super) struct NodeReport {
     pub(super) name: String,
     pub(super) role: &'static str,
     /// The time from the arrival of the lease to the end of its last step.
     pub(super) lease_s: f64,
-    /// How long kubeadm, the package manager and systemctl ran.
+    /// The time for which kubeadm, the package manager and systemctl ran, in seconds.
     pub(super) child_s: f64,
     /// The time of the lease that was not spent in child processes, in waits for Kubernetes, or on
     /// the snapshot of etcd.

@@ -112,7 +112,8 @@ pub(super) async fn tell(narrator: &Narrator, tempo: Tempo) -> Result<Report> {
 /// What the demo has printed so far.
 #[derive(Default)]
 struct Told {
-    /// The number of nodes for which a line was printed. They are upgraded one after the other.
+    /// The number of nodes whose progress line was printed. The demo upgrades the nodes one after
+    /// the other.
     nodes: usize,
     /// How many steps the last printed line shows.
     steps: usize,

@@ -10,7 +10,8 @@ use camino::{Utf8Path, Utf8PathBuf};
 /// The environment variable with a folder of existing programs, such as those of a release.
 const FOLDER_VARIABLE: &str = "LIFTLOCK_BIN_DIR";
 
-/// The program of the package liftlock-playground. It contains the programs of the stand-in nodes.
+/// The name of the program in the package liftlock-playground. This binary also contains the fake
+/// programs of the stand-in nodes.
 pub const PLAYGROUND: &str = "liftlock-playground";
 
 const PACKAGE_VARIABLES: [&str; 2] = ["CARGO_PKG_", "CARGO_MANIFEST_"];
@@ -27,10 +28,10 @@ pub struct Binaries {
 }
 
 impl Binaries {
-    /// Finds the programs in the folder of the running program, or in the folder that
-    /// `LIFTLOCK_BIN_DIR` names. Without this variable, it first runs `cargo build`, because `cargo
-    /// test` builds only the programs of the tested package. The installed playground uses the
-    /// installed programs and builds nothing.
+    /// Finds the programs under test. If `LIFTLOCK_BIN_DIR` is set, they are in the folder that it
+    /// names. Otherwise they are in the folder of the running program, and under cargo the function
+    /// first runs `cargo build`, because `cargo test` builds only the tested package's programs. An
+    /// installed playground uses the installed programs and builds nothing.
     pub fn find() -> Result<&'static Self> {
         static FOUND: OnceLock<Result<Binaries, String>> = OnceLock::new();
         let found = FOUND.get_or_init(|| Self::build_and_find().map_err(|error| format!("{error:#}")));

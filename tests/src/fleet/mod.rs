@@ -96,10 +96,11 @@ pub struct Terms {
     pub on_node: Option<&'static str>,
     /// The agents serve metrics.
     pub metrics: bool,
-    /// The program of the coordinator, such as that of an earlier release. `None`: the current
-    /// version.
+    /// The executable that the coordinator runs, for example from an earlier release. `None`
+    /// selects the current version.
     pub coordinator: Option<&'static Utf8Path>,
-    /// The program of the agents, such as that of an earlier release. `None`: the current version.
+    /// The executable that the agents run, for example from an earlier release. `None` selects the
+    /// current version.
     pub agent: Option<&'static Utf8Path>,
 }
 
@@ -349,9 +350,9 @@ impl Fleet {
         Ok(())
     }
 
-    /// The arguments with which `liftlock-agent` imports the data that it saved before the node's
-    /// system was replaced. The arguments name the node, the stand-in node's folders, and the
-    /// folder [`STORE`], which contains the saved data.
+    /// The arguments that make `liftlock-agent` import its saved data after the node's system was
+    /// replaced. They name the node, the stand-in node's folders, and the folder [`STORE`], which
+    /// contains the saved data.
     fn import_command(&self, node: &str) -> Result<Vec<String>> {
         let tree = &self.cluster.machine(node)?.tree;
         Ok(vec![

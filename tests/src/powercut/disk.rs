@@ -21,14 +21,15 @@ use crate::simulation::dice::Dice;
 pub enum Call {
     /// Creates a file.
     Create {
-        /// The number of the file. A rename does not change it.
+        /// The number that identifies the file in the recording. A rename does not change this
+        /// number.
         file: u64,
         /// The path of the file.
         path: PathBuf,
     },
     /// Writes bytes.
     Write {
-        /// The number of the file.
+        /// The number that identifies the file in the recording.
         file: u64,
         /// The position of the first byte in the file.
         offset: u64,
@@ -37,7 +38,7 @@ pub enum Call {
     },
     /// Truncates a file, or extends it with zeros.
     Truncate {
-        /// The number of the file.
+        /// The number that identifies the file in the recording.
         file: u64,
         /// The new length in bytes.
         length: u64,
@@ -57,7 +58,7 @@ pub enum Call {
     Remove(PathBuf),
     /// Syncs a folder.
     SyncFolder(PathBuf),
-    /// The program reports that something is stored.
+    /// The traced program reports that it has stored something durably.
     Acknowledge(String),
 }
 
@@ -79,7 +80,7 @@ pub struct State {
     pub calls: usize,
     /// The part of the unsynced data that has survived.
     pub mixture: Mixture,
-    /// What the program had reported as stored.
+    /// The data that the traced program had reported as durably stored before the power cut.
     pub acknowledged: Vec<String>,
     entries: Entries,
 }
@@ -101,8 +102,9 @@ pub enum Mixture {
     NamesOnly,
     /// Unsynced file contents survive, but unsynced changes of file names do not.
     BytesOnly,
-    /// Random blocks of the unsynced file contents survive. A random number of the unsynced changes
-    /// of file names survives too, oldest first. The value is the seed of these random choices.
+    /// A random part of the unsynced data survives: random blocks of the file contents, and a
+    /// random number of the oldest changes of file names. The value is the seed for these random
+    /// choices.
     Some(u64),
 }
 
@@ -115,10 +117,10 @@ impl Mixture {
 const BLOCK: usize = 512;
 
 impl Recording {
-    /// Returns the different states that a power cut can leave. The cut can come before or after
-    /// any system call. For each such point, the function tries every fixed [`Mixture`], and
-    /// `mixtures` random mixtures. If there are more than `limit` states, it returns an evenly
-    /// spread sample.
+    /// Returns the distinct states that a power cut can leave. The cut can come before or after any
+    /// system call. At each of these points, the function tries every non-random [`Mixture`] and
+    /// some random ones; `mixtures` is the number of random ones. If there are more than `limit`
+    /// states, the function returns an evenly spread sample.
     pub fn states(&self, mixtures: u64, limit: usize) -> Vec<State> {
         let mut states: Vec<State> = Vec::new();
         let mut seen = BTreeSet::new();
@@ -141,7 +143,7 @@ impl Recording {
         shares.filter_map(|share| dice.one(states.get(share)?).cloned()).collect()
     }
 
-    /// The disk after a power cut that follows this number of system calls.
+    /// Returns the state of the disk if the power fails after the first `calls` system calls.
     pub fn state(&self, calls: usize, mixture: Mixture) -> State {
         let made = self.calls.get(..calls).unwrap_or(&self.calls);
         let mut dice = Dice::new(match mixture {
@@ -263,9 +265,9 @@ fn entries(made: &[Call], mixture: Mixture, contents: &BTreeMap<u64, Vec<u8>>, d
     names.into_iter().map(|(path, file)| (path, file.map(content))).collect()
 }
 
-/// Changes `names` like a system call that adds, renames or removes a file or folder. `names`
-/// contains the number of each file, and `None` for each folder. Nothing is added in a folder that
-/// is missing.
+/// Applies a system call to `names`, if the call adds, renames or removes a file or folder. `names`
+/// maps the path of each file to the file's number, and the path of each folder to `None`. A call
+/// that adds something to a missing folder has no effect.
 fn apply(names: &mut BTreeMap<PathBuf, Option<u64>>, call: &Call) {
     let add = |names: &mut BTreeMap<PathBuf, Option<u64>>, path: PathBuf, file: Option<u64>| {
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
@@ -294,7 +296,8 @@ fn apply(names: &mut BTreeMap<PathBuf, Option<u64>>, call: &Call) {
 }
 
 impl Call {
-    /// The path that this system call adds or removes. `None` if it adds and removes no path.
+    /// The path that this system call adds or removes. `None` if the call neither adds nor removes
+    /// a path.
     fn name(&self) -> Option<&Path> {
         match self {
             Self::Create { path, .. }

@@ -112,7 +112,8 @@ enum Entered {
     Sync {
         descriptor: u64,
     },
-    /// Creates, renames or removes a file or folder. The value is recorded if the call succeeds.
+    /// A system call that creates, renames or removes a file or folder. The `Call` is recorded if
+    /// the system call succeeds.
     Names(Call),
 }
 
@@ -272,7 +273,8 @@ fn descriptor_link(thread: Pid, descriptor: u64) -> PathBuf {
 
 struct OpenFile {
     link: PathBuf,
-    /// The number of the file. `None` for the file [`acknowledgements`].
+    /// The number that identifies the file in the recording. `None` for the file
+    /// [`acknowledgements`].
     file: Option<u64>,
 }
 
@@ -293,8 +295,8 @@ fn path_at(thread: Pid, folder: u64, path: u64) -> Result<PathBuf> {
     Ok(past_links(&folder?.join(path)))
 }
 
-/// Resolves the symbolic links in the folders of a path, but not in its last name. Folders may be
-/// missing, because another thread may create them before the call is made.
+/// Resolves the symbolic links in a path, except in its last component. Folders of the path may be
+/// missing, because another thread may still create them before the system call runs.
 fn past_links(path: &Path) -> PathBuf {
     let there = path.ancestors().skip(1).find_map(|above| Some((above, above.canonicalize().ok()?)));
     match there.and_then(|(above, folder)| Some(folder.join(path.strip_prefix(above).ok()?))) {

@@ -13,7 +13,7 @@ impl Dice {
         Self(seed)
     }
 
-    /// Creates a separate sequence of random numbers for `seed`. `from` selects the sequence.
+    /// Creates one of several independent random sequences for `seed`. `from` selects the sequence.
     /// Taking numbers from one sequence does not affect the other sequences.
     #[must_use]
     pub fn apart(seed: u64, from: u64) -> Self {

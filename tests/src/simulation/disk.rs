@@ -27,9 +27,9 @@ pub(super) struct SimulatedDisk {
     node: String,
     laws: Laws,
     sabotage: Option<Sabotage>,
-    /// The node's machine, if the rollout replaces its whole system. The fencing token is then also
-    /// written to a file on this machine. The agent saves this file for the new system. It also
-    /// treats a missing file as the sign that the system was replaced.
+    /// The node's machine; set only if the rollout replaces the machine's whole system. The fencing
+    /// token is then also written to a file on this machine. The agent saves that file for the new
+    /// system. If the file is missing, the agent concludes that the system was replaced.
     machine: Option<Twin>,
     state: Arc<Mutex<State>>,
 }
@@ -37,10 +37,12 @@ pub(super) struct SimulatedDisk {
 #[derive(Default)]
 struct State {
     files: BTreeMap<Utf8PathBuf, Vec<u8>>,
-    /// How much of each file is durable. The rest is only in the page cache.
+    /// The number of bytes of each file that are durable. The remaining bytes are only in the page
+    /// cache.
     durable: BTreeMap<Utf8PathBuf, usize>,
     full: bool,
-    /// The agent has ended during an append. Later writes of the old process have no effect.
+    /// True if the agent has ended while it appended to a journal. Later writes of the old process
+    /// have no effect.
     dead: bool,
 }
 

@@ -36,27 +36,27 @@ pub(super) struct State {
     pub(super) raised: bool,
     /// The highest fencing token under which each node was changed.
     acted: BTreeMap<String, u64>,
-    /// The newest rollout, according to the store.
+    /// The state of the newest rollout, as the coordinator's store has recorded it.
     pub(super) ledger: Ledger,
     wanted: Option<Wanted>,
     /// How often each kind of fault has occurred.
     pub(super) struck: BTreeMap<&'static str, u64>,
     /// The faults that occur when an agent changes its node, appends to its journal or waits.
     pub(super) misfortunes: Vec<Misfortune>,
-    /// Agents and machines that the simulation must stop next, because of a fault.
+    /// The agents and machines that a fault has hit, and that the simulation must stop next.
     pub(super) ended: Vec<(String, End, Duration)>,
 }
 
 #[derive(Default)]
 struct NodeLaws {
     journal: Option<JournalSeen>,
-    /// When each lease of the agent expires, as far as the agent knows.
+    /// The time at which each lease of the agent expires, as far as the agent knows.
     held_until: BTreeMap<u64, Duration>,
     /// The last plan for which the node was backed up. If the node gets another lease in the same
     /// plan, the agent reuses that backup. The agent may then repair the node before it checks the
     /// backup.
     backed_up: Option<String>,
-    /// Whether the data of the replaced system is being imported.
+    /// True while the node imports the data that was saved before its system was replaced.
     imports: bool,
     changes: u64,
     child_changes: u64,
@@ -69,25 +69,26 @@ struct JournalSeen {
     token: u64,
     plan: String,
     steps: Vec<Step>,
-    /// The step whose run or undo has started and not ended.
+    /// The step that the agent is running or undoing now.
     open: Option<usize>,
     ended: bool,
 }
 
 /// The start of the path of every backup.
 const BACKUPS: &str = "/etc/kubernetes/tmp/liftlock-";
-/// The start of the path of every export: the files that an agent saves before the node's system is
-/// replaced. If a lease starts again, the agent removes its export and makes a new one.
+/// The prefix of the path of every export. An export is the set of files that an agent saves before
+/// the node's system is replaced. If a lease starts again, the agent removes its export and makes a
+/// new one.
 const EXPORTS: &str = "/mnt/persistent/liftlock/";
 
-/// The simulated cluster's description of the change that replaces a node's whole system.
+/// The text with which the simulated cluster describes the replacement of a node's whole system.
 const REPLACES_SYSTEM: &str = "child: replace the system";
 /// The time from the replacement of a node's system until the new system runs.
 const STARTS_ANEW: Duration = Duration::from_secs(20);
 
 impl Laws {
-    /// Creates the checks for a simulated run of this schedule, which starts at the time `began`.
-    /// With `tells`, the checks keep a log of the run.
+    /// Creates the invariant checks for one simulated run of `schedule`. The run starts at the time
+    /// `began`. If `tells` is true, the checks keep a log of the run.
     pub(super) fn new(schedule: &Schedule, tells: bool, began: Duration) -> Self {
         let laws = Self::default();
         let mut state = laws.lock();
@@ -138,7 +139,8 @@ impl Laws {
         state.tell(|| format!("{node} reads the grant of lease {token}"));
     }
 
-    /// Records that an agent has read the renewal of its lease, which it requested at `sent`.
+    /// Records that an agent has received the renewal of its lease. `sent` is the time at which the
+    /// agent requested the renewal.
     pub(super) fn renewed(&self, node: &str, token: u64, sent: Duration, ttl: Duration) {
         let mut state = self.lock();
         // The answer may arrive after the agent has reported the end of its lease. Then it must not
@@ -204,8 +206,8 @@ impl Laws {
         self.lock().node(node).imports = imports;
     }
 
-    /// Records that the coordinator's store was restored from a copy, with this state of the newest
-    /// rollout.
+    /// Records that the coordinator's store was restored from a copy. `nodes` and `written`
+    /// describe the newest rollout in that copy.
     pub(super) fn put_back(&self, nodes: Vec<String>, written: Written) {
         let mut state = self.lock();
         let now = state.now;
@@ -284,8 +286,8 @@ impl Laws {
         arrives
     }
 
-    /// Counts how often a node's agent waits. A fault may end the agent or its machine during this
-    /// wait.
+    /// Counts one wait of a node's agent. A planned fault may end the agent or its machine during
+    /// this wait.
     pub(super) fn awaits(&self, node: &str) {
         let mut state = self.lock();
         let awaits = &mut state.node(node).awaits;
@@ -332,8 +334,8 @@ impl State {
         self.tell(|| format!("fault: {misfortune:?}"));
     }
 
-    /// Triggers a planned fault that ends a node's agent or machine, if such a fault is due. `now`
-    /// decides whether a fault is due. The fault is removed from the planned faults. Returns
+    /// Triggers a planned fault that ends a node's agent or machine, if such a fault is due. The
+    /// callback `now` decides whether a fault is due. Each fault is triggered only once. Returns
     /// whether a fault was triggered.
     fn end_at(&mut self, node: &str, mut now: impl FnMut(&Moment) -> bool) -> bool {
         let position = self
@@ -349,8 +351,8 @@ impl State {
         true
     }
 
-    /// Counts a change of a node, and returns the fault that occurs before it. `child` is true if a
-    /// child process makes the change.
+    /// Counts a change on a node. Returns the fault that is planned to occur before this change, if
+    /// there is one. `child` is true if a child process of the agent makes the change.
     fn fault(&mut self, node: &str, child: bool) -> Option<Fault> {
         let laws = self.node(node);
         laws.changes += 1;
@@ -476,8 +478,9 @@ fn membership_is_broken(members: &[String], runs: impl Fn(&str) -> bool) -> Opti
     (running <= members.len() / 2).then(|| format!("only {running} of etcd's members {members:?} run"))
 }
 
-/// Whether a change removes a complete backup or export, and not only a part of it. `start` is
-/// [`BACKUPS`] or [`EXPORTS`].
+/// Returns whether `change` removes the whole folder of a backup or an export, and not only
+/// something inside that folder. `start` is the prefix of the folder's path: [`BACKUPS`] or
+/// [`EXPORTS`].
 fn removes(change: &str, start: &str) -> bool {
     let path = change.strip_prefix("remove all of ");
     path.and_then(|path| path.strip_prefix(start)).is_some_and(|name| !name.contains('/'))

@@ -1,6 +1,6 @@
-//! Checks the leases in the store after every commit: how many nodes have a lease at the same time,
-//! which nodes these are, and what must happen before each lease. The rules come from the
-//! schedule's policy and cluster, and are written independently of the coordinator's code.
+//! Checks the leases in the store after every commit. The rules say how many nodes may have a lease
+//! at the same time, which nodes these may be, and what must happen before each lease. They are
+//! derived from the schedule's policy and cluster, and do not use the coordinator's code.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use super::workload::{ends_inside, inside};
 /// The age at which an answer from Prometheus is too old for the coordinator to use.
 const ANSWER_COUNTS: Duration = Duration::from_secs(16);
 
-/// The limits that a schedule sets.
+/// The limits that the simulated rollout must respect. They are derived from its schedule.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Bounds {
     workers: BTreeMap<String, Worker>,
@@ -46,8 +46,8 @@ struct Worker {
 /// The limits of a pool.
 #[derive(Debug, Clone)]
 struct Bound {
-    /// How many workers may be unavailable at the same time; `None` if only one has a lease at a
-    /// time.
+    /// The maximum number of workers that may be unavailable at once. `None` if only one worker may
+    /// have a lease at a time.
     limit: Option<usize>,
     canary: Option<Canary>,
     pause_after: bool,
@@ -61,10 +61,10 @@ pub(super) struct Ledger {
     lines: Vec<Line>,
     goes_on: bool,
     passed_over: BTreeSet<String>,
-    /// The finished pools after which the rollout must pause, and for which no operator has resumed
-    /// it yet.
+    /// The finished pools that require a pause, and after which no operator has resumed the rollout
+    /// yet.
     owed: BTreeSet<usize>,
-    /// The start of the simulated time.
+    /// The time at which the simulation started.
     began: Duration,
     /// Whether an operator has added maintenance windows with `liftlock edit`.
     pub(super) edited: bool,
@@ -72,9 +72,8 @@ pub(super) struct Ledger {
     hooked: BTreeSet<String>,
     /// The hooks that have succeeded in any rollout.
     ever_hooked: BTreeSet<String>,
-    /// The roles for which the coordinator knows how long the upgrade of a node takes, because it
-    /// has upgraded such a node before. Each role is stored as the first letter of its nodes'
-    /// names: `c` or `w`.
+    /// The roles for which the coordinator has already upgraded a node, and so knows how long an
+    /// upgrade takes. Each role is stored as the first letter of its nodes' names: `c` or `w`.
     known: BTreeSet<char>,
 }
 
@@ -85,7 +84,7 @@ struct Line {
     raised_at: Option<Duration>,
 }
 
-/// What one commit to the store changes in the newest rollout.
+/// The changes that one commit to the store makes to the newest rollout.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Written {
     /// The new states of nodes, each with the node's position in the plan.
@@ -217,7 +216,8 @@ impl Ledger {
         broken
     }
 
-    /// Records that the coordinator's store was restored from a copy with this state.
+    /// Records that the coordinator's store was restored from a copy. `written` is the state of the
+    /// rollout in that copy.
     pub(super) fn put_back(&mut self, now: Duration, written: Written) {
         let goes_on = written.word.as_ref().is_none_or(|word| word.intent == Intent::Run);
         self.hooked.clone_from(&self.ever_hooked);
@@ -337,8 +337,9 @@ impl Ledger {
         })
     }
 
-    /// Whether this node has a failure that the failure budget does not cover. The budget covers
-    /// only failed upgrades of workers that are not canaries, and at most `failure_budget` of them.
+    /// Returns whether this node has failed, and the failure budget does not cover the failure. The
+    /// budget covers at most `failure_budget` failed upgrades, and only those of workers that are
+    /// not canaries.
     fn is_beyond_the_failure_budget(&self, line: &Line) -> bool {
         let bearable = |line: &Line| {
             matches!(line.state, NodeState::Failed { purpose: Purpose::Raise, .. })

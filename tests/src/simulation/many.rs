@@ -68,7 +68,7 @@ pub struct Report {
     pub rolled_back: u64,
     /// How many rollouts were aborted by an operator.
     pub aborted: u64,
-    /// How many rollouts waited for an operator's decision, and then got it.
+    /// The number of rollouts that needed an operator's decision and got one.
     pub asks: u64,
     /// How many schedules broke an invariant.
     pub violations: u64,
@@ -80,8 +80,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// The duration, the number of events and the number of faults, each divided by the number of
-    /// schedules.
+    /// The average duration, number of events and number of faults per schedule.
     fn of_each(&self) -> Result<(Duration, f64, f64)> {
         let schedules: f64 = self.schedules.max(1).to_string().parse()?;
         let each = |count: u64| Ok::<_, ParseFloatError>(count.to_string().parse::<f64>()? / schedules);
@@ -124,14 +123,15 @@ pub(super) fn in_parallel(jobs: usize, work: impl Fn(&Mutex<Report>) + Sync) -> 
     Report { wall_s: began.elapsed().as_secs_f64(), ..report }
 }
 
-/// A CA for the simulated coordinators. They cannot start without one, but issue no certificates.
+/// Creates a CA for the simulated coordinators. A coordinator cannot start without a CA, although
+/// it issues no certificates in the simulation.
 pub fn authority() -> Result<Arc<Authority>> {
     let folder = tempfile::tempdir().context("a folder for the CA")?;
     Ok(Arc::new(Authority::open(folder.path(), &SystemClock)?))
 }
 
-/// Runs a schedule. A panic counts as a broken invariant. With `tells`, the result contains a log
-/// of everything that happened.
+/// Runs a schedule. A panic counts as a broken invariant. If `tells` is true, the result contains a
+/// log of everything that happened.
 pub(super) fn run_one(
     schedule: &Schedule,
     sabotage: Option<Sabotage>,

@@ -1,4 +1,5 @@
-//! The work of the coordinator's process outside of its keeper: it calls hooks and asks Prometheus.
+//! Simulates the coordinator's calls to other systems: it runs hooks and queries Prometheus. The
+//! real coordinator does this work outside its keeper.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,9 +21,10 @@ pub(super) struct Outside {
     laws: Laws,
     began: Duration,
     call: Option<Call>,
-    /// How many calls of the hook have ended, for each moment such as `before-node:w1`.
+    /// The number of finished calls of the hook, for each moment at which the hook runs, such as
+    /// `before-node:w1`.
     called: BTreeMap<String, u32>,
-    /// When Prometheus will answer.
+    /// The time at which Prometheus will answer.
     answers_at: Option<Duration>,
 }
 
@@ -57,7 +59,7 @@ impl Outside {
         self.answers_at = None;
     }
 
-    /// When the running hook ends or Prometheus answers, whichever is first.
+    /// The time at which the running hook ends or Prometheus answers, whichever is earlier.
     pub(super) fn next(&self) -> Option<Duration> {
         self.call.iter().map(|call| call.ends_at).chain(self.answers_at).min()
     }

@@ -1,6 +1,7 @@
-//! Interrupts an upgrade and a rollback at every point where a crash could matter, one after the
-//! other: before every change of a node, at every append to its journal, while each of its commands
-//! runs, around every commit of the coordinator, and every few seconds.
+//! Interrupts a simulated upgrade and a simulated rollback at every point where a crash could
+//! matter. Each run has one interruption. The points are: before every change of a node, at every
+//! append to the node's journal, during each of the node's commands, before and after every commit
+//! of the coordinator, and every few seconds.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,15 +16,16 @@ use super::run::Outcome;
 use super::schedule::{Arrives, Commit, End, Misfortune, Moment, Outage, Schedule, Way};
 use super::violation::{Law, Violation};
 
-/// How long an agent is stopped or cut off from the network. This is longer than a lease lasts.
+/// The time for which a fault suspends an agent or cuts it off from the network. A lease expires
+/// within this time.
 const AWAY: Duration = Duration::from_secs(45);
 
 /// The interval between the start times of the simulated outages. In the nth run, the outage starts
 /// after n times this interval.
 const EVERY: Duration = Duration::from_secs(3);
 
-/// Which change on the worker `w1` fails in order to cause a rollback, counted from 1. The failed
-/// step is not tried again, so the cluster is rolled back.
+/// The number of the change that fails on the worker `w1`, counted from 1. The failed step is not
+/// retried, so this failure causes a rollback of the cluster.
 const FAILS: u64 = 6;
 
 /// Every kind of fault. [`at_point`] sets the point at which a fault occurs.
@@ -46,7 +48,7 @@ fn faults() -> Vec<Misfortune> {
     faults
 }
 
-/// Returns `fault`, changed so that it occurs at the nth possible point, counted from 1.
+/// Returns a copy of `fault` that occurs at the nth possible point, counted from 1.
 fn at_point(mut fault: Misfortune, n: u64) -> Misfortune {
     match &mut fault {
         Misfortune::Ends { at: Moment::Change(nth) | Moment::Append(nth, _), .. }

@@ -50,9 +50,9 @@ impl Wake for Woken {
 /// The result of a poll.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Polled {
-    /// There was nothing to do.
+    /// The poll found no task that could make progress.
     Nothing,
-    /// A task has continued.
+    /// The poll let a task make progress.
     Moved,
     /// The agent has ended.
     Ended,
@@ -67,8 +67,8 @@ impl Task {
 }
 
 impl Process {
-    /// Starts an agent as its `main` does. `before` is the work that another systemd unit does
-    /// before the agent starts.
+    /// Starts an agent in the same way as the agent's `main`. `before` runs first: it simulates
+    /// another systemd unit that runs before the agent starts.
     pub(super) fn start(
         place: Workplace,
         started: Started,

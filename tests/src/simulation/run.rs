@@ -101,7 +101,7 @@ struct Simulation<'a> {
     clock_ahead_ms: i64,
     keeper: Option<Keeper>,
     outside: Outside,
-    /// When the coordinator starts again.
+    /// The time at which the stopped coordinator starts again.
     coordinator_back: Option<Duration>,
     /// The faults with a fixed time, in order.
     timed: BTreeMap<(Duration, usize), Misfortune>,
@@ -120,21 +120,21 @@ struct Simulation<'a> {
 #[derive(Default)]
 struct AtStop {
     pictures: BTreeMap<String, Picture>,
-    /// Whether a lease was granted at this stop. From then on the nodes change.
+    /// True once a lease was granted at this stop of the path. From then on, the nodes may change.
     begun: bool,
 }
 
 struct Node {
     disk: SimulatedDisk,
     process: Option<Process>,
-    /// When the stopped agent will start again, and what has stopped it. `None` while the agent
-    /// runs.
+    /// The time at which the stopped agent will start again, and the kind of fault that stopped it.
+    /// `None` while the agent runs.
     back: Option<(Duration, End)>,
     stopped_until: Option<Duration>,
     disk_full_until: Option<Duration>,
 }
 
-/// What the operator has done so far.
+/// The past actions of the simulated operator.
 #[derive(Default)]
 struct Operator {
     applied: bool,
@@ -142,7 +142,7 @@ struct Operator {
     ever_applied: bool,
     /// Why the last plan was refused.
     refused: String,
-    /// When the operator checks the rollout again.
+    /// The time at which the simulated operator checks the rollout again.
     looks_at: Duration,
     /// The state in which the rollout stopped for the first time.
     rest: Option<Outcome>,
@@ -150,8 +150,8 @@ struct Operator {
     rollbacks: u32,
     ended_at: Option<Duration>,
     /// The time at which a rollout with skipped nodes began to wait for a decision. The simulated
-    /// operator waits a while from then on, because the containers of the skipped nodes need time
-    /// to start again.
+    /// operator delays the decision, because the containers of the skipped nodes need time to start
+    /// again.
     rests_since: Option<Duration>,
 }
 
@@ -171,7 +171,7 @@ impl CoordinatorClock for Wall {
     }
 }
 
-/// Runs a schedule. With `tells`, the result contains a log of everything that happened.
+/// Runs a schedule. If `tells` is true, the result contains a log of everything that happened.
 pub fn run(
     schedule: &Schedule,
     sabotage: Option<Sabotage>,
@@ -599,9 +599,9 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    /// Acts on new commits to the store, if there are any. Records the state of the nodes if a
-    /// later stop of a path begins. Also simulates the deliberate bug `Sabotage::TwoLeases`, if it
-    /// is selected.
+    /// Handles new commits to the store, if there are any. If the second or a later stop of a path
+    /// begins, records the state of the nodes. Also simulates the deliberate bug
+    /// `Sabotage::TwoLeases`, if that bug is selected.
     fn watch_grants(&mut self) {
         let commits = self.store.commits();
         if commits == self.seen_commits || self.keeper.is_none() {
@@ -638,7 +638,7 @@ impl<'a> Simulation<'a> {
         self.forge_lease(plan, next, rollout.nodes[leased].fencing_token + 1);
     }
 
-    /// Sends a lease to a node in the coordinator's name.
+    /// Sends a forged lease to a node, as if the coordinator had granted it.
     fn forge_lease(&self, plan: &v1::Plan, node: &v1::PlannedNode, token: u64) {
         let grant = v1::Grant {
             plan_id: plan.id.clone(),
@@ -678,9 +678,9 @@ impl<'a> Simulation<'a> {
         true
     }
 
-    /// Whether this message of an agent must be hidden from the coordinator, because it concerns
-    /// the lease that the deliberate bug `Sabotage::OldFirst` has forged. If the message asks to
-    /// renew that lease, this function sends the renewal itself.
+    /// Returns whether an agent's message must be hidden from the coordinator. A message is hidden
+    /// if it concerns the lease that the deliberate bug `Sabotage::OldFirst` has forged. If the
+    /// message asks to renew that lease, this function sends the renewal itself.
     fn listens_to_no(&self, node: &str, said: Option<&Said>) -> bool {
         if self.old_first() != Some(node) {
             return false;
@@ -813,7 +813,8 @@ impl<'a> Simulation<'a> {
         result.is_ok()
     }
 
-    /// The operator applies a plan. When the rollout waits for a decision, the operator decides.
+    /// Lets the simulated operator act: the operator applies a plan, or makes the decision for
+    /// which the rollout waits.
     fn operator(&mut self) -> bool {
         if self.now < self.operator.looks_at || self.operator.ended_at.is_some() {
             return false;
@@ -1027,8 +1028,8 @@ impl<'a> Simulation<'a> {
         marked.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Checks the node `name` after it has completed its steps in the replacement of the node
-    /// `old`. Returns the problems that it finds.
+    /// Checks the state of the node `name` after it has done its part in replacing the node `old`.
+    /// Returns the problems found.
     fn why_not_replaced(&self, name: &str, old: &str) -> Vec<String> {
         let world = self.twin.world();
         let mut why = Vec::new();

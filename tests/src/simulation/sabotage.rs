@@ -49,7 +49,8 @@ pub enum Sabotage {
     OldFirst,
 }
 
-/// The implementation of the steps, with or without a fault.
+/// The implementation of the steps. If `sabotage` selects a deliberate bug in a step, that step has
+/// the bug.
 pub(super) fn step_table(sabotage: Option<Sabotage>) -> Arc<LeasedSteps> {
     Arc::new(move |step, resources| {
         let runner = steps::runner(step, resources)?;

@@ -39,9 +39,9 @@ pub enum Misfortune {
     Ends {
         /// The node's name.
         node: String,
-        /// The moment of the fault.
+        /// The moment at which the agent or its machine ends.
         at: Moment,
-        /// Whether the agent or the machine ends.
+        /// The target of the fault: only the agent, or its whole machine.
         what: End,
         /// The time until the agent or the machine starts again.
         away: Duration,
@@ -57,15 +57,15 @@ pub enum Misfortune {
     ChildDies {
         /// The node's name.
         node: String,
-        /// The number of the change before which the command is killed. Only changes that commands
-        /// make on this node are counted, from 1.
+        /// The command is killed before the nth change on this node, counted from 1. Only changes
+        /// that commands make are counted.
         nth: u64,
     },
     /// Something does not work for some time.
     Outage {
-        /// What does not work.
+        /// The component that does not work during the outage.
         of: Outage,
-        /// When the outage starts, as the time since the start of the simulation.
+        /// The time at which the outage starts, measured from the start of the simulation.
         at: Duration,
         /// How long the outage lasts.
         lasts: Duration,
@@ -74,21 +74,21 @@ pub enum Misfortune {
     Reset {
         /// The node's name.
         node: String,
-        /// When the connection breaks, as the time since the start of the simulation.
+        /// The time at which the connection breaks, measured from the start of the simulation.
         at: Duration,
     },
     /// The coordinator ends and starts again.
     CoordinatorEnds {
-        /// The moment of the fault.
+        /// The moment at which the coordinator ends.
         at: Commit,
         /// The time until the coordinator starts again.
         away: Duration,
     },
     /// The coordinator is restored from a copy of its store.
     CoordinatorRestored {
-        /// The number of the commit after which the copy was made.
+        /// The number of the commit after which the store was copied.
         copy: u64,
-        /// When the copy is restored, as the time since the start of the simulation.
+        /// The time at which the copy is restored, measured from the start of the simulation.
         at: Duration,
         /// The time until the coordinator starts again.
         away: Duration,
@@ -105,54 +105,55 @@ pub enum Misfortune {
     ClockSet {
         /// The node's name; `None` for the coordinator's machine.
         node: Option<String>,
-        /// When the clock is set, as the time since the start of the simulation.
+        /// The time at which the clock is set, measured from the start of the simulation.
         at: Duration,
-        /// How many milliseconds the clock is ahead from then on.
+        /// The number of milliseconds by which the clock is ahead after it was set.
         by_ms: i64,
     },
     /// An operator runs a command of `liftlock`.
     Order {
-        /// When the command runs, as the time since the start of the simulation.
+        /// The time at which the command runs, measured from the start of the simulation.
         at: Duration,
         /// The command.
         verb: Verb,
     },
 }
 
-/// What does not work for some time.
+/// A component that does not work for some time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outage {
-    /// The disk with the journal of this node's agent. It is full.
+    /// The disk that holds the journal of the named node is full.
     Disk(String),
-    /// The agent of this node. It gets SIGSTOP, and SIGCONT later.
+    /// The agent of the named node is suspended: it gets SIGSTOP, and SIGCONT later.
     Agent(String),
-    /// The network of this node, in this direction. No message arrives.
+    /// The network of the named node delivers no messages in the given direction.
     Network(String, Way),
-    /// The cluster's API. It does not answer.
+    /// The Kubernetes API does not answer.
     Api,
 }
 
 /// The moment at which an agent or a machine ends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Moment {
-    /// Before the nth change on the node, counted from 1.
+    /// The fault occurs before the nth change on the node, counted from 1.
     Change(u64),
-    /// During the agent's nth append to a journal, counted from 1.
+    /// The fault occurs while the agent appends its nth journal record, counted from 1.
     Append(u64, Arrives),
-    /// When the agent waits for the nth time, counted from 1.
+    /// The fault occurs when the agent waits for the nth time, counted from 1.
     Await(u64),
-    /// At this time since the start of the simulation.
+    /// The fault occurs at this time, measured from the start of the simulation.
     At(Duration),
 }
 
-/// How much of an append reaches the disk.
+/// The part of an appended journal record that reaches the disk before a crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Arrives {
-    /// No byte of the append reaches the disk.
+    /// No byte of the appended journal record reaches the disk.
     Nothing,
-    /// The first half of the append reaches the disk.
+    /// Only the first half of the appended journal record reaches the disk.
     Half,
-    /// The whole append reaches the disk, but the agent ends before it knows this.
+    /// The appended journal record reaches the disk completely, but the agent ends before it learns
+    /// that the write succeeded.
     All,
 }
 
@@ -160,7 +161,7 @@ impl Arrives {
     pub(super) const ALL: [Self; 3] = [Self::Nothing, Self::Half, Self::All];
 }
 
-/// What ends on a node.
+/// The way in which a fault stops a node's agent or its machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
     /// The agent ends. Its commands pause until the agent starts again.
@@ -169,10 +170,11 @@ pub enum End {
     AgentOnly,
     /// The machine loses its power.
     Power,
-    /// The machine loses its power, and a manifest that was moved shortly before is lost.
+    /// The machine loses power, and a static pod manifest that was moved shortly before the power
+    /// cut is lost.
     PowerAndManifest,
-    /// The machine loses its power, and a manifest that was moved shortly before is empty
-    /// afterwards.
+    /// The machine loses power, and a static pod manifest that was moved shortly before the power
+    /// cut is left empty.
     PowerEmptiesManifest,
 }
 
@@ -186,14 +188,14 @@ impl End {
     }
 }
 
-/// The direction in which no message arrives.
+/// The direction in which a network outage blocks messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Way {
-    /// Both directions.
+    /// The outage blocks messages in both directions.
     Both,
-    /// From the agent to the coordinator.
+    /// The outage blocks messages from the agent to the coordinator.
     Up,
-    /// From the coordinator to the agent.
+    /// The outage blocks messages from the coordinator to the agent.
     Down,
 }
 
@@ -204,12 +206,12 @@ impl Way {
 /// The moment at which a coordinator ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Commit {
-    /// Before the nth commit to the store, counted from 1.
+    /// The coordinator ends before the nth commit to the store, counted from 1.
     Before(u64),
-    /// After the nth commit to the store, counted from 1, and before the coordinator knows that the
-    /// commit succeeded.
+    /// The coordinator ends after the nth commit to the store, counted from 1. It does not learn
+    /// that the commit succeeded.
     After(u64),
-    /// At this time since the start of the simulation.
+    /// The fault occurs at this time, measured from the start of the simulation.
     At(Duration),
 }
 
@@ -238,7 +240,7 @@ const NODE_SPAN: u64 = 35_000;
 const START_SPAN: u64 = 5_000;
 
 impl Schedule {
-    /// Creates the schedule that follows from this seed.
+    /// Generates the schedule for this seed. The same seed always gives the same schedule.
     pub fn of(seed: u64) -> Self {
         let raise = Self::of_a_raise(seed);
         let schedule = Wanted::draw(raise);
@@ -261,7 +263,7 @@ impl Schedule {
         }
     }
 
-    /// Replaces the faults by others that fit the cluster and the rollout.
+    /// Replaces the schedule's faults with new random faults that fit its cluster and its rollout.
     fn struck_anew(mut self) -> Self {
         let mut dice = Dice::apart(self.seed, 8);
         let mut nodes = self.nodes();
@@ -317,10 +319,10 @@ impl Schedule {
         control_planes.chain(workers).chain(self.wanted.joins().map(str::to_owned)).collect()
     }
 
-    /// Whether the rollout must succeed without an operator. This is true if the only faults are
-    /// temporary failures of processes, machines and networks. It is false if the plan itself needs
-    /// a decision, if several commands are killed, or if the power fails in a rollout that replaces
-    /// whole systems.
+    /// Returns whether the rollout must succeed without an operator. This is the case if the only
+    /// faults are temporary failures of processes, machines and networks. An operator may be needed
+    /// in three cases: the plan itself needs a decision, several commands are killed, or the power
+    /// fails in a rollout that replaces whole systems.
     pub fn needs_nobody(&self) -> bool {
         let children =
             self.misfortunes.iter().filter(|one| matches!(one, Misfortune::ChildDies { .. })).count();
@@ -334,10 +336,10 @@ impl Schedule {
             && self.misfortunes.iter().all(Misfortune::needs_nobody)
     }
 
-    /// Whether the simulated operator must eventually succeed in applying a plan. Normally this is
-    /// true, because everything that fails works again later. It is false if the coordinator is
-    /// restored from an old copy. That coordinator may have forgotten a started rollout, and then
-    /// cannot make another plan.
+    /// Returns whether the simulated operator must eventually succeed in applying a plan. Normally
+    /// the answer is yes, because every simulated failure is temporary. The exception is a
+    /// coordinator that is restored from an old copy of its store. Such a coordinator may have
+    /// forgotten a running rollout, and then cannot make another plan.
     pub fn must_be_applied(&self) -> bool {
         !self.misfortunes.iter().any(|one| matches!(one, Misfortune::CoordinatorRestored { .. }))
     }
@@ -353,10 +355,12 @@ impl Schedule {
     }
 }
 
-/// Two faults: an operator pauses the rollout, and later an old copy of the coordinator's store is
-/// restored while no node has a lease. This case is harder for the coordinator to detect. During a
-/// lease, the node's journal would reveal that the store is old. Without a lease, the only evidence
-/// is the fencing tokens that the nodes have seen.
+/// Returns two faults. First an operator pauses the rollout. Later, while no node has a lease, the
+/// coordinator's store is restored from an old copy.
+///
+/// Such a restore is hard for the coordinator to detect. During a lease, the node's journal would
+/// reveal that the store is old. Without a lease, the only evidence is the fencing tokens that the
+/// nodes have seen.
 fn restored_in_a_pause(dice: &mut Dice) -> [Misfortune; 2] {
     let paused = dice.time(START_SPAN..START_SPAN + NODE_SPAN);
     let restored = paused + dice.time(NODE_SPAN..3 * NODE_SPAN);

@@ -1,5 +1,5 @@
-//! The coordinator's store. As `Store` requires, every commit is durable at once, until the store
-//! is full or the coordinator ends.
+//! The coordinator's simulated store. Every commit is durable at once, as the trait `Store`
+//! requires. Commits fail when the store is full or the coordinator has ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -33,9 +33,9 @@ struct State {
     copies: BTreeMap<u64, Entries>,
     /// The faults that occur at a commit.
     misfortunes: Vec<Misfortune>,
-    /// If the coordinator has crashed at a commit: how long it stays down.
+    /// The time for which the coordinator stays down. Set only if it has crashed at a commit.
     dead: Option<std::time::Duration>,
-    /// How long the store stays full; `None` if it has room.
+    /// The time for which the store stays full; `None` if the store has room.
     full: Option<std::time::Duration>,
 }
 
@@ -59,7 +59,7 @@ impl SimulatedStore {
         lock(&self.state).dead
     }
 
-    /// How long the store stays full; `None` if it has room.
+    /// The time for which the store stays full; `None` if the store has room.
     pub(super) fn full(&self) -> Option<std::time::Duration> {
         lock(&self.state).full
     }
@@ -124,7 +124,7 @@ impl State {
         planned.map(|planned| planned.name.to_string()).collect()
     }
 
-    /// What these records change in the newest rollout.
+    /// Returns the changes that these store records make to the newest rollout.
     fn written<'a>(&self, records: impl Iterator<Item = (&'a str, &'a [u8])>) -> Written {
         let mut written = Written::default();
         let Some(head) = &self.newest else { return written };
@@ -176,7 +176,8 @@ impl State {
         states.collect()
     }
 
-    /// Removes and counts the first fault for which `wanted` is true, and returns it.
+    /// Takes the first planned fault for which `wanted` is true, and returns it. Also records that
+    /// the fault has occurred.
     fn strike(&mut self, laws: &Laws, wanted: impl Fn(&Misfortune) -> bool) -> Option<Misfortune> {
         let position = self.misfortunes.iter().position(wanted)?;
         let struck = self.misfortunes.remove(position);

@@ -40,11 +40,11 @@ pub struct Surroundings {
     pub redeploy: bool,
     /// The hook that the coordinator calls before and after the plan and each node.
     pub hooks: Option<HookTerms>,
-    /// How far the coordinator's clock is ahead at the start. This decides whether a maintenance
-    /// window is open then.
+    /// The offset by which the coordinator's clock is ahead when the simulation starts. The offset
+    /// decides whether a maintenance window is open at the start.
     pub clock_ahead: Duration,
-    /// The periods in which Prometheus prevents upgrades; `None` if the coordinator does not ask
-    /// Prometheus.
+    /// The periods in which an alert or an outage of Prometheus blocks upgrades. `None` if the
+    /// coordinator does not query Prometheus.
     pub alarms: Option<Vec<Alarm>>,
 }
 
@@ -53,7 +53,8 @@ pub struct Surroundings {
 pub struct HookTerms {
     /// How long a successful call takes.
     pub takes: Duration,
-    /// How many calls fail before one succeeds, for each moment such as `before-node:w1`.
+    /// The number of calls that fail before a call succeeds. The calls are counted separately for
+    /// each moment at which the hook runs, such as `before-node:w1`.
     pub fails: u32,
     /// Whether the failing calls run until their time limit.
     pub hangs: bool,
@@ -147,7 +148,8 @@ impl Surroundings {
         }
     }
 
-    /// What is wrong with the add-on after the upgrade; `None` if it matches its manifest.
+    /// Describes how the add-on differs from its manifest after the upgrade. Returns `None` if they
+    /// match.
     pub(super) fn why_not_added(&self, world: &World) -> Option<String> {
         if !self.add_ons {
             return None;

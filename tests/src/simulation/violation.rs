@@ -5,9 +5,9 @@ use std::fmt;
 /// A broken invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// The invariant.
+    /// The invariant that was broken.
     pub law: Law,
-    /// What the simulation saw.
+    /// A description of the behaviour that broke the invariant.
     pub seen: String,
 }
 
@@ -49,7 +49,7 @@ pub enum Law {
     /// The fencing token of a new lease is not higher than the tokens of all started leases, or two
     /// leases have the same token.
     TokensRise,
-    /// A lease was sent, but never was in the store.
+    /// The coordinator sends a lease that it has never stored.
     LeaseDurable,
     /// A node is changed under a lease after a newer lease was used.
     StaleLease,

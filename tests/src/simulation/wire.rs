@@ -1,6 +1,7 @@
-//! The network between the agents and the coordinator. Each stream keeps its order, each message
-//! has a random delay, and connections can be cut in one direction or both, or break. An old stream
-//! may still deliver messages while the new one is open.
+//! The simulated network between the agents and the coordinator. Each message has a random delay,
+//! but the messages of one stream stay in order. A connection can break, or stop delivering
+//! messages in one or both directions. An old stream may still deliver messages after a new stream
+//! has opened.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -57,8 +58,8 @@ struct Partition {
     until: Duration,
 }
 
-/// The agent's requests to renew its lease, for the invariants: the fencing token and the time of
-/// each request.
+/// The agent's requests to renew its lease: the fencing token and the time of each request. The
+/// checks of the invariants use them.
 type Renewals = Arc<Mutex<VecDeque<(u64, Duration)>>>;
 
 /// A stream between an agent and the coordinator.
@@ -68,9 +69,11 @@ struct Connection {
     tell: mpsc::UnboundedSender<Result<CoordinatorMessage, Status>>,
     renewals: Renewals,
     session: Option<Session>,
-    /// When the last message to the coordinator arrives. Later messages do not arrive before it.
+    /// The time at which the last message to the coordinator arrives. Messages that are sent later
+    /// do not arrive before this time.
     last_up: Duration,
-    /// When the last message to the agent arrives. Later messages do not arrive before it.
+    /// The time at which the last message to the agent arrives. Messages that are sent later do not
+    /// arrive before this time.
     last_down: Duration,
     /// Whether the agent will send nothing more.
     hung_up: bool,
@@ -105,8 +108,8 @@ pub(super) struct NodeLine {
     pub(super) clock: Arc<dyn Clock>,
 }
 
-/// The result of an attempt to connect to the coordinator. `Ok` has the agent's side of the new
-/// stream. `Err` has the duration of the attempt and the reason why it failed.
+/// The result of an attempt to connect to the coordinator. `Ok` contains the agent's side of the
+/// new stream. `Err` contains the duration of the attempt and the reason why it failed.
 type Dialled =
     Result<(mpsc::UnboundedReceiver<Result<CoordinatorMessage, Status>>, Renewals), (Duration, &'static str)>;
 
@@ -177,7 +180,8 @@ impl Wire {
         state.under_way.retain(|_, (_, delivery)| matches!(delivery, Delivery::Down(_)));
     }
 
-    /// Delays the messages to a node, from it, or both, until this time.
+    /// Holds back a node's messages until the time `until`. `way` selects the direction: to the
+    /// node, from the node, or both.
     pub(super) fn part(&self, node: &str, way: Way, until: Duration) {
         let mut state = lock(&self.state);
         state.partitions.push(Partition { node: node.to_owned(), way, until });
@@ -210,8 +214,9 @@ impl Wire {
         }
     }
 
-    /// Closes the connections of an agent that has ended. If `silently` is true, its machine has
-    /// ended too, and the coordinator notices the end only after [`KEEP_ALIVE`].
+    /// Closes the connections of an agent that has ended. `silently` is true if the agent's machine
+    /// has stopped too. The coordinator then notices the closed connections only after
+    /// [`KEEP_ALIVE`].
     pub(super) fn process_ended(&self, node: &str, silently: bool) {
         let mut state = lock(&self.state);
         for number in state.of(node) {
@@ -224,7 +229,8 @@ impl Wire {
         }
     }
 
-    /// Sends the waiting messages of both sides. Returns whether there were any.
+    /// Sends the messages that the agents and the coordinator have queued. Returns whether there
+    /// were any.
     pub(super) fn pump(&self) -> bool {
         let mut state = lock(&self.state);
         let mut moved = false;
@@ -277,7 +283,7 @@ impl Wire {
         }
     }
 
-    /// When the next message arrives, or the next partition ends.
+    /// The time at which the next message arrives or the next network partition ends.
     pub(super) fn next(&self) -> Option<Duration> {
         let state = lock(&self.state);
         let arrives = state.under_way.first_key_value().map(|((at, _), _)| *at);
@@ -285,8 +291,8 @@ impl Wire {
         arrives.into_iter().chain(heals).min()
     }
 
-    /// Returns the next message that has arrived at the coordinator. First delivers all messages
-    /// that have arrived at agents before it.
+    /// Returns the next message that has arrived at the coordinator. Any earlier messages to agents
+    /// are delivered first.
     pub(super) fn arrive(&self) -> Option<Arrived> {
         let mut state = lock(&self.state);
         let now = state.now;
@@ -368,7 +374,8 @@ impl State {
         self.send_at(number, at, delivery);
     }
 
-    /// Sends a message that arrives at this time, but not before earlier ones.
+    /// Sends a message that arrives at the time `at`. If an earlier message is still on its way
+    /// then, the new message arrives after it.
     fn send_at(&mut self, number: u64, at: Duration, delivery: Delivery) {
         let Some(connection) = self.connections.get_mut(&number) else { return };
         let last = match delivery {
@@ -456,7 +463,8 @@ impl Line for NodeLine {
     }
 }
 
-/// Records what the agent learns about its lease, when the agent reads the message.
+/// Records what a message from the coordinator tells the agent about its lease. Called at the
+/// moment when the agent reads the message.
 fn note_read(laws: &Laws, node: &str, renewals: &Renewals, heard: &Result<CoordinatorMessage, Status>) {
     let Ok(CoordinatorMessage { message: Some(told) }) = heard else { return };
     match told {

@@ -35,11 +35,11 @@ pub(super) const WINDOW: Duration = Duration::from_mins(90);
 /// The time from the start of one maintenance window to the start of the next one.
 const WINDOWS_EVERY: Duration = Duration::from_hours(3);
 
-/// How much longer each maintenance window is with the sabotage `LongWindows`.
+/// The deliberate bug `Sabotage::LongWindows` extends each maintenance window by this time.
 pub(super) const TOO_LONG: Duration = Duration::from_mins(29);
 
-/// The part of a maintenance window that must be left for a node's upgrade to start, if the
-/// coordinator does not know yet how long this upgrade takes.
+/// A node's upgrade starts only if the maintenance window stays open for at least this time. This
+/// limit applies while the coordinator does not know yet how long such an upgrade takes.
 const UNKNOWN_LEASE: Duration = Duration::from_mins(30);
 
 /// What a rollout does.
@@ -63,7 +63,8 @@ pub enum Wanted {
     },
 }
 
-/// Workers in pools, and what can block them.
+/// The pools of a simulated rollout, their workers, and anything that can block the upgrade of
+/// these workers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pools {
     /// The pools in the order of their upgrade. The last one has all workers that no other pool
@@ -108,7 +109,7 @@ pub struct Blocked {
     pub node: String,
     /// The plan's setting for blocked drains.
     pub policy: OnBlocked,
-    /// The setting in the Node's annotation, which overrides that of the plan.
+    /// The setting for blocked drains in the Node's annotation. It overrides the plan's setting.
     pub annotation: Option<OnBlocked>,
 }
 
@@ -127,7 +128,8 @@ pub(super) fn ends_inside(unix_ms: u64) -> bool {
 
 impl Wanted {
     /// Chooses at random what the rollout does, and adapts the schedule's cluster to that choice.
-    /// For most seeds this returns `raise` unchanged, which is the schedule of a plain upgrade.
+    /// `raise` is the schedule of a plain upgrade. For most seeds, the function returns `raise`
+    /// unchanged.
     pub(super) fn draw(raise: Schedule) -> Schedule {
         let dice = &mut Dice::apart(raise.seed, 7);
         match dice.within(0..100) {
@@ -218,8 +220,8 @@ fn pools(raise: Schedule, dice: &mut Dice) -> Schedule {
     Schedule { control_planes: 1, workers, wanted, on_failure, cordoned, max_unavailable: 1, ..raise }
 }
 
-/// Moves workers into empty pools, because a pool without workers is refused. Only the last pool,
-/// at the position `named`, may stay empty.
+/// Moves workers into empty pools, because the coordinator refuses a pool without workers. Only the
+/// last pool may stay empty. `named` is the index of that pool.
 fn leave_no_pool_empty(standings: &mut [Standing], named: usize) {
     let standing_in = |standings: &[Standing], pool| standings.iter().filter(|one| one.pool == pool).count();
     for pool in 0..named {

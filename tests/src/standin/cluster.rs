@@ -450,7 +450,7 @@ pub fn is_marked(node: &Value) -> bool {
     taints.into_iter().flatten().any(|taint| *taint == json!({"key": KEY, "effect": EFFECT}))
 }
 
-/// Runs kubelets and controllers, turn by turn. Most turns have nothing to do.
+/// Runs the kubelets and the controllers in a loop. In most iterations they have nothing to do.
 async fn turns(state: Arc<Mutex<State>>, objects: Objects) {
     let mut interval = tokio::time::interval(TURN);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

@@ -43,7 +43,7 @@ pub struct Controllers {
     /// Whether the API became unavailable after the controller manager and the scheduler had
     /// elected their leaders.
     api_was_away: bool,
-    /// When the controller manager and the scheduler start again.
+    /// The time at which the controller manager and the scheduler start again.
     starts_at: Option<Instant>,
     workloads: Vec<Workload>,
     created: u64,
@@ -127,7 +127,8 @@ impl Controllers {
     }
 }
 
-/// Writes the Lease of a component. A component that ends leaves a Lease without a holder.
+/// Writes the leader-election Lease of a control-plane component. When the component stops, its
+/// Lease has no holder.
 fn hold(objects: &Objects, component: &str, holder: &str) {
     let spec = json!({"holderIdentity": holder, "renewTime": jiff::Timestamp::now().to_string()});
     let lease = json!({"kind": "Lease", "apiVersion": "coordination.k8s.io/v1", "spec": spec});

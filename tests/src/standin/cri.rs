@@ -24,7 +24,7 @@ pub struct Container {
     pub uid: String,
     /// The image's name and tag.
     pub image: String,
-    /// When the container was created, in nanoseconds since the Unix epoch.
+    /// The time at which the container was created, in nanoseconds since the Unix epoch.
     pub created_at_ns: i64,
 }
 

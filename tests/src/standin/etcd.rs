@@ -40,7 +40,7 @@ pub struct Member {
     pub running: Option<String>,
 }
 
-/// All members, and the objects that they store. Clones are cheap and share them.
+/// All members of etcd, and the objects that they store. Clones are cheap and share this state.
 #[derive(Debug, Clone)]
 pub struct Ensemble {
     objects: Objects,
@@ -52,11 +52,11 @@ struct State {
     members: Vec<Member>,
     alarms: Vec<AlarmMember>,
     corrupt_snapshots: bool,
-    /// Whether all members have run at the same time.
+    /// True once all etcd members have run at the same time.
     complete: bool,
     most_stopped: usize,
     corrupt_database: bool,
-    /// How many keys the database had, for each revision at which it was read.
+    /// The number of keys in the database, for each revision at which the database was read.
     counts: BTreeMap<u64, usize>,
 }
 
@@ -95,8 +95,8 @@ impl Ensemble {
         }
     }
 
-    /// The highest number of members that were stopped at the same time, since all of them ran for
-    /// the first time.
+    /// The highest number of etcd members that were stopped at the same time. Counting starts when
+    /// all members have run together for the first time.
     pub fn most_stopped(&self) -> usize {
         self.lock().most_stopped
     }
@@ -119,8 +119,8 @@ impl Ensemble {
         self.lock().corrupt_snapshots = corrupt;
     }
 
-    /// Flips one byte in the members' databases. Every later snapshot contains the wrong byte, but
-    /// its checksum matches.
+    /// Flips one byte in the database of each etcd member. Every later snapshot contains the wrong
+    /// byte, but still has a valid checksum.
     pub fn corrupt_database(&self, corrupt: bool) {
         self.lock().corrupt_database = corrupt;
     }
@@ -137,8 +137,8 @@ impl Ensemble {
         running.map(|member| member.id).next().filter(|_| quorum).unwrap_or_default()
     }
 
-    /// The members' database: the objects in the format of bbolt. It is at least as large as a
-    /// small real one.
+    /// Returns etcd's database: the cluster's objects in bbolt's file format. The result is at
+    /// least as large as a small real database.
     fn database(&self) -> Vec<u8> {
         let (revision, objects) = self.objects.all();
         self.lock().counts.insert(revision, objects.len());
@@ -188,7 +188,7 @@ fn id_of(text: &str) -> u64 {
     Sha256::digest(text).iter().take(8).fold(0, |id, byte| (id << 8) | u64::from(*byte))
 }
 
-/// One member's services.
+/// The gRPC services of one etcd member.
 #[derive(Debug, Clone)]
 struct Service {
     ensemble: Ensemble,

@@ -80,8 +80,8 @@ impl Fault {
         Ok(fault)
     }
 
-    /// The file with which a user arms a fault by hand. While this file exists and is empty, every
-    /// program of this node that reaches the point fails.
+    /// The path of the file that a user can create to arm a fault by hand. While the file exists
+    /// and is empty, every program of this node fails when it reaches `point`.
     pub fn file(node: &NodeTree, point: &Point) -> Result<Utf8PathBuf> {
         fs::create_dir_all(node.faults())?;
         Ok(Self::at(node, point).armed)

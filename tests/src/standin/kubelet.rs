@@ -54,13 +54,14 @@ pub struct Kubelet {
     noticed: Option<Noticed>,
     /// The minor version of the kubelet that has started the running static pods.
     minor: Option<u16>,
-    /// When this kubelet will stop the containers that a kubelet of another minor version has
-    /// started. The `u32` is the number of kubelet starts at the moment when the time was set. If
-    /// the kubelet restarts, this number no longer matches, and the time is set again.
+    /// The time at which this kubelet will stop the containers that a kubelet of another minor
+    /// version started. The `u32` counts how often the kubelet had started when the time was set.
+    /// After a restart of the kubelet the count differs, so the time is set again.
     looks_at: Option<(u32, Instant)>,
 }
 
-/// What a kubelet watches outside of the API. If none of this has changed, there is nothing to do.
+/// The state outside the Kubernetes API that a stand-in kubelet watches. If this state is
+/// unchanged, the kubelet has nothing to do.
 #[derive(Debug, PartialEq, Eq)]
 struct Noticed {
     service: KubeletService,
@@ -84,7 +85,7 @@ struct StaticPod {
     /// The pod's uid. The mirror pod's annotation `kubernetes.io/config.hash` contains it.
     hash: String,
     ready_at: Instant,
-    /// When the container started. `None` if it does not run yet.
+    /// The time at which the container started. `None` if it does not run yet.
     since_ns: Option<i64>,
 }
 
@@ -144,8 +145,8 @@ impl Kubelet {
         self.api.is_some() && self.etcd_answers.load(Ordering::Acquire)
     }
 
-    /// Whether [`Kubelet::sync`] has something to do: something has changed, or a pod is still
-    /// starting or ending.
+    /// Returns whether [`Kubelet::sync`] has work to do. It has work if something has changed, or
+    /// if a pod is still starting or stopping.
     pub fn notices(&mut self) -> bool {
         let folder = fs::read_dir(self.tree.at("/etc/kubernetes/manifests")).into_iter().flatten().flatten();
         let mut manifests: Vec<_> = folder
@@ -216,9 +217,9 @@ impl Kubelet {
         Key::new("nodes/proxy", "", &self.facts.name)
     }
 
-    /// The minor version of the kubelet that has started the running static pods. A kubelet of
-    /// another minor version treats each static pod as a new pod. That kubelet stops the old
-    /// containers shortly after it has reported its Node's status.
+    /// Returns the minor version of the kubelet that started the running static pods. After a
+    /// change to another minor version, the new kubelet treats each static pod as a new pod. It
+    /// stops the old containers shortly after it has reported its Node's status.
     fn minor(&mut self, now: Instant) -> u16 {
         let service = self.systemd.kubelet();
         let own = service.running.as_deref().and_then(version_of_package).map_or(0, |version| version.minor);

@@ -20,8 +20,8 @@ use crate::standin::packages::{Dpkg, LISTS, Package, Repository};
 use crate::standin::pki::{Authority, write_secret};
 use crate::standin::release::Release;
 
-/// Replaces each slash when an image's name becomes a file name. No image has this character in its
-/// name.
+/// The character that replaces each slash when an image's name is used as a file name. No image
+/// name contains this character.
 const SLASH: &str = "!";
 
 /// The programs that a stand-in node has.
@@ -94,7 +94,7 @@ impl Default for Tempo {
 }
 
 impl Tempo {
-    /// The usual duration of each operation, multiplied by this factor.
+    /// Returns the usual duration of each operation, multiplied by `factor`.
     pub fn paced(factor: f64) -> Self {
         Self {
             container_start: Duration::from_millis(60).mul_f64(factor),
@@ -116,7 +116,7 @@ impl NodeTree {
         Self { dir: dir.into() }
     }
 
-    /// The node with this root.
+    /// Returns the node whose root file system is the folder `root`.
     pub fn of_root(root: &Utf8Path) -> Result<Self> {
         Ok(Self::new(root.parent().with_context(|| format!("{root} is not a stand-in node's root"))?))
     }
@@ -330,7 +330,8 @@ impl NodeTree {
         Ok(())
     }
 
-    /// Creates the kubeconfig of the node's kubelet, which names a certificate in another file.
+    /// Creates the kubeconfig of the node's kubelet. The kubeconfig refers to a certificate in a
+    /// separate file.
     fn issue_kubelet_credentials(&self, facts: &NodeFacts) -> Result<()> {
         let authority = Authority::load(&self.authorities()?, "ca")?;
         let kubelet = authority.issue(&format!("system:node:{}", facts.name), "system:nodes", &[])?;

@@ -252,8 +252,8 @@ impl Objects {
     }
 }
 
-/// Whether an object still has the resourceVersion that a client has seen. It is also true if the
-/// client names none.
+/// Returns whether an object still has the resourceVersion that a client has seen. Also returns
+/// true if the client gives no resourceVersion.
 pub fn is_as_seen(object: &Value, seen: Option<&str>) -> bool {
     seen.is_none_or(|seen| text(object, "/metadata/resourceVersion") == Some(seen))
 }
@@ -269,7 +269,7 @@ pub fn now() -> String {
 }
 
 /// Merges a patch into an object, as a JSON merge patch does (RFC 7386). A strategic merge patch
-/// does the same with objects, and differs only in lists.
+/// differs from this only in how it merges lists.
 pub fn merge(object: &mut Value, patch: &Value) {
     patches::merge(object, patch, "", false);
 }

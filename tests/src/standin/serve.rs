@@ -36,7 +36,7 @@ impl Drop for Running {
     }
 }
 
-/// Listens on an address. An address that was closed just before can be used again.
+/// Listens on an address. This works even if another listener has just closed the same address.
 pub fn bind(address: Ipv4Addr, port: u16) -> Result<TcpListener> {
     let address = SocketAddr::from((address, port));
     let listener =

@@ -61,7 +61,7 @@ pub struct Transient {
     pub description: String,
     /// Properties such as `RemainAfterExit=yes`.
     pub properties: Vec<(String, String)>,
-    /// The whole environment.
+    /// All environment variables of the unit's process.
     pub environment: Vec<(String, String)>,
     /// The program's absolute path, and its arguments.
     pub argv: Vec<String>,
@@ -86,7 +86,7 @@ pub struct UnitState {
     pub code: i32,
     /// `ExecMainStatus`: the exit status, or the number of the signal.
     pub status: i32,
-    /// When the unit started, in microseconds since boot; 0 if it never started.
+    /// The time at which the unit started, in microseconds since boot; 0 if it never started.
     pub started_us: u64,
     /// The description for people.
     pub description: String,

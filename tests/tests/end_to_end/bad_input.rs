@@ -304,8 +304,8 @@ async fn incomplete_etcd_snapshot_never_gets_its_final_file_name() {
     raised(&fleet, TO).await;
 }
 
-/// Damages etcd's snapshots, which must stop the upgrade before any change. Then repairs them and
-/// finishes the upgrade.
+/// Damages etcd's snapshots, and checks that the upgrade halts before it changes anything. Then
+/// removes the damage and finishes the upgrade.
 async fn damage_stops_the_upgrade_early(damage: fn(&Ensemble, bool), why: &[&str]) -> Fleet {
     let fleet = small_fleet().await;
     damage(&fleet.cluster.etcd, true);
@@ -355,7 +355,7 @@ async fn image_that_cannot_be_pulled_halts_the_rollout_before_any_lease() {
 }
 
 #[tokio::test]
-async fn drain_deletes_no_unmanaged_pod_by_default() {
+async fn drain_does_not_delete_unmanaged_pods_by_default() {
     let fleet = small_fleet().await;
     fleet.cluster.add_unmanaged_pod("debug", "w1");
     apply(&fleet, policy()).await;

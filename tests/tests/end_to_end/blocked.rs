@@ -1,5 +1,5 @@
-//! A worker whose pods a disruption budget protects. The rollout halts, skips the worker, or
-//! deletes the pods, as the plan says.
+//! Tests the drain of a worker whose pods are protected by a disruption budget. Depending on the
+//! plan, the rollout halts, skips the worker, or deletes the pods.
 
 use liftlock_proto::blocked::ON_BLOCKED;
 use liftlock_proto::v1::{NodePhase, NodePolicy, OnBlocked, Policy, Pool, RolloutPhase, Workers};
@@ -12,7 +12,7 @@ use crate::{
     small_fleet,
 };
 
-/// A cluster with one protected pod, which runs on w1.
+/// Starts a cluster in which a disruption budget protects one pod. The pod runs on w1.
 async fn protected_on_w1() -> Fleet {
     let fleet = small_fleet().await;
     fleet.cluster.cordon("w2", true);
@@ -76,7 +76,7 @@ async fn pod_with_two_disruption_budgets_blocks_the_drain_of_its_node() {
 }
 
 #[tokio::test]
-async fn blocked_drain_setting_for_a_node_in_the_plan_overrides_the_annotation_on_that_node() {
+async fn per_node_setting_for_blocked_drains_overrides_the_annotation_on_the_node() {
     let fleet = protected_on_w1().await;
     fleet.cluster.objects.update(&Key::new("nodes", "", "w1"), |node| {
         node["metadata"]["annotations"][ON_BLOCKED] = json!("force");

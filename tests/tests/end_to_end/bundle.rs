@@ -13,10 +13,10 @@ use crate::doctor::on_coordinators_machine;
 use crate::hooks::{write_on_nodes, write_program};
 use crate::{Printed, apply_document, below, document, ends, run_with, tree, until_reason};
 
-/// A secret that does not look like one.
+/// A secret that looks like an ordinary word.
 const SECRET: &str = "opensesame";
 
-/// A program of a hook that prints a secret and fails.
+/// A hook script that prints a secret and fails.
 const FAILING: &str = "#!/bin/sh\necho opensesame\necho and again opensesame\nexit 1\n";
 
 /// Adds a text to a file.

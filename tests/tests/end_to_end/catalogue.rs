@@ -30,7 +30,7 @@ version = "v1.31.2"
 
 // Invariant: PATH-5
 #[tokio::test]
-async fn only_approved_versions_are_installed_and_changed_approvals_apply_at_once() {
+async fn only_approved_versions_are_installed_and_an_edit_of_the_catalogue_takes_effect_at_once() {
     let shape = Shape { offered: vec![STOP, FROM, OTHER, TO], ..two_stops(1, 1) };
     let fleet = Fleet::start_on(&shape, Terms { catalogue: true, ..Terms::default() }).await.unwrap();
     let consents = ["--accept", "api-outage", "--accept", "drain-only-node"];

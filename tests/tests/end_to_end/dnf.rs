@@ -17,7 +17,8 @@ use crate::{
     FROM, Printed, TO, apply, fails_at_the_drain_of, policy, raised, reached, roll_back_cluster, run, tree,
 };
 
-/// One control plane and two workers, whose repository is that of v1.30.
+/// Starts a fleet with one control plane and two workers. The nodes use dnf and the package
+/// repository of v1.30.
 async fn fleet_of_dnf() -> Fleet {
     let mut fleet = machines(Terms::default(), install_by_dnf).await;
     start_agents(&mut fleet, "dnf, split by minor").await;

@@ -15,7 +15,7 @@ use crate::{LIMIT, Printed, small_fleet, tree};
 const SYSTEMCTL: &str = "#!/bin/sh\n[ \"$2\" = liftlock.service ] || { echo LoadState=not-found; exit; }\n\
                          echo LoadState=loaded; echo ActiveState=active; echo UnitFileState=enabled\n";
 
-/// Runs the command line on a stand-in of the coordinator's machine: its systemd has the
+/// Runs `liftlock` as if it were on the coordinator's machine. A fake systemd provides the
 /// coordinator's service and log.
 pub(super) async fn on_coordinators_machine(fleet: &Fleet, arguments: &[&str]) -> Output {
     let (programs, home) = (fleet.folder().join("programs"), fleet.folder().join("home"));

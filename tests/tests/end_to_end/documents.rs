@@ -1,5 +1,5 @@
-//! A document that describes an upgrade. The tests plan and apply it, compare it with the cluster,
-//! and print it again.
+//! Tests `UpgradePlan` documents. The tests make plans from a document, apply it, compare it with
+//! the cluster, and print it again.
 
 use liftlock_proto::v1::RolloutPhase;
 use liftlock_tests::fleet::Fleet;

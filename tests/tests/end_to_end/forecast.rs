@@ -1,4 +1,4 @@
-//! The forecast of `liftlock plan`: what will happen at the drains.
+//! Tests the forecast in `liftlock plan`, which predicts the effects of each drain.
 
 use liftlock_proto::v1::{NodePhase, RolloutPhase};
 use liftlock_proto::version::KubernetesVersion;
@@ -62,7 +62,7 @@ async fn plan_names_the_disruption_budget_that_will_block_a_drain() {
 }
 
 #[tokio::test]
-async fn forecast_reports_downtime_and_pods_that_are_unmanaged_or_find_no_room() {
+async fn forecast_reports_downtime_and_unmanaged_pods_and_pods_that_fit_on_no_other_node() {
     let fleet = small_fleet().await;
     workload_on(&fleet, "w2", "w1", 1).await;
     let names: Vec<String> = fleet.cluster.objects.list("pods", Some("default")).iter().map(name).collect();

@@ -1,4 +1,4 @@
-//! The checks before a rollout starts, and before each of its nodes.
+//! Tests the gates, which are checked before a rollout starts and before the upgrade of each node.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -63,7 +63,7 @@ async fn plan_is_refused_until_the_loss_of_a_manifest_edit_is_accepted() {
 
 // Invariant: HOLD-7
 #[tokio::test]
-async fn node_waits_if_its_upgrade_would_overwrite_a_manual_edit_made_during_the_rollout() {
+async fn upgrade_of_a_node_waits_if_it_would_overwrite_a_manifest_edit_made_during_the_rollout() {
     let fleet = Fleet::start(&Shape::new(3, 2)).await.unwrap();
     let edit = |node: &str, from: &str, to: &str| {
         let manifest = tree(&fleet, node).manifest("kube-scheduler");
@@ -146,7 +146,7 @@ async fn plan_is_refused_while_no_coredns_pod_is_ready() {
 }
 
 #[tokio::test]
-async fn removed_kubeadm_feature_gate_does_not_stop_the_upgrade() {
+async fn upgrade_succeeds_although_the_target_version_has_removed_a_kubeadm_feature_gate() {
     let (from, to) = (KubernetesVersion::new(1, 32, 4), KubernetesVersion::new(1, 33, 2));
     let fleet = fleet_between(from, to, Shape::new(1, 1)).await;
     fleet.cluster.objects.update(&Key::new("configmaps", "kube-system", "kubeadm-config"), |map| {

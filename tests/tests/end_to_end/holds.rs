@@ -17,8 +17,9 @@ fn time(moment: Timestamp) -> String {
     moment.to_zoned(TimeZone::UTC).strftime("%H:%M").to_string()
 }
 
-/// The field `windows` of a document, with one maintenance window of seven hours. The window opens
-/// in this many hours. If the number is negative, the window is already open.
+/// Returns the field `windows` of an `UpgradePlan` document, with one maintenance window of seven
+/// hours. The window opens `opens_in_hours` hours from now. A negative number means that the window
+/// is already open.
 pub(crate) fn window(opens_in_hours: i64) -> String {
     let opens = Timestamp::now() + SignedDuration::from_hours(opens_in_hours);
     let closes = opens + SignedDuration::from_hours(7);
@@ -110,7 +111,7 @@ async fn alert_or_unavailable_prometheus_blocks_the_next_node() {
 
 // Invariant: HOLD-6
 #[tokio::test]
-async fn waiting_rollout_continues_at_once_if_its_maintenance_window_is_edited_to_be_open() {
+async fn waiting_rollout_continues_at_once_if_an_edit_opens_its_maintenance_window() {
     let fleet = small_fleet().await;
     // Neither window opens or closes during the test.
     let (shut, open) = (document(&window(2)), document(&window(-1)));

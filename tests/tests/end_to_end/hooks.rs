@@ -19,8 +19,8 @@ fn with_hooks(hooks: &str) -> String {
     document(&format!("  hooks:\n{hooks}"))
 }
 
-/// A program for the hook `note`. It writes a line each time it is started, and then runs while the
-/// file `hold` exists.
+/// Returns a script for the hook `note`. The script writes a line each time it starts, and then
+/// keeps running as long as the file `hold` exists.
 fn note(fleet: &Fleet) -> String {
     let folder = fleet.folder();
     format!(
@@ -106,7 +106,7 @@ async fn hook_interrupted_by_a_coordinator_crash_is_called_again() {
 
 // Invariant: HOOK-3
 #[tokio::test]
-async fn restarted_coordinator_stops_a_hook_that_still_runs_before_calling_the_hook_again() {
+async fn restarted_coordinator_stops_a_leftover_hook_process_and_then_calls_the_hook_again() {
     let mut fleet = small_fleet().await;
     let folder = fleet.folder();
     let script = format!(

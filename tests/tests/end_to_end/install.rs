@@ -131,7 +131,7 @@ async fn error_for_an_invalid_list_of_nodes_says_what_to_do() {
 }
 
 #[tokio::test]
-async fn only_a_new_installation_of_the_deb_package_enables_the_agent() {
+async fn deb_package_enables_the_agent_service_when_installed_but_not_when_upgraded() {
     let own = scratch::folder().unwrap();
     let own = Utf8Path::from_path(own.path()).unwrap();
     let (programs, calls) = fake_systemctl(own);

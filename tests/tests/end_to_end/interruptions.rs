@@ -27,8 +27,8 @@ fn running_unit(systemd: &Systemd) -> (String, Pid) {
     (unit.clone(), Pid::from_raw(i32::try_from(pid).unwrap()))
 }
 
-/// Kills the agent while one of its commands pauses at this point, starts the agent again, and lets
-/// the command continue.
+/// Pauses one of the agent's commands at `point`, and kills the agent. Then starts the agent again,
+/// and lets the command continue.
 async fn the_agent_is_killed_and_the_lease_goes_on(node: &str, point: &Point) {
     let mut fleet = small_fleet().await;
     let fault = upgrade_until(&fleet, node, point).await;
@@ -94,7 +94,7 @@ async fn coordinator_and_agent_killed_together_continue_the_same_lease() {
 /// The agent tests a snapshot by restoring it with etcdctl. If etcdctl is killed, the agent must
 /// not conclude that the snapshot is invalid.
 #[tokio::test]
-async fn trial_restore_of_an_etcd_snapshot_runs_again_after_it_was_killed() {
+async fn trial_restore_of_an_etcd_snapshot_runs_again_after_etcdctl_was_killed() {
     let fleet = small_fleet().await;
     let fault = upgrade_until(&fleet, "cp1", &Point::EtcdctlRestoring).await;
     kill(fault.process().unwrap(), Signal::SIGKILL).unwrap();

@@ -1,5 +1,5 @@
-//! The output of the steps' commands. It stays on the node, even if the agent ends, and
-//! `liftlock logs` shows it.
+//! Tests `liftlock logs`, which shows the output of the commands that steps have run. This output
+//! stays on the node even if the agent ends.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

@@ -53,16 +53,17 @@ use liftlock_tests::standin::node::NodeTree;
 use liftlock_tests::standin::packages::Dpkg;
 use serde_json::Value;
 
-/// The usual version before the upgrade.
+/// The version that a test cluster runs by default before its upgrade.
 const FROM: KubernetesVersion = KubernetesVersion::new(1, 30, 4);
 
-/// The usual target version.
+/// The default target version of the tests' upgrades.
 const TO: KubernetesVersion = KubernetesVersion::new(1, 31, 2);
 
-/// The arguments of `liftlock plan` for the usual upgrade.
+/// The arguments of `liftlock plan` for the tests' default upgrade.
 const PLAN: [&str; 4] = ["plan", "v1.31.2", "--accept", "api-outage"];
 
-/// The arguments of `liftlock apply` that start the usual upgrade and do not wait for its end.
+/// The arguments of `liftlock apply` that start the tests' default upgrade and do not wait for its
+/// end.
 const APPLY: [&str; 6] = ["apply", "v1.31.2", "--accept", "api-outage", "--yes", "--detach"];
 
 /// How long a rollout may take on a machine that is busy with other tests.
@@ -79,7 +80,7 @@ async fn fleet_between(from: KubernetesVersion, to: KubernetesVersion, shape: Sh
     Fleet::start(&Shape { version: from, offered: vec![to], ..shape }).await.unwrap()
 }
 
-/// A cluster whose upgrade to the usual target has two stops: [`FROM`] and [`TO`].
+/// A cluster whose upgrade to the default target version has two stops: [`FROM`] and [`TO`].
 fn two_stops(control_planes: usize, workers: usize) -> Shape {
     let version = KubernetesVersion::new(1, 29, 9);
     Shape { version, offered: vec![FROM, TO], ..Shape::new(control_planes, workers) }
@@ -101,7 +102,8 @@ fn accepting(rules: &[&str]) -> Policy {
     Policy { drain_timeout_seconds: 60, accepted, ..Policy::default() }
 }
 
-/// A document with the usual target and policy, and with these other fields of its spec.
+/// An `UpgradePlan` document with the tests' default target and policy. `fields` is added to its
+/// spec.
 fn document(fields: &str) -> String {
     format!(
         "apiVersion: liftlock.dev/v1\nkind: UpgradePlan\nspec:\n  toVersion: v1.31.2\n  policy:\n    accepted: \
@@ -154,7 +156,7 @@ impl Printed for str {
     }
 }
 
-/// Starts the usual upgrade.
+/// Starts the tests' default upgrade with `policy`.
 async fn apply(fleet: &Fleet, policy: Policy) -> Rollout {
     apply_to(fleet, TO, policy).await
 }
@@ -200,7 +202,8 @@ async fn until_node(fleet: &Fleet, name: &str, phase: NodePhase) -> Rollout {
     until(fleet, &format!("{name} to be {phase:?}"), |rollout| node(rollout, name).phase() == phase).await
 }
 
-/// Starts the usual upgrade, which fails at a node's drain. The nodes before it are upgraded.
+/// Starts the tests' default upgrade, and makes it fail at the drain of the node `name`. The
+/// earlier nodes in the plan are upgraded.
 async fn fails_at_the_drain_of(fleet: &Fleet, name: &str) {
     fleet.cluster.add_unmanaged_pod("debug", name);
     apply(fleet, policy()).await;
@@ -314,7 +317,8 @@ async fn reached(fleet: &Fleet, fault: &Fault) {
     }
 }
 
-/// Starts the usual upgrade, and waits until a program of a node pauses at a point.
+/// Starts the tests' default upgrade, and waits until a stand-in program on `node` pauses at
+/// `point`.
 async fn upgrade_until(fleet: &Fleet, node: &str, point: &Point) -> Fault {
     let fault = pause_at(fleet, node, point);
     apply(fleet, policy()).await;
@@ -355,8 +359,8 @@ async fn see(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// What `liftlock status` prints. Without a rollout the command fails, but it still reports refused
-/// documents.
+/// Returns everything that `liftlock status` prints, even if the command fails. The command fails
+/// if there is no rollout, but it still reports refused `UpgradePlan` documents.
 async fn status(fleet: &Fleet) -> String {
     let status = fleet.cli(&["status"]).await.unwrap();
     status.stdout + &status.stderr

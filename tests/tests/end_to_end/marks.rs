@@ -16,8 +16,8 @@ use crate::{
     restart_coordinator, run, small_fleet, until, until_connected, until_node, upgrade_until,
 };
 
-/// Upgrades the cluster until w1's kubelet is being unpacked. By then the control plane is
-/// upgraded.
+/// Starts an upgrade, and pauses it while the kubelet package is being unpacked on w1. By then the
+/// control plane is upgraded.
 async fn until_w1_is_in_hand(fleet: &Fleet) -> Fault {
     let fault = upgrade_until(fleet, "w1", &Point::AptUnpacked("kubelet".to_owned())).await;
     assert_eq!(fleet.cluster.not_raised(), ["w1", "w2"], "{}", fleet.last_words());
@@ -29,9 +29,9 @@ async fn ends_without_marks(fleet: &Fleet, phase: RolloutPhase) {
     proofs::nobody_is_marked(fleet).await.unwrap();
 }
 
-/// Checks the taints at the moment when each node is cordoned for its drain. When the first node is
-/// cordoned, no node has a taint. Later, exactly the nodes that are not upgraded yet have one.
-/// `order` has the nodes in the order of their upgrade.
+/// Checks which nodes had Liftlock's taint each time a node was cordoned for its drain. At the
+/// first cordon, no node may have the taint. At each later cordon, exactly the nodes that are not
+/// upgraded yet must have it. `order` lists the nodes in the order of their upgrade.
 fn marks_fitted(fleet: &Fleet, order: &[&str]) {
     let mut nodes: BTreeMap<String, Value> = BTreeMap::new();
     for change in fleet.cluster.objects.changes_after(0) {
@@ -52,7 +52,7 @@ fn marks_fitted(fleet: &Fleet, order: &[&str]) {
 
 // Invariant: DRAIN-5
 #[tokio::test]
-async fn evicted_pods_move_to_upgraded_nodes_and_taints_of_operators_stay() {
+async fn evicted_pods_move_to_upgraded_nodes_and_taints_set_by_an_operator_are_kept() {
     let fleet = Fleet::start(&Shape::new(1, 3)).await.unwrap();
     let valued = json!({"key": KEY, "effect": EFFECT, "value": "theirs"});
     let other = json!({"key": "shop", "effect": "PreferNoSchedule"});

@@ -152,7 +152,7 @@ async fn altered_plan_is_refused_and_no_plan_is_applied_twice() {
 }
 
 #[tokio::test]
-async fn plan_is_refused_with_the_names_of_nodes_without_an_agent() {
+async fn plan_is_refused_if_nodes_have_no_agent_and_the_error_names_these_nodes() {
     let mut fleet = Fleet::without_agents(&Shape::new(1, 2)).await.unwrap();
     fleet.start_agent("cp1").await.unwrap();
     fleet.operator().await.unwrap().wait_for_facts(&["cp1".to_owned()], LIMIT).await.unwrap();

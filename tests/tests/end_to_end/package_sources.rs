@@ -18,7 +18,8 @@ use crate::{
 
 const SOURCES: &str = "/etc/apt/sources.list.d/kubernetes.list";
 
-/// Gives every node a repository for one minor only, as pkgs.k8s.io has them.
+/// Gives every node a package repository that offers only one minor version, like the repositories
+/// of pkgs.k8s.io.
 fn split(fleet: &Fleet, minor: u16) {
     for machine in fleet.cluster.machines() {
         let path = machine.tree.at(SOURCES);
@@ -125,9 +126,9 @@ async fn full_disk_halts_the_rollout_before_any_lease() {
     raised(&fleet, TO).await;
 }
 
-/// Puts the packages of both versions and the target's images into a folder on every node. After
-/// that, the nodes cannot download packages or images. `called` returns the file name of a package,
-/// from its name and version.
+/// Puts the packages of the current and the target version, and the images of the target version,
+/// into a folder on every node. After that, the nodes cannot download packages or images. `called`
+/// maps a package's name and version to its file name.
 pub(crate) fn put_offline(fleet: &Fleet, called: fn(&str, &str) -> String) {
     for machine in fleet.cluster.machines() {
         let folder = machine.tree.at(OFFLINE);

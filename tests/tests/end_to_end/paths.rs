@@ -92,7 +92,8 @@ async fn liftlock_apply_shows_the_progress_of_every_stop_of_a_path() {
 const BEFORE: KubernetesVersion = KubernetesVersion::new(1, 33, 7);
 const NEEDS_ETCD: KubernetesVersion = KubernetesVersion::new(1, 34, 2);
 
-/// Checks that kubeadm-config names no release of etcd and has nothing left from Liftlock.
+/// Checks that kubeadm-config does not pin a release of etcd, and contains no leftovers from
+/// Liftlock.
 fn kubeadm_chooses_etcd(fleet: &Fleet) {
     let map = fleet.cluster.kubeadm_config().to_string();
     assert!(!map.contains("imageTag") && !map.contains("liftlock.dev"), "{map}");

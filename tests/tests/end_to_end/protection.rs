@@ -1,5 +1,5 @@
-//! Protected paths during a whole upgrade. A change during a lease is undone. If that is
-//! impossible, the error names the path.
+//! Tests protected paths during a whole upgrade. If a protected file changes during a lease, the
+//! agent restores it. If the agent cannot restore the file, the error names its path.
 
 use std::fs;
 
@@ -15,7 +15,8 @@ const CNI: &str = "/etc/cni/net.d/10-flannel.conflist";
 const DATA: &str = "/etc/default/shop/orders";
 const RULES: &str = "/etc/liftlock/protect.d/shop.conf";
 
-/// Pauses the upgrade in the middle of w1's lease, while its kubelet is being installed.
+/// Starts an upgrade, and pauses it in the middle of w1's lease, while the kubelet is being
+/// installed on w1.
 async fn in_the_middle(fleet: &Fleet) -> Fault {
     let tree = tree(fleet, "w1");
     for (path, content) in [
@@ -33,7 +34,7 @@ async fn in_the_middle(fleet: &Fleet) -> Fault {
 
 // Invariant: PROTECT-1
 #[tokio::test]
-async fn protected_file_changed_by_the_upgrade_is_restored_and_other_edits_stay() {
+async fn protected_file_that_the_upgrade_may_have_changed_is_restored_but_unrelated_edits_are_kept() {
     let fleet = small_fleet().await;
     let fault = in_the_middle(&fleet).await;
     let tree = tree(&fleet, "w1");

@@ -37,7 +37,7 @@ async fn upgrade_of_three_control_planes_keeps_the_app_available() {
 
 // Invariant: NODE-4
 #[tokio::test]
-async fn single_control_plane_is_upgraded_and_an_operators_cordon_stays() {
+async fn cluster_with_one_control_plane_is_upgraded_and_a_node_cordoned_by_an_operator_stays_cordoned() {
     let fleet = small_fleet().await;
     fleet.cluster.cordon("w1", true);
     apply(&fleet, policy_for_one_worker()).await;
@@ -45,8 +45,8 @@ async fn single_control_plane_is_upgraded_and_an_operators_cordon_stays() {
     proofs::only_cordoned(&fleet, &["w1"]).unwrap();
 }
 
-/// A kubelet of another minor restarts every static pod, shortly after its Node is Ready. The
-/// control plane counts as upgraded only after these restarts.
+/// When the kubelet changes its minor version, it restarts every static pod shortly after its Node
+/// is Ready. The control plane counts as upgraded only after these restarts.
 #[tokio::test]
 async fn control_plane_counts_as_upgraded_only_after_its_static_pods_restarted() {
     let fleet = small_fleet().await;

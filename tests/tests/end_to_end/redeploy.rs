@@ -1,5 +1,5 @@
-//! Hosts whose whole system is replaced. The command that does this really removes all files except
-//! those in `/mnt/persistent`.
+//! Tests upgrades that replace the whole system of each host. In these tests, the replacement
+//! command deletes all files of the stand-in node except those in `/mnt/persistent`.
 
 use std::fs;
 
@@ -22,8 +22,8 @@ async fn fleet(shape: &Shape) -> Fleet {
     Fleet::start_on(shape, Terms { redeploy: true, ..Terms::default() }).await.unwrap()
 }
 
-/// A policy that replaces the whole system of every host. It accepts the outages of a cluster with
-/// one control plane and one worker.
+/// A policy that replaces the whole system of every host. The policy accepts the outages that are
+/// unavoidable with only one control plane and one worker.
 fn replacing() -> Policy {
     Policy { redeploy: true, ..policy_for_one_worker() }
 }

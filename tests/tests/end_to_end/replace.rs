@@ -16,7 +16,7 @@ async fn fleet(control_planes: usize, workers: usize) -> Fleet {
     Fleet::start(&Shape { machines: 1, ..Shape::new(control_planes, workers) }).await.unwrap()
 }
 
-/// A policy by which n1 replaces a node.
+/// A policy that replaces the node `old` with the machine n1.
 fn replacing(old: &str, accepted: &[&str]) -> Policy {
     let replacement = Some(Replacement { old: old.to_owned(), with: "n1".to_owned() });
     Policy { replacement, ..accepting(accepted) }
@@ -153,7 +153,7 @@ async fn kubeadm_reset_continues_after_the_agent_was_killed() {
 }
 
 #[tokio::test]
-async fn machine_that_has_not_joined_is_shown_and_never_upgraded() {
+async fn machine_outside_the_cluster_is_listed_as_not_joined_and_left_out_of_upgrade_plans() {
     let fleet = fleet(1, 1).await;
     let nodes = run(&fleet, &["nodes"]).await;
     let line = nodes.lines().find(|line| line.starts_with("n1")).unwrap();

@@ -63,7 +63,7 @@ async fn until(fleet: &Fleet, name: &str, kind: &str, is: &str, reason: &str) ->
     }
 }
 
-/// The reasons of an object's events, in the order in which they were created.
+/// Returns the `reason` field of each Kubernetes Event about the object `name`, oldest Event first.
 fn reasons(fleet: &Fleet, name: &str) -> Vec<String> {
     let events = fleet.cluster.objects.list("events", Some("default"));
     let about = events.into_iter().filter(|event| event["involvedObject"]["name"] == name);
@@ -75,8 +75,8 @@ async fn start() -> Fleet {
     Fleet::start_on(&Shape::new(1, 2), terms).await.unwrap()
 }
 
-/// Creates the `UpgradePlan` object `autumn`, and waits until its rollout pauses in the first
-/// lease.
+/// Creates the `UpgradePlan` object `autumn`, and waits until its rollout reaches a fault that
+/// pauses the first lease.
 async fn begin(fleet: &Fleet) -> Fault {
     let fault = pause_at(fleet, "cp1", &Point::KubeadmImagePull);
     deliver(fleet, "autumn", "v1.31.2", CONSENT);
@@ -195,7 +195,7 @@ async fn rollout_continues_after_its_upgradeplan_was_deleted() {
 
 // Invariant: PLAN-5
 #[tokio::test]
-async fn upgradeplan_status_that_cannot_be_written_is_reported_only_once() {
+async fn failure_to_write_the_status_of_an_upgradeplan_is_reported_only_once() {
     let fleet = start().await;
     let role = Key::new("clusterroles", "", "liftlock-plans");
     let granted = fleet.cluster.objects.get(&role).unwrap();

@@ -31,7 +31,7 @@ fn has_addons_of(fleet: &Fleet, version: KubernetesVersion) {
 }
 
 #[tokio::test]
-async fn failed_worker_is_rolled_back_alone_and_upgraded_by_a_retry() {
+async fn only_the_failed_worker_is_rolled_back_and_a_retry_then_upgrades_it() {
     let fleet = small_fleet().await;
     fails_at_the_drain_of(&fleet, "w1").await;
     run(&fleet, &["rollback", "--node", "w1"]).await;

@@ -13,7 +13,8 @@ use crate::{
     reached, roll_back_cluster, run, see, shops_on, tree, until, until_node, until_reason,
 };
 
-/// One control plane, some workers, and machines that have not joined.
+/// Starts a fleet with one control plane, some workers, and some machines that have not joined the
+/// cluster.
 async fn fleet(workers: usize, machines: usize) -> Fleet {
     Fleet::start(&Shape { machines, ..Shape::new(1, workers) }).await.unwrap()
 }
@@ -243,7 +244,7 @@ fn delete(fleet: &Fleet, node: &str) {
 
 // Invariant: REPLACE-4
 #[tokio::test]
-async fn worker_does_not_leave_if_the_node_that_replaces_it_was_deleted() {
+async fn old_worker_stays_in_the_cluster_if_its_replacement_node_was_deleted() {
     let fleet = fleet(1, 1).await;
     let fault = pause_at(&fleet, "n1", &Point::KubeadmJoining);
     apply(&fleet, by(Strategy::Surge, None)).await;
@@ -259,7 +260,7 @@ async fn worker_does_not_leave_if_the_node_that_replaces_it_was_deleted() {
 }
 
 #[tokio::test]
-async fn retry_of_a_worker_waits_while_the_node_that_replaces_it_is_missing() {
+async fn retry_of_an_old_worker_waits_while_its_replacement_node_is_missing() {
     let fleet = fleet(1, 1).await;
     fleet.cluster.add_unmanaged_pod("debug", "w1");
     apply(&fleet, by(Strategy::Surge, None)).await;
@@ -274,7 +275,7 @@ async fn retry_of_a_worker_waits_while_the_node_that_replaces_it_is_missing() {
 
 // Invariant: REPLACE-4
 #[tokio::test]
-async fn old_node_does_not_leave_if_its_replacement_was_deleted_in_the_soak_time() {
+async fn old_node_stays_if_its_replacement_was_deleted_during_the_soak_time() {
     let fleet = fleet(1, 1).await;
     apply(&fleet, by(Strategy::BlueGreen, Some(10))).await;
     until_soaking(&fleet).await;

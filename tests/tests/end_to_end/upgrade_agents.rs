@@ -15,7 +15,8 @@ const PACKAGE: &str = "liftlock-agent";
 const OLD: &str = "0.1.0-1";
 const NEW: &str = "0.2.0-1";
 
-/// A small fleet whose agents belong to an old package. The repository has a newer one.
+/// Starts a small fleet whose agents were installed from an old package. The repository offers a
+/// newer package.
 async fn outdated_fleet() -> Fleet {
     let fleet = small_fleet().await;
     let repository = fleet.cluster.machine("cp1").unwrap().facts.repository.clone();
@@ -44,8 +45,8 @@ fn versions(fleet: &Fleet) -> Vec<String> {
     fleet.nodes().iter().map(version).collect()
 }
 
-/// Upgrades agents, and restarts agents that have ended, as systemd does. Returns what the command
-/// has printed.
+/// Runs `liftlock upgrade-agents`, and returns its output. Meanwhile restarts any agent that exits,
+/// as systemd does.
 async fn upgrade_agents(fleet: &mut Fleet, nodes: &[&str]) -> String {
     let binaries = Binaries::find().unwrap();
     let (identity, log) = (fleet.operator_identity(), fleet.folder().join("upgrade-agents.log"));
@@ -63,7 +64,7 @@ async fn upgrade_agents(fleet: &mut Fleet, nodes: &[&str]) -> String {
 }
 
 #[tokio::test]
-async fn dry_run_of_an_agent_upgrade_lists_agents_that_no_package_manager_installed() {
+async fn dry_run_of_an_agent_upgrade_lists_agents_that_were_not_installed_from_a_package() {
     let fleet = small_fleet().await;
     let refused = fleet.cli(&["upgrade-agents", "--dry-run"]).await.unwrap();
     assert_eq!(refused.code, 3, "{refused:?}");
@@ -90,7 +91,7 @@ async fn agents_are_upgraded_one_after_the_other() {
 }
 
 #[tokio::test]
-async fn agent_that_does_not_connect_again_stops_the_upgrade_of_the_others() {
+async fn upgrade_of_agents_stops_if_an_upgraded_agent_does_not_reconnect() {
     let mut fleet = outdated_fleet().await;
     // Nothing restarts the agent.
     let stopped = fleet.cli(&["upgrade-agents", "--yes", "--timeout", "2s"]).await.unwrap();

@@ -51,7 +51,7 @@ impl Place {
         self.cluster.machine(node).unwrap().tree.clone()
     }
 
-    /// A node's folder for the files of [`child`].
+    /// The folder on a node in which the test command [`child`] keeps its files.
     fn scratch(&self, node: &str) -> Utf8PathBuf {
         let folder = self.tree(node).at("/tmp");
         fs::create_dir_all(&folder).unwrap();
@@ -159,7 +159,7 @@ fn runs(cluster: &Cluster, node: &str, container: &str) -> bool {
     cluster.containers(node).iter().any(|running| running.name == container)
 }
 
-/// Checks that nothing is left of a unit, neither in systemd nor as a log.
+/// Checks that systemd no longer knows the unit, and that the unit's log was removed.
 async fn assert_released(host: &Host, unit: &str) {
     let state = host.commands.unit_state(&format!("{unit}.service")).await.unwrap();
     assert_eq!((state.active.as_str(), state.main_pid), ("inactive", 0));
@@ -324,7 +324,7 @@ async fn error_names_the_failed_command_its_exit_status_and_last_lines() {
 }
 
 #[tokio::test]
-async fn silent_or_slow_command_is_stopped_and_reported() {
+async fn command_that_is_silent_or_runs_for_too_long_is_stopped_and_reported() {
     let place = Place::new(1, 0).await;
     let host = place.host("cp1");
     let short = Duration::from_millis(400);
@@ -578,7 +578,7 @@ async fn worker_reads_and_cordons_its_node_with_the_credentials_of_its_kubelet()
 }
 
 #[tokio::test]
-async fn waiting_agent_continues_when_the_api_server_answers_again() {
+async fn agent_that_waits_for_the_api_server_continues_when_the_server_answers_again() {
     let place = Place::new(1, 1).await;
     let (control_plane, worker) = (place.host("cp1").kube, place.host("w1").kube);
     let version = KubernetesVersion::new(1, 30, 4);

@@ -132,8 +132,8 @@ fn set_xattr(path: &Utf8Path, name: &str, value: &[u8]) {
     rustix::fs::setxattr(path.as_str(), name, value, rustix::fs::XattrFlags::empty()).unwrap();
 }
 
-/// Creates files in protected folders. Together they have every property that a file system can
-/// record.
+/// Creates files in protected folders. Together, the files cover every kind of file property that a
+/// file system can store.
 fn everything(node: &NodeTree) {
     let cni = node.at("/etc/cni/net.d");
     put(&cni.join("10-flannel.conflist"), b"{}", 0o640);
@@ -153,7 +153,8 @@ fn everything(node: &NodeTree) {
     put(&node.at("/etc/default/shop/order"), b"1", 0o600);
 }
 
-/// Protects a folder that the default list leaves out, because packages may write there.
+/// Adds a rule that protects `/etc/default/shop`. This folder is not protected by default, because
+/// packages may write there.
 fn seal_shop(node: &NodeTree) {
     put(&node.at("/etc/liftlock/protect.d/shop.conf"), b"/etc/default/shop\n", 0o644);
 }
@@ -171,7 +172,7 @@ async fn change_to_a_protected_file_is_kept_if_the_upgrade_cannot_have_caused_it
 
 // Invariant: PROTECT-1
 #[tokio::test]
-async fn protected_files_are_restored_with_links_holes_attributes_and_times() {
+async fn protected_files_are_restored_with_their_links_sparse_regions_attributes_and_timestamps() {
     type Change = fn(&Sealed);
     let changes: [(&str, Change); 12] = [
         ("content", |node| fs::write(node.at("/etc/cni/net.d/10-flannel.conflist"), "{...}").unwrap()),
@@ -239,7 +240,7 @@ async fn changed_owner_of_a_protected_file_is_restored() {
 }
 
 #[tokio::test]
-async fn replaced_file_without_a_backup_copy_is_restored_from_its_other_hard_link() {
+async fn replaced_protected_file_is_restored_from_its_other_hard_link_if_the_backup_has_no_copy() {
     let node = Sealed::new(|tree| {
         seal_shop(tree);
         put(&tree.at("/etc/default/shop/large"), &vec![1; 17 << 20], 0o600);
@@ -273,7 +274,7 @@ async fn replaced_file_without_a_backup_copy_is_restored_from_its_other_hard_lin
 }
 
 #[tokio::test]
-async fn contents_of_a_folder_with_protection_class_live_may_change_but_the_folder_must_not_be_replaced() {
+async fn protected_folder_of_the_class_live_may_change_its_contents_but_must_not_be_replaced() {
     let node = Sealed::new(|tree| put(&tree.at("/var/lib/cni/cache/x"), b"1", 0o600)).await;
     fs::remove_dir_all(node.at("/var/lib/cni/cache")).unwrap();
     fs::set_permissions(node.at("/var/lib/cni"), fs::Permissions::from_mode(0o711)).unwrap();
@@ -286,7 +287,7 @@ async fn contents_of_a_folder_with_protection_class_live_may_change_but_the_fold
 }
 
 #[tokio::test]
-async fn second_plan_records_the_state_of_protected_paths_in_its_own_backup() {
+async fn each_plan_records_the_state_of_protected_paths_in_a_separate_backup() {
     let node = Sealed::new(everything).await;
     let folder = node.at("/etc/kubernetes/tmp");
     let [first] =

@@ -1,5 +1,5 @@
-//! Tests the rules with invented histories. Each rule must report a history that breaks the rule,
-//! and accept a similar history that does not.
+//! Tests the ledger's rules about leases with invented rollout histories. Each rule must report a
+//! history that breaks the rule, and accept a similar history that does not.
 
 use liftlock::core::cluster::edits::RewrittenFiles;
 use liftlock::core::rollout::{Lease, Progress, Timings};
@@ -85,7 +85,8 @@ impl Forged {
         self.commit(vec![(node, state)], None)
     }
 
-    /// Returns the invariants that a new state of a node would break. Does not change the state.
+    /// Returns the invariants that would be broken if the node changed to `state`. The node keeps
+    /// its current state.
     fn would(&self, node: usize, state: NodeState) -> Vec<Law> {
         let mut other = Self { ledger: self.ledger.clone(), now: self.now };
         other.then(node, state)
@@ -107,7 +108,7 @@ fn only_workers_of_one_pool_and_zone_may_have_leases_at_the_same_time() {
 }
 
 #[test]
-fn second_lease_is_forbidden_during_a_rollback_and_during_the_upgrade_of_a_canary_or_control_plane() {
+fn no_other_node_may_get_a_lease_during_a_rollback_or_the_upgrade_of_a_canary_or_control_plane() {
     let mut forged = Forged::under(bounds());
     assert_eq!(forged.then(1, going_back(2)), []);
     assert_eq!(forged.would(2, leased(3)), [Law::OneLease]);
@@ -184,7 +185,7 @@ fn lease_after_too_many_failed_nodes_breaks_an_invariant() {
 }
 
 #[test]
-fn no_upgrade_may_start_before_a_node_with_a_blocked_drain_is_rolled_back() {
+fn starting_an_upgrade_before_a_node_with_a_blocked_drain_is_rolled_back_breaks_an_invariant() {
     let mut forged = Forged::under(bounds());
     assert_eq!(forged.then(1, leased(2)), []);
     let waits = NodeState::ToRollBack { lease: lease(2), progress: Progress::default() };

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 /// An answer of the API.
 pub type Answer = Response<Body>;
 
-/// An error with the API's own message.
+/// An error that the API server returns, with the message that a real API server gives.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
     /// The HTTP status, such as 403, 404 or 409.

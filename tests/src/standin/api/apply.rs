@@ -1,5 +1,5 @@
-//! Discovery and server-side apply. An object records which fields Liftlock applied; all other
-//! fields belong to kubectl.
+//! API discovery and server-side apply. Each object records which of its fields Liftlock applied.
+//! All other fields count as owned by kubectl.
 
 use liftlock_agent::twin::model::api::{Managed, SERVED, apply, settled};
 use serde_json::{Value, json};
@@ -24,8 +24,8 @@ pub fn discovery(path: &str) -> Option<Value> {
     (!resources.is_empty()).then(|| json!({"kind": "APIResourceList", "resources": resources}))
 }
 
-/// Applies an object; with a dry run, it only returns the result. The first value is true if the
-/// object is new.
+/// Applies an object with server-side apply. A dry run returns the result without storing it. The
+/// first returned value is true if the object is new.
 pub fn apply_object(
     objects: &Objects,
     key: &Key,

@@ -1,5 +1,5 @@
-//! What each client may do. Administrators may do everything. A kubelet may do what the node
-//! authorizer, the admission plugin `NodeRestriction` and kubeadm's roles allow.
+//! Decides which requests each client may make. Administrators may do everything. A kubelet may do
+//! what the node authorizer, the admission plugin `NodeRestriction` and kubeadm's roles allow.
 
 use crate::standin::api::answer::Failure;
 use crate::standin::pki::Subject;
@@ -18,7 +18,8 @@ pub struct Attributes<'a> {
     pub namespace: &'a str,
     /// The object's name; empty for lists.
     pub name: &'a str,
-    /// The value of `spec.nodeName` or, for Nodes, of `metadata.name` in the field selector.
+    /// The node name that the request's field selector asks for: the value of `spec.nodeName` or,
+    /// in a request for Nodes, of `metadata.name`.
     pub selected: Option<&'a str>,
 }
 

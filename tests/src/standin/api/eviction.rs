@@ -89,9 +89,9 @@ fn own_pod(
     Ok((key, pod))
 }
 
-/// Checks the budget of a pod. A pending pod can always be evicted. A pod with two budgets cannot
-/// be evicted. A pod with one budget can be evicted if the pod is not ready or the budget allows
-/// it.
+/// Checks whether the disruption budgets allow the eviction of a pod. A pending pod can always be
+/// evicted. A pod that two budgets select cannot be evicted. A pod that one budget selects can be
+/// evicted if the pod is not ready or the budget allows it.
 fn within_budget(objects: &Objects, namespace: &str, pod: &Value) -> Result<(), Failure> {
     if text(pod, "/status/phase") == Some("Pending") {
         return Ok(());
@@ -123,7 +123,8 @@ fn within_budget(objects: &Objects, namespace: &str, pod: &Value) -> Result<(), 
     })
 }
 
-/// How many healthy pods a budget needs, how many there are, and how many pods it selects.
+/// Returns three numbers for a disruption budget: the healthy pods that it requires, the healthy
+/// pods that exist, and all pods that it selects.
 pub fn count(objects: &Objects, budget: &Value) -> (usize, usize, usize) {
     let selector = budget.pointer("/spec/selector/matchLabels");
     let mut pods = objects.list("pods", text(budget, "/metadata/namespace"));

@@ -1,4 +1,5 @@
-//! What a user may do because of the user's roles, in the whole cluster or in one namespace.
+//! RBAC in the stand-in API server: decides which requests a user's roles allow, in the whole
+//! cluster or in one namespace.
 
 use serde_json::Value;
 

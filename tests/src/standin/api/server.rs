@@ -106,7 +106,8 @@ struct Selection {
     labels: Vec<(String, String)>,
     /// Whether a server-side apply also changes fields that other field managers own.
     force: bool,
-    /// Whether a server-side apply only returns its result, and stores nothing.
+    /// True if the request is a dry run: a server-side apply then returns its result and stores
+    /// nothing.
     dry_run: bool,
 }
 
@@ -449,13 +450,14 @@ impl ApiServer {
     }
 }
 
-/// Refuses a change that was meant for another resourceVersion, as the API server does.
+/// Refuses an update if the client's resourceVersion differs from that of the stored object, as a
+/// real API server does.
 fn as_seen(target: &Target<'_>, known: &Value, seen: Option<&str>) -> Result<(), Failure> {
     if is_as_seen(known, seen) { Ok(()) } else { Err(Failure::modified(target.resource, target.name)) }
 }
 
-/// Refuses a kubelet that changes its own Node's taints, as the admission plugin `NodeRestriction`
-/// does.
+/// Refuses a kubelet's request to change the taints of its own Node, as the admission plugin
+/// `NodeRestriction` does.
 fn taints_are_not_a_kubelets(
     subject: Option<&Subject>,
     target: &Target<'_>,

@@ -15,7 +15,7 @@ use crate::standin::packages::{Dpkg, Package, Repository, WITHOUT_SHA512, archiv
 /// The URL that the stand-in apt prints for its repository, which is really a folder.
 const REPOSITORY: &str = "http://packages.example";
 
-/// The package whose script restarts Liftlock's agent.
+/// The name of the agent's package. Its installation script restarts the agent.
 const AGENT: &str = "liftlock-agent";
 
 /// How long the script of the package [`AGENT`] waits for the new agent.

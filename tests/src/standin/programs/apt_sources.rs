@@ -8,7 +8,7 @@ use super::repositories::{self, SPLIT, offers};
 use super::{Call, err, out};
 use crate::standin::packages::{LISTS, Repository};
 
-/// The path that the option `option` has in this call of apt. If the call does not set the option,
+/// Returns the path that this apt call passes to `option`. If the call does not set the option,
 /// returns the default path `usual`.
 fn place(call: &Call, option: &str, usual: &str) -> Utf8PathBuf {
     let named = format!("{option}=");

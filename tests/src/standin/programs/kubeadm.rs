@@ -1,4 +1,5 @@
-//! `kubeadm`. The simulation's model decides what each command does, and [`Run`] does it.
+//! The stand-in `kubeadm`. The simulation's model of kubeadm chooses the actions of each command,
+//! and [`Run`] carries them out.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -190,7 +191,8 @@ fn diff(call: &Call, own: Release, target: &str) -> Result<()> {
     Ok(())
 }
 
-/// The lines of a unified diff. It has one change, from the first different line to the last one.
+/// The lines of a unified diff with a single hunk. The hunk covers everything from the first
+/// differing line to the last differing line.
 fn diff_lines(live: &str, new: &str) -> Vec<String> {
     let (live, new): (Vec<&str>, Vec<&str>) = (live.lines().collect(), new.lines().collect());
     let same = |pair: &(&&str, &&str)| pair.0 == pair.1;

@@ -38,7 +38,8 @@ pub(super) struct Run<'a> {
     api: Option<Api>,
     /// The hashes of the static pods before their upgrade.
     hashes: BTreeMap<&'static str, String>,
-    /// The manifests that are moved back after a failure: the current path and the original one.
+    /// The manifests that kubeadm moves back after a failure. Each entry has the current path and
+    /// the original path of a manifest.
     moved: Vec<(Utf8PathBuf, Utf8PathBuf)>,
 }
 
@@ -154,7 +155,7 @@ impl<'a> Run<'a> {
         Ok(self.api()?.get(&path)?)
     }
 
-    /// Waits until `look` returns something that it has found in the API.
+    /// Calls `look` with an API client until it returns a value, and returns that value.
     fn wait<T>(&mut self, what: &str, look: impl Fn(&Api) -> Option<T>) -> Result<T> {
         let end = Instant::now() + LIMIT;
         loop {

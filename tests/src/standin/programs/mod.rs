@@ -29,8 +29,8 @@ use crate::standin::node::{NodeTree, ROOT_VARIABLE};
 use crate::standin::release::{Release, version_of_package};
 use crate::standin::systemd::UNIT_VARIABLE;
 
-/// If the stand-in binary is called by this name, it acts as a launcher: it starts the program that
-/// its arguments name. The name is not that of any program on a node.
+/// If the stand-in binary is called by this name, it acts as a launcher: it starts the program
+/// given in its arguments. No program on a node has this name.
 pub const LAUNCHER: &str = "standin";
 
 /// A call of a program.
@@ -173,8 +173,8 @@ fn run(program: Utf8PathBuf, arguments: Vec<String>) -> Result<()> {
 }
 
 /// Replaces this process with another program (`exec`). The program is killed when its parent dies.
-/// If the program exceeds the limit for file sizes, the write fails and the program is not killed.
-/// Tests use this limit to make a write fail.
+/// A write that exceeds the limit for file sizes fails, but does not kill the program. Tests use
+/// this limit to make a write fail.
 fn become_program(argv: &[String]) -> Result<()> {
     _ = SigSet::from(Signal::SIGXFSZ).thread_block();
     _ = nix::sys::prctl::set_pdeathsig(Signal::SIGKILL);

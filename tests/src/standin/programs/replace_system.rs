@@ -1,7 +1,8 @@
-//! `replace-system`, the operator's command that replaces a host as a whole. It kills the agent,
-//! removes everything except the persistent folder, and installs a new system. The new system has
-//! all packages of Kubernetes at the version that kubeadm had, and no data of the node. Then the
-//! machine reboots. The test starts the programs of the new system.
+//! `replace-system`, a stand-in for the operator's command that replaces a host's whole system. The
+//! command kills the agent, removes everything except the persistent folder, and installs a new
+//! system. The new system has none of the node's data. Its Kubernetes packages all have the version
+//! of the old system's kubeadm. Then the machine reboots, and the test starts the programs of the
+//! new system.
 
 use std::fs;
 

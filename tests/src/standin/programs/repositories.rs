@@ -1,5 +1,5 @@
-//! The parts that several package managers need: repositories with one minor version each, and
-//! package files.
+//! Code that the stand-in package managers share. It handles package files, and repositories that
+//! each offer one minor version.
 
 use std::fs;
 
@@ -51,9 +51,9 @@ pub(super) fn of_file(path: &str) -> Option<(String, String)> {
     Some((field("Package: ")?, field("Version: ")?))
 }
 
-/// The name and version of the package that each argument of a package manager selects. An argument
-/// is a package file, or a name with the start of a version, such as `kubeadm=1.31.2`. If an
-/// argument selects no package, the first such argument is returned as the error.
+/// Resolves each argument of a package manager to the name and version of a package. An argument is
+/// either a package file, or a name with a version prefix, such as `kubeadm=1.31.2`. The error is
+/// the first argument that matches no package.
 pub(super) fn selected<'a>(
     known: &Repository,
     words: &[&'a str],

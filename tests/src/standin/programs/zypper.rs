@@ -46,7 +46,7 @@ pub(super) fn zypper(call: &Call) -> Result<()> {
     }
 }
 
-/// The folder that the option `option` has in this call of zypper. If the call does not set the
+/// Returns the folder that this zypper call passes to `option`. If the call does not set the
 /// option, returns the default folder `usual`.
 fn place(call: &Call, option: &str, usual: &str) -> Utf8PathBuf {
     call.value(&[option]).map_or_else(|| call.node.at(usual), Utf8PathBuf::from)
