@@ -22,7 +22,7 @@ pub struct Cli {
 /// The format of the log.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub enum LogFormat {
-    /// Lines for people and the system's journal.
+    /// Plain text, for people and for journald.
     Text,
     /// One JSON object per line.
     Json,
@@ -58,9 +58,9 @@ pub enum Verb {
 /// What `redeploy` does.
 #[derive(Debug, Subcommand)]
 pub enum RedeployVerb {
-    /// After the whole system was replaced, restores the newest saved files of this node. Does
-    /// nothing if this system has these files already. Run this command before the kubelet and the
-    /// agent start. If it is interrupted, run it again.
+    /// Restores the files that this node last saved before its operating system was replaced. Does
+    /// nothing if they are already restored. Run this command before the kubelet and the agent
+    /// start. If the command is interrupted, run it again.
     Import {
         /// The folder with the saved files. The default is `store` in the section [redeploy] of the
         /// configuration file. If neither is set, the command does nothing.
@@ -75,8 +75,8 @@ pub enum RedeployVerb {
 /// Options of `join`.
 #[derive(Debug, Args)]
 pub struct JoinArgs {
-    /// The node for which the token was created. If this machine is another node, the command fails
-    /// and changes nothing. Without NODE, the command does not check this.
+    /// The node name that this machine must have: the name for which the token was created. If the
+    /// names differ, the command fails and changes nothing. Without NODE, this check is skipped.
     #[arg(value_name = "NODE")]
     pub expected: Option<NodeName>,
     /// Options of every verb that works on this node.
@@ -87,7 +87,7 @@ pub struct JoinArgs {
 /// Options of every verb that works on this node.
 #[derive(Debug, Args)]
 pub struct NodeArgs {
-    /// The configuration file. The default is /etc/liftlock/agent.toml, which may be missing.
+    /// The configuration file. The default is /etc/liftlock/agent.toml, if that file exists.
     #[arg(long, value_name = "FILE")]
     pub config: Option<Utf8PathBuf>,
     /// The file with the join token. It is removed after use. By default, `join` reads the token

@@ -44,19 +44,19 @@ const KEEP: Retention =
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Settings {
-    /// The coordinator's address. Needed only to enrol, because the agent then stores the address.
+    /// The coordinator's address. Needed only for the enrolment. After that, the agent uses the
+    /// address that it has stored.
     #[arg(long, value_name = "https://HOST:7443")]
     pub coordinator: Option<CoordinatorUrl>,
-    /// This node's name in the cluster. The default is the name with which the agent enrolled. For
-    /// the enrolment itself, the default is the name that the kubelet uses, or else the host's
-    /// name.
+    /// This node's name in the cluster. By default, the agent enrols with the kubelet's node name,
+    /// or else with the host name, and then keeps that name.
     #[arg(long)]
     pub node: Option<NodeName>,
     /// The folder for the agent's own data, such as its journal and its certificate. It must
     /// survive a reboot. The default is /var/lib/liftlock.
     #[arg(long, value_name = "DIR")]
     pub state_dir: Option<Utf8PathBuf>,
-    /// The folder to use as / for a simulated node in tests. The default is /.
+    /// For tests: the root folder of a simulated node. The default is /.
     #[arg(long, value_name = "DIR")]
     pub root: Option<Utf8PathBuf>,
     /// A folder in which the agent looks for programs such as kubeadm. Repeatable. By default, the
@@ -76,14 +76,13 @@ pub struct Settings {
     /// step fails. The default is 3m.
     #[arg(long, value_name = "DURATION")]
     pub api_timeout: Option<SignedDuration>,
-    /// Whether the agent stops the old API server early while kubeadm upgrades this control plane.
-    /// The agent does this only when the old API server can no longer answer requests. This saves
-    /// about a minute. The default is true.
+    /// While kubeadm upgrades this control plane, stop the old API server as soon as it can no
+    /// longer answer requests. This saves about a minute. The default is true.
     #[arg(long, value_name = "BOOL")]
     pub end_useless_api_server: Option<bool>,
-    /// Whether the agent deletes the mirror pods of the old kube-controller-manager and the old
-    /// kube-scheduler during an upgrade. The kubelet then starts the new ones about 10 s earlier.
-    /// The default is true.
+    /// During an upgrade, delete the mirror pods of the old kube-controller-manager and the old
+    /// kube-scheduler. The kubelet then starts the new ones about 10 s earlier. The default is
+    /// true.
     #[arg(long, value_name = "BOOL")]
     pub delete_outdated_mirror_pods: Option<bool>,
     /// After a successful rollout, keep at most this many complete backups. The default is 3.
@@ -97,25 +96,25 @@ pub struct Settings {
     /// such as 5GiB. The newest complete one always stays. The default is 10GiB.
     #[arg(long, value_name = "SIZE")]
     pub keep_backups_within: Option<Size>,
-    /// The address and port at which Prometheus reads the agent's metrics. This setting has no
-    /// command-line option.
+    /// The address and port at which Prometheus reads the agent's metrics. This can be set only in
+    /// the configuration file.
     #[arg(skip)]
     #[serde(default, deserialize_with = "listen_setting")]
     pub metrics_listen: Option<SocketAddr>,
-    /// The package manager of this node, and the source of its packages. This setting has no
-    /// command-line option.
+    /// The package manager and the source of this node's packages. They can be set only in the
+    /// configuration file.
     #[arg(skip)]
     pub packages: Option<PackageSettings>,
-    /// The command and the settings for replacing this host's whole system. This setting has no
-    /// command-line option.
+    /// The settings for replacing this node's operating system. They can be set only in the
+    /// configuration file.
     #[arg(skip)]
     pub redeploy: Option<Replacement>,
-    /// The folder with the add-ons' manifests, and the way in which they are applied. This setting
-    /// has no command-line option.
+    /// The folder with the add-ons' manifests, and the options for applying them. These can be set
+    /// only in the configuration file.
     #[arg(skip)]
     pub addons: Option<Addons>,
-    /// The commands on this node that a plan may call as hooks. This setting has no command-line
-    /// option.
+    /// The commands that a plan may run as hooks on this node. They can be set only in the
+    /// configuration file.
     #[arg(skip)]
     pub hooks: Option<HookCommands>,
 }

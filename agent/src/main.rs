@@ -311,7 +311,7 @@ async fn import(store: Option<Utf8PathBuf>, args: NodeArgs) -> Result<()> {
             tracing::info!(why, "restored no saved files");
         }
         Imported::Back { plan, token, entries } => {
-            tracing::info!(%plan, %token, entries, "restored the files that this node had before its system was replaced");
+            tracing::info!(%plan, %token, entries, "restored the files that were saved before this node's operating system was replaced");
             // The restored files include the machine-id, under which journald names its files.
             if let Err(error) = RealCommands::new(&config.layout, config.path.clone()).restart_journal().await
             {
@@ -336,8 +336,8 @@ fn stop_signal() -> Result<watch::Receiver<bool>> {
             _ = interrupt.recv() => {}
         }
         tracing::info!(
-            "the agent stops. If the command of a step still runs, this command continues, and the restarted agent waits \
-             for it"
+            "the agent is stopping; any running command of a step continues, and the agent will wait for \
+             that command after a restart"
         );
         let _ = stop.send(true);
     });

@@ -75,8 +75,8 @@ impl Fence {
     pub fn restore(disk: Arc<dyn Disk>, path: Utf8PathBuf, newest: FencingToken) -> Result<Self, FenceError> {
         tracing::warn!(
             %path, lease = %newest,
-            "the file with the number of this node's newest lease was damaged; the agent has taken the number from the \
-             newest journal"
+            "the file with this node's fencing token was damaged; the agent has read the token from the \
+             newest journal instead"
         );
         let mut fence = Self { disk, path, highest: FencingToken::default() };
         fence.admit(newest)?;

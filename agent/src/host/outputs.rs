@@ -108,7 +108,7 @@ pub fn read(name: &str, content: &[u8]) -> Option<Record> {
     let record = serde_json::from_slice(content);
     record
         .inspect_err(|error| {
-            tracing::warn!(name, %error, "cannot parse the file that describes a command of a step; `liftlock logs` does not show this command");
+            tracing::warn!(name, %error, "cannot parse the stored record of a command, so `liftlock logs` will not show this command");
         })
         .ok()
 }

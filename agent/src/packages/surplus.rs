@@ -50,7 +50,7 @@ pub async fn remove(host: &Host, node: &NodeName, idle: &Idle) -> HostResult<Vec
     }
     for path in &removed {
         host.files.remove_tree(idle, path).await?;
-        tracing::info!(%path, "removed a package or program that no upgrade and no rollback needs");
+        tracing::info!(%path, "removed a package or program that is no longer needed for an upgrade or a rollback");
     }
     Ok(removed)
 }

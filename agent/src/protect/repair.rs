@@ -102,7 +102,7 @@ pub fn report_others(cx: &Context, findings: &[Finding]) {
         return;
     }
     for finding in &theirs {
-        tracing::warn!(%finding, "something other than the upgrade changed a protected path; keeping the change");
+        tracing::warn!(%finding, "a protected path was changed, but not by the upgrade; the agent keeps the change");
     }
     let what = "something other than the upgrade changed protected paths, and the changes stay";
     cx.reporter.remark(cx.step, &format!("{what}: {}", named(&theirs)));

@@ -52,7 +52,7 @@ pub async fn tidy(host: &Host, replacement: &Replacement, node: &NodeName, idle:
     for export in exports(host, &replacement.store(&host.layout)).await? {
         if export.node == *node {
             host.files.remove_tree(idle, &export.folder).await?;
-            tracing::info!(export = %export.folder, "removed the saved files of a replaced system; they are no longer needed");
+            tracing::info!(export = %export.folder, "removed the files that were saved before this node's operating system was replaced; they are no longer needed");
         }
     }
     Ok(())

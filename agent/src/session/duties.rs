@@ -236,7 +236,7 @@ impl Duties {
             Ok((header, events)) => reports(&header, &events),
             // A lease that has just arrived has no journal yet.
             Err(error) => {
-                tracing::debug!(%error, "cannot read the journal of the lease, so earlier reports about its steps are not repeated");
+                tracing::debug!(%error, "cannot read the lease's journal, so the agent does not send its earlier step reports again");
                 Vec::new()
             }
         }
@@ -283,9 +283,7 @@ impl Duties {
     pub(crate) fn read_facts(&mut self, asked: v1::FactsRequest) {
         // While a lease runs, its engine writes to the journal.
         if self.unreadable.is_some() && self.held.is_none() && matches!(self.journals.held(), Ok(None)) {
-            tracing::info!(
-                "the journal that the agent could not read is gone, so this node accepts leases again"
-            );
+            tracing::info!("the unreadable journal is gone, so this node accepts leases again");
             self.unreadable = None;
         }
         self.inquiry.ask(&self.place, asked);
@@ -496,7 +494,7 @@ impl Duties {
     }
 
     fn refuse(&self, plan: &PlanId, token: FencingToken, why: &str) {
-        tracing::error!(%plan, %token, why, "the agent runs no steps of this lease, and told the coordinator why");
+        tracing::error!(%plan, %token, why, "the agent will not run the steps of this lease, and has told the coordinator why");
         self.outbox.push(Message::LeaseEnd(lease_end(plan, token, not_run(Some(why.to_owned())))));
     }
 

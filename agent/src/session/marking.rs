@@ -85,7 +85,7 @@ async fn carry_out(host: Host, order: Order) -> HostResult<Marked> {
         }
     };
     if marked != Marked::default() {
-        tracing::info!(added = ?marked.added, removed = ?marked.removed, "updated the taint that marks Nodes as not upgraded yet");
+        tracing::info!(added = ?marked.added, removed = ?marked.removed, "added or removed the taint for Nodes that are not upgraded yet");
     }
     Ok(marked)
 }

@@ -108,7 +108,7 @@ impl Agent {
     /// Serves the coordinator until `stop` is set. Commands that still run continue in their
     /// systemd units, and the journal of the lease stays open.
     pub async fn run(mut self, mut stop: watch::Receiver<bool>) -> Result<(), StartError> {
-        tracing::info!(node = %self.place.node, coordinator = %self.enrolled.coordinator, "the agent has started and connects to the coordinator");
+        tracing::info!(node = %self.place.node, coordinator = %self.enrolled.coordinator, "the agent has started and is connecting to the coordinator");
         tokio::select! {
             biased;
             _ = stop.wait_for(|stop| *stop) => Ok(()),

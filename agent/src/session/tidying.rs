@@ -25,7 +25,7 @@ pub(crate) async fn tidy(place: &Workplace, journals: &Journals, idle: &Idle) {
     if let Some(replacement) = &resources.redeploy
         && let Err(error) = store::tidy(host, replacement, node, idle).await
     {
-        tracing::warn!(%error, "cannot remove old copies of files that were saved before this host's system was replaced");
+        tracing::warn!(%error, "cannot remove the files that were saved before this node's operating system was replaced");
     }
     match Inventory::take(host, node).await {
         Ok(Inventory { backups, .. }) => {
@@ -35,7 +35,7 @@ pub(crate) async fn tidy(place: &Workplace, journals: &Journals, idle: &Idle) {
             }
         }
         Err(error) => {
-            tracing::warn!(%error, "cannot list the backups that may need old journals, so no journal was removed");
+            tracing::warn!(%error, "cannot list the backups, so the agent keeps all old journals: a backup may still need them");
         }
     }
 }

@@ -30,9 +30,9 @@ enum BackupsVerb {
     Verify(VerifyArgs),
     /// Remove old backups of a node. The newest complete backup is always kept.
     ///
-    /// A backup is removed if it exceeds one of the given limits. Without limits, those in the
-    /// agent's configuration apply. This command is refused until the current rollout has ended,
-    /// and after a rollout in which a node failed.
+    /// A backup is removed if it exceeds one of the given limits. If you give no limit, the limits
+    /// in the agent's configuration apply. This command is refused during a rollout. It is also
+    /// refused after a rollout in which a node failed.
     Prune(PruneArgs),
 }
 

@@ -28,9 +28,9 @@ pub struct EtcdArgs {
 enum EtcdVerb {
     /// Show the commands that restore etcd from a backup.
     ///
-    /// The commands are only printed, not run. Before that, the agent on the backup's node verifies
-    /// the backup and tests its restore. If anything was written to etcd after the backup, the
-    /// restore loses it. Accept this with `--accept data-loss`.
+    /// The commands are only printed, not run. First, the agent on the backup's node verifies the
+    /// backup and makes a trial restore. A restore loses everything that was written to etcd after
+    /// the backup. Accept this loss with `--accept data-loss`.
     Restore(RestoreArgs),
 }
 
@@ -67,7 +67,7 @@ struct Scope {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Accepted {
-    /// Everything that was written after the snapshot is lost.
+    /// A restore loses all writes to etcd that are newer than the snapshot.
     DataLoss,
 }
 

@@ -24,7 +24,8 @@ pub struct LoginArgs {
     /// other users of this machine could see it.
     #[arg(long, value_name = "FILE")]
     token_file: PathBuf,
-    /// Fail if the token was created for another name.
+    /// The name of the operator or viewer. The command fails if the token was created for a
+    /// different name.
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     name: String,
 }

@@ -154,13 +154,14 @@ pub enum OperatorVerb {
     Apply(apply::ApplyArgs),
     /// Show how a document differs from the current rollout.
     ///
-    /// If no rollout is running, this command compares the version in the document with the
-    /// versions that the nodes run. It changes nothing.
+    /// The document is an `UpgradePlan`. If no rollout is running, this command compares the
+    /// document's version with the versions that the nodes run. It changes nothing.
     Diff(diff::DiffArgs),
     /// Change the windows, alerts and hooks of the current rollout.
     ///
-    /// The changes apply at once. All other fields of the document, and hooks with `on: node`, must
-    /// be the same as in the current rollout.
+    /// The new values come from an `UpgradePlan` document and apply at once. All other fields of
+    /// the document must be the same as in the current rollout. Hooks with `on: node` cannot be
+    /// changed.
     Edit(orders::EditArgs),
     /// Show the progress of a rollout.
     Status(status::StatusArgs),
@@ -191,12 +192,13 @@ pub enum OperatorVerb {
     /// Retry a node that failed or was rolled back.
     ///
     /// The agent does not repeat steps that are complete. If the rollback of the node failed, the
-    /// rollback continues. If the node waits because its upgrade would lose settings that you
-    /// changed, this command upgrades the node anyway, and these settings are lost.
+    /// rollback continues. A node may also be waiting because its upgrade would overwrite settings
+    /// that you changed. This command then upgrades the node anyway, and your changes are lost.
     Retry(orders::RetryArgs),
     /// Roll back one node, or every node that the current rollout changed.
     ///
-    /// This command is refused after all nodes have been upgraded, and after `liftlock abort`.
+    /// This command is refused once all nodes have been upgraded. It is also refused after
+    /// `liftlock abort`.
     #[command(aliases = ["undo", "revert"])]
     Rollback(orders::RollbackArgs),
     /// Replace a node with a machine that has not joined the cluster yet.
@@ -212,8 +214,8 @@ pub enum OperatorVerb {
     /// Save the state of the coordinator in a file.
     ///
     /// Run this command as root on the coordinator's machine, while the coordinator runs. The file
-    /// contains the plans, the leases, the history, the CA and the configuration. `liftlock backups`
-    /// is another command: it manages the backups of nodes.
+    /// contains the plans, the leases, the history, the CA and the configuration. For the backups
+    /// of nodes, use `liftlock backups` instead.
     Backup(backup::BackupArgs),
     /// Restore the coordinator from a backup of its state.
     ///
@@ -229,7 +231,8 @@ pub enum OperatorVerb {
     Logs(logs::LogsArgs),
     /// Check the installation of Liftlock, and show how to solve each problem.
     ///
-    /// This command changes nothing. If no coordinator answers, it finds out why.
+    /// This command changes nothing. If the coordinator does not answer, the command looks for the
+    /// cause.
     Doctor(doctor::DoctorArgs),
     /// Upgrade the agents of Liftlock on the nodes, one after the other.
     ///

@@ -21,8 +21,8 @@ pub struct ProtectArgs {
 enum ProtectVerb {
     /// Show the protected paths of a node.
     ///
-    /// The column CLASS says what may change in a path. The column SOURCE says where the path is
-    /// defined as protected.
+    /// Liftlock checks that an upgrade does not damage these files and folders. The column CLASS
+    /// says which changes are allowed. The column SOURCE says where the protection is defined.
     Show(NodeArgs),
     /// Compare the protected paths of a node with their state before its last upgrade.
     ///

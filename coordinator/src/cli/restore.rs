@@ -21,8 +21,8 @@ pub struct RestoreArgs {
     /// The file that `liftlock backup` wrote.
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Required if this machine already has the state of a coordinator. The backup replaces that
-    /// state, and the old state is kept in another folder.
+    /// Replace the coordinator's existing state with the backup. The old state is kept in another
+    /// folder. This option is required if this machine already has such a state.
     #[arg(long)]
     replace: bool,
     /// Print the configuration in the backup, and change nothing.

@@ -86,9 +86,9 @@ struct RevokeArgs {
     /// The token's id, as `liftlock token list` shows it.
     #[arg(value_name = "ID")]
     id: String,
-    /// Confirm that the node's machine is switched off or isolated from the cluster. This is
-    /// required if the node may hold a lease. The node then counts as failed, and the rollout
-    /// halts.
+    /// Confirm that the machine of the token's node is switched off or isolated from the cluster.
+    /// This option is required if that node may still hold a lease. The node then counts as failed,
+    /// and the rollout halts.
     #[arg(long)]
     fenced: bool,
 }

@@ -55,14 +55,14 @@ struct PolicyArgs {
     /// changed node).
     #[arg(long, help_heading = "Policy", value_name = "POLICY", default_value_t = OnFailure::Halt)]
     on_failure: OnFailure,
-    /// Replace the whole operating system of each node, with the command that the section
-    /// `redeploy` of the node's /etc/liftlock/agent.toml sets. Protected paths are kept; `liftlock
-    /// protect show` lists them.
+    /// Replace the whole operating system of each node. The command that does this is set in the
+    /// section `redeploy` of the node's /etc/liftlock/agent.toml. Protected paths are kept;
+    /// `liftlock protect show` lists them.
     #[arg(long, help_heading = "Policy")]
     redeploy: bool,
-    /// In an upgrade over several minor versions, upgrade workers only to the last version. If a
-    /// worker's kubelet would become too old for the control planes, the worker is also upgraded in
-    /// between.
+    /// In an upgrade over several minor versions, upgrade workers directly to the final version. A
+    /// worker is upgraded to an intermediate version only if its kubelet would otherwise be too old
+    /// for the control planes, or if the catalogue requires that version.
     #[arg(long, help_heading = "Policy")]
     workers_skip_stops: bool,
     /// What to do when disruption budgets still block the drain of a worker after --drain-timeout:
@@ -81,8 +81,8 @@ struct PolicyArgs {
     /// at a time]
     #[arg(long, help_heading = "Workers", value_name = "N|PERCENT%")]
     max_unavailable: Option<Share>,
-    /// Upgrade this many workers first, one at a time. The others follow after --soak, once all
-    /// gates are open. [default: no canaries]
+    /// Upgrade this many workers (the canaries) first, one at a time. The other workers follow when
+    /// the --soak time has passed and all gates are open. [default: no canaries]
     #[arg(long, help_heading = "Workers", value_name = "N", value_parser = number_of_workers)]
     canary: Option<u32>,
     /// How long to observe the canaries before the other workers are upgraded. With --strategy

@@ -288,7 +288,7 @@ impl Keeper {
         if let Err(error) = &result
             && state.failure.is_none()
         {
-            tracing::error!(%error, "the coordinator can no longer store changes, so it upgrades no other node");
+            tracing::error!(%error, "the coordinator can no longer store changes, so it upgrades no more nodes");
             state.failure = Some(error.to_string());
         }
         if let (Ok(()), Some(revocation)) = (&result, revocation) {

@@ -284,7 +284,10 @@ impl Keeper {
     fn prepare_reported(&self, state: &mut State, node: &NodeName, report: &v1::PrepareReport) -> Result<()> {
         if !state.goes_on(&report.plan_id) {
             let plan = clipped(&report.plan_id);
-            tracing::info!(plan, "ignored a report from {node}, because the rollout of this plan has ended");
+            tracing::info!(
+                plan,
+                "ignored a report from {node}, because it is about a rollout that has ended"
+            );
             return Ok(());
         }
         let failure = (!report.failure.is_empty()).then(|| clipped(&report.failure));
@@ -526,7 +529,9 @@ impl State {
     pub(super) fn send(&mut self, node: &NodeName, told: Told) {
         let Some(session) = self.sessions.get(node) else { return };
         if session.outbox.try_send(Ok(told)).is_err() {
-            tracing::warn!("the agent on {node} does not read its messages: the coordinator disconnects it");
+            tracing::warn!(
+                "the agent on {node} does not read the coordinator's messages, so the coordinator closes the connection"
+            );
             self.sessions.remove(node);
         }
     }

@@ -100,7 +100,7 @@ impl Post {
         let file = folder.join(format!("{}.json", to.name));
         let outbox = load(&file).unwrap_or_else(|why| {
             tracing::warn!(
-                "cannot read {} ({why}): notifications that the destination {} had not accepted yet are lost",
+                "cannot read {} ({why}), so all pending notifications for the destination {} are lost",
                 file.display(),
                 to.name
             );

@@ -128,7 +128,7 @@ async fn begin(
         match keeper.plan_conducted(target, &policy, &conduct) {
             Ok(path) => {
                 keeper.apply_document(&path, &conduct, name.as_ref(), &followed, hash).map_err(because)?;
-                tracing::info!(%followed, plan = %path.first.id, "started the upgrade that a new or changed UpgradePlan describes");
+                tracing::info!(%followed, plan = %path.first.id, "started an upgrade because an UpgradePlan is new or has changed");
                 Ok(())
             }
             Err(refusals) if matches!(refusals.as_slice(), [only] if only.is_nothing_to_do()) => {

@@ -422,7 +422,7 @@ impl OperatorService for Operators {
         request: Request<v1::ReadStoreRequest>,
     ) -> Result<Response<Self::ReadStoreStream>, Status> {
         let operator = caller(&self.keeper, &request, WRITERS)?.subject.name;
-        tracing::info!(operator, "sending the state of the coordinator to an operator who makes a backup");
+        tracing::info!(operator, "sending a backup of the coordinator's state to an operator");
         Ok(Response::new(store::records(&self.keeper).await?))
     }
 

@@ -311,7 +311,9 @@ pub(super) async fn call(keeper: Arc<Keeper>, hooks: HookTargets) {
         if let Some(order) = keeper.wanted_hook() {
             match call_one(&keeper, &hooks, order).await {
                 Ok(()) => continue,
-                Err(error) => tracing::error!(%error, "cannot store that a hook has started or ended"),
+                Err(error) => {
+                    tracing::error!(%error, "cannot record the start or the end of a hook call in the database")
+                }
             }
         }
         // Wait at most for `LOOK_AGAIN`, because the change may have happened before this wait

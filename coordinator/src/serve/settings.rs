@@ -53,23 +53,23 @@ pub struct ServeOptions {
     /// docs/objects.md shows how to create the kubeconfig [default: none]
     #[arg(long, value_name = "FILE", conflicts_with = "plans")]
     pub plans_kubeconfig: Option<PathBuf>,
-    /// File or https URL with the approved versions, the known bad versions and the versions that
-    /// no upgrade may skip. The coordinator reads a file again for every plan [default: none; every
-    /// version in the nodes' package repositories is allowed]
+    /// File or https URL of the catalogue, which lists approved versions, known bad versions and
+    /// versions that no upgrade may skip. If the catalogue is a file, the coordinator reads it
+    /// again for every plan [default: none; every version in the nodes' package repositories is
+    /// allowed]
     #[arg(long, value_name = "FILE|URL")]
     pub catalogue: Option<String>,
     /// SHA-256 checksum of the catalogue, as `sha256sum` prints it. Required if --catalogue is a
-    /// URL, and refused if it is a file
+    /// URL. Not allowed if --catalogue is a file
     #[arg(long, value_name = "HEX")]
     pub catalogue_sha256: Option<Checksum>,
     /// Node that this coordinator runs on. Set this if the coordinator runs in a container.
-    /// Liftlock upgrades this node last: after the other control planes or, if it is a worker,
-    /// after the other workers [default: the node with the machine-id of this machine, if there is
-    /// one]
+    /// Liftlock upgrades this node as the last of the control planes, or as the last of the workers
+    /// [default: the node with the machine-id of this machine, if there is one]
     #[arg(long, value_name = "NODE")]
     pub on_node: Option<NodeName>,
-    /// Seconds that a lease lasts without renewal, for tests that wait for the end of a lease; on a
-    /// slow network a short lease can end too early
+    /// For tests: the number of seconds after which a lease expires unless it is renewed. On a slow
+    /// network, a short lease can expire before its renewal arrives
     #[arg(long, value_name = "SECONDS", hide = true, value_parser = clap::value_parser!(u32).range(1..=30))]
     pub lease_ttl: Option<u32>,
 }

@@ -35,7 +35,7 @@ pub(super) fn remove_unfinished(folder: &Path) -> io::Result<()> {
             fs::remove_file(entry.path())?;
             tracing::warn!(
                 file = %entry.path().display(),
-                "removed an incomplete file that an interrupted start of the coordinator left; no data is lost"
+                "removed an incomplete file, left over from an interrupted start of the coordinator; no data is lost"
             );
         }
     }

@@ -30,8 +30,8 @@ struct Args {
     /// simulated, and everything that happens in it is printed.
     #[arg(long)]
     schedules: Option<u64>,
-    /// The seed of the first rollout, from which its faults follow. Each further rollout has the
-    /// next higher seed.
+    /// The random seed of the first rollout. The seed determines the faults of a rollout, and
+    /// increases by 1 for each further rollout.
     #[arg(long)]
     seed: Option<u64>,
     /// The number of threads [default: the number of processors].
@@ -40,7 +40,7 @@ struct Args {
     /// Interrupt one upgrade and one rollback at every possible point, not at random points.
     #[arg(long, conflicts_with_all = ["schedules", "seed", "sabotage"])]
     points: bool,
-    /// Simulate this fault in Liftlock's code, which the simulation must find.
+    /// Simulate this bug in Liftlock, to check that the simulation detects it.
     #[arg(long, value_name = "WHAT")]
     sabotage: Option<Sabotage>,
     /// Print only the last line, which is JSON.

@@ -19,15 +19,15 @@ use liftlock_proto::step::Step;
 pub enum Sabotage {
     /// The node forgets the fencing tokens that it has seen, and does not report them.
     NoTokenCheck,
-    /// The journal's appends return before their data is durable.
+    /// A write to the journal returns before the data is on disk.
     NoFsync,
-    /// The coordinator gives the next node a lease too.
+    /// The coordinator gives the next node a lease while the current node still holds its lease.
     TwoLeases,
     /// The node is uncordoned even if an operator had cordoned it.
     UnconditionalUncordon,
     /// Liftlock's taint is set and never removed.
     MarksStay,
-    /// kubeadm runs again without a check of the manifests.
+    /// After an interruption, the agent runs kubeadm again without restoring missing manifests.
     ManifestLeftMissing,
     /// A node stays cordoned after its rollback.
     CordonStays,
@@ -39,13 +39,14 @@ pub enum Sabotage {
     HooksUnread,
     /// The alerts of Prometheus are ignored.
     AlertsUnread,
-    /// The windows end 29 minutes too late.
+    /// The maintenance windows end 29 minutes too late.
     LongWindows,
-    /// An operator's edit is lost.
+    /// The coordinator loses a change that an operator made with `liftlock edit`.
     EditsAreLost,
-    /// An operator's edit aborts the rollout.
+    /// `liftlock edit` aborts the rollout instead of changing it.
     EditsAbort,
-    /// A node that is replaced gets its lease before the new machine has joined.
+    /// In a replacement, the old node gets its lease to leave the cluster before the new machine
+    /// has joined.
     OldFirst,
 }
 

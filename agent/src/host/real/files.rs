@@ -297,7 +297,7 @@ impl Drop for Part {
     /// matters if the disk is full.
     fn drop(&mut self) {
         if !self.renamed && tree::remove(&self.folder, &self.name).is_err() {
-            tracing::warn!(path = %self.path, "this file was not written, and the temporary file beside it cannot be removed");
+            tracing::warn!(path = %self.path, "could not write this file, and could not remove the temporary file of the failed write");
         }
     }
 }

@@ -55,7 +55,7 @@ impl Scratch {
 impl Drop for Scratch {
     fn drop(&mut self) {
         if let Err(error) = remove(self.path()) {
-            tracing::warn!(path = %self.path(), %error, "cannot remove a temporary folder; the agent removes it before it uses the folder again");
+            tracing::warn!(path = %self.path(), %error, "cannot remove a temporary folder; the agent tries again before the folder's next use");
         }
     }
 }

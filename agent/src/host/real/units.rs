@@ -108,8 +108,8 @@ impl Units {
             if self.show(&unit).await?.load != "not-found" {
                 tracing::info!(
                     unit,
-                    "stopping a systemd unit that the agent started before its own restart; if its work is still needed, \
-                     the agent starts it again"
+                    "stopping a systemd unit that an earlier agent process started; the agent starts the \
+                     unit again if it is still needed"
                 );
                 self.systemctl("stop", &unit).await?;
                 self.release(&unit, &self.show(&unit).await?).await?;
@@ -197,7 +197,10 @@ impl Units {
                 return Err(error);
             }
         } else if there.description == argv.join(" ") {
-            tracing::info!(unit, "the systemd unit of this command exists already; waiting for its end");
+            tracing::info!(
+                unit,
+                "the command was already started as a systemd unit; waiting for this unit to finish"
+            );
         } else {
             return Err(HostError::Malformed {
                 what: format!("the unit {unit}"),
