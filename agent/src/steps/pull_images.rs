@@ -86,8 +86,8 @@ async fn import(
     let archives: Vec<&str> = archives.iter().map(|archive| archive.as_str()).collect();
     Err(StepFailure::Refused(format!(
         "{0} does not have these images: {1}. SHA256SUMS lists no archive of {version} that contains them \
-         (archives: {2}). Add an archive whose name ends in {version}.tar to the folder that the section [packages] in \
-         /etc/liftlock/agent.toml names, list it in SHA256SUMS there, then run `liftlock retry {0}`",
+         (archives: {2}). Add an archive whose name ends in {version}.tar to the folder of packages (see [packages] in \
+         /etc/liftlock/agent.toml), list it in SHA256SUMS there, then run `liftlock retry {0}`",
         cx.node,
         missing.join(", "),
         if archives.is_empty() { "none".to_owned() } else { archives.join(", ") }

@@ -306,8 +306,8 @@ impl State {
                 let left = self.last_output.get(&node).filter(|line| line.contains(LEFT_RUNNING));
                 let left = left.map(|line| format!("; on {node}, {line}")).unwrap_or_default();
                 format!(
-                    "{node} holds a lease that this coordinator never granted, so the database of the coordinator is \
-                     an older copy: no other node is upgraded until {node} has reported the end of this lease; if the \
+                    "{node} holds a lease that this coordinator never granted. This means that the coordinator's database \
+                     was restored from an old backup. No other node is upgraded until {node} has reported the end of this lease; if the \
                      machine is lost, switch it off and revoke its join token (`liftlock token list`, `liftlock token \
                      revoke ID --fenced`){left}"
                 )
