@@ -18,7 +18,7 @@ const AUTHORITIES: [(&str, &[&str]); 3] = [
     ("front-proxy-ca", &["front-proxy-client"]),
 ];
 
-/// The kubeconfigs that contain a certificate issued by the CA `ca`.
+/// The kubeconfigs whose client certificates are issued by the cluster's main CA (`ca.crt`).
 const KUBECONFIGS: [&str; 3] = ["admin", "controller-manager", "scheduler"];
 
 /// Whether kubeadm creates and renews the certificate with this name, such as `etcd/peer`.
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn certificate_renewal_is_advised_only_if_the_ca_key_is_on_the_node() {
+    fn agent_suggests_kubeadm_certs_renew_only_with_a_local_ca_key() {
         const ENDED: [&str; 2] =
             ["/etc/kubernetes/ssl/apiserver.crt", "/etc/kubernetes/controller-manager.conf"];
         let twin = control_plane();

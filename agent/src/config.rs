@@ -29,10 +29,10 @@ use crate::resources::Resources;
 /// The default configuration file.
 pub const DEFAULT_FILE: &str = "/etc/liftlock/agent.toml";
 
-/// The default file for a join token, relative to the root.
+/// The default file for a join token. The path is below the node's root folder.
 const TOKEN_FILE: &str = "/etc/liftlock/join-token";
 
-/// The default folder for the agent's state, relative to the root.
+/// The default folder for the agent's state. The path is below the node's root folder.
 const STATE_DIR: &str = "/var/lib/liftlock";
 
 /// The default limits for the backups that are kept. They leave room for the backups of several
@@ -133,8 +133,8 @@ pub struct Config {
 pub struct ConfigError(String);
 
 impl Config {
-    /// Reads the configuration file. Without `file` this is the default one, which may be missing.
-    /// Settings in `over` override the file.
+    /// Reads the configuration from `file`. If `file` is `None`, reads the default file, which may
+    /// be missing. The settings in `over` override those in the file.
     pub fn load(disk: &dyn Disk, file: Option<&Utf8Path>, over: Settings) -> Result<Self, ConfigError> {
         let path = file.unwrap_or(Utf8Path::new(DEFAULT_FILE));
         let failed = |error: io::Error| ConfigError(format!("cannot read the configuration {path}: {error}"));
@@ -178,8 +178,8 @@ impl Config {
         self.settings.node.as_ref()
     }
 
-    /// The node's name: from the configuration, or else the name that the kubelet uses, or else the
-    /// host's name in lower case, as kubeadm does it.
+    /// The node's name. If no name is configured, this is the name that the kubelet uses. If that
+    /// name is unknown too, this is the host name in lower case, as in kubeadm.
     pub fn node_name(&self, disk: &dyn Disk) -> Result<NodeName, ConfigError> {
         let known = self.node().cloned().or_else(|| own_node::of_kubelet(disk, &self.layout()));
         if let Some(node) = known {
@@ -313,8 +313,10 @@ mod tests {
         assert_eq!(config.host("cp1".parse().unwrap()).path.len(), PATH.len());
     }
 
+    /// The agent has two speedups: it stops the old API server early, and it deletes outdated
+    /// mirror pods.
     #[test]
-    fn configuration_can_disable_the_early_stop_of_api_servers_and_the_deletion_of_mirror_pods() {
+    fn configuration_can_disable_each_speedup_of_kubeadm_upgrade() {
         let allowed = |text| {
             let shortcuts = load(text, Settings::default()).unwrap().host("cp1".parse().unwrap()).shortcuts;
             (shortcuts.end_useless_api_server, shortcuts.delete_outdated_mirror_pods)

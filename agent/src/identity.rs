@@ -100,8 +100,8 @@ impl IdentityStore {
         Ok(enrolled)
     }
 
-    /// Returns the key for an enrolment. If an earlier enrolment got no answer, its key is used
-    /// again. Otherwise creates a key, and stores it before the join token is used.
+    /// Returns the key for an enrolment. If an earlier enrolment did not finish, returns the key of
+    /// that attempt. Otherwise creates a key, and stores it before the join token is used.
     fn next_key(&self) -> Result<String, IdentityError> {
         if let Some(key_pem) = self.read(NEXT_KEY)?
             && KeyPair::from_pem(&key_pem).is_ok()
@@ -282,8 +282,10 @@ mod tests {
         assert!(error.contains("another key"), "{error}");
     }
 
+    /// The new certificate must have the same node name and key as the old certificate. It must
+    /// also expire later.
     #[test]
-    fn renewed_certificate_must_have_the_same_node_and_key_and_expire_later() {
+    fn renewed_certificate_is_validated_before_it_is_stored() {
         let (_, store, key, old) = stored();
         let refused = |pem: String| matches!(store.renew(&old, pem), Err(IdentityError::Renewal(_)));
         assert!(refused(certificate(&key, "cp2", 200, 400)));
@@ -295,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn enrolment_reuses_the_key_of_an_earlier_attempt_that_got_no_answer() {
+    fn retried_enrolment_uses_the_same_key() {
         let (disk, store, _, _) = stored();
         let first = store.next_key().unwrap();
         let restarted = IdentityStore::new(Arc::new(disk.clone()), store.folder.clone());

@@ -27,7 +27,8 @@ use crate::host::lease::Permit;
 use crate::host::{BootstrapToken, Host, HostError, HostResult, clean};
 use crate::{kubeadm_config, places};
 
-/// How long a bootstrap token is valid. A join takes a minute or two, and ten on a slow machine.
+/// How long a bootstrap token is valid. A join takes one or two minutes, or ten minutes on a slow
+/// machine.
 pub const TOKEN_TTL: Duration = Duration::from_mins(30);
 
 /// kubeadm's default port for the API server.

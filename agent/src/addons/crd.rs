@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn crd_defines_a_kind_only_if_its_group_version_and_kind_all_match() {
+    fn crd_defines_only_its_own_group_version_and_kind() {
         let definition = json!({
             "kind": "CustomResourceDefinition",
             "spec": {"group": "example.com", "names": {"kind": "Widget"}, "versions": [{"name": "v1"}, {"name": "v2"}]},

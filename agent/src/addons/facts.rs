@@ -6,7 +6,8 @@ use super::Addons;
 use super::set::{Set, names};
 use crate::host::{Host, HostResult};
 
-/// The largest number of add-on sets in a report. No upgrade spans more versions.
+/// The largest number of add-on sets that the agent reports. Each set is for one Kubernetes
+/// version, and no upgrade passes through more versions than this.
 const MOST: usize = 32;
 
 /// The add-on sets on this node; `None` if there are none.

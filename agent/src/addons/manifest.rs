@@ -105,8 +105,9 @@ fn name(place: &str, object: &Value) -> Result<ObjectName, String> {
 mod tests {
     use super::*;
 
+    /// The objects in a manifest file may be separate YAML documents, or the items of a `List`.
     #[test]
-    fn objects_in_yaml_documents_and_lists_are_parsed_and_labelled() {
+    fn parser_adds_the_liftlock_label_to_every_object() {
         let text = "# a comment\n---\napiVersion: v1\nkind: ConfigMap\nmetadata: {name: a, namespace: kube-system}\n\
                     ---\n---\napiVersion: v1\nkind: List\nitems:\n- apiVersion: apps/v1\n  kind: Deployment\n  \
                     metadata: {name: b, uid: 7, labels: {app: b}}\n  status: {replicas: 1}\n";

@@ -24,8 +24,8 @@ const FIRST: [&str; 20] = [
     "DaemonSet",
 ];
 
-/// The kinds that are applied last. Objects of these kinds make the API server call other servers.
-/// While those servers do not run yet, the API server could refuse other objects.
+/// The kinds that are applied last. Objects of these kinds make the API server call other servers,
+/// such as webhooks. Until those servers run, the API server might refuse other objects.
 const LAST: [&str; 3] = ["APIService", "MutatingWebhookConfiguration", "ValidatingWebhookConfiguration"];
 
 /// The position of a kind in the order in which kinds are applied.

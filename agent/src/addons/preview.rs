@@ -120,8 +120,9 @@ async fn of_one(
     Ok((change, live.map(|live| uid(&live).to_owned())))
 }
 
-/// Previews whether Liftlock deletes an object that an earlier plan applied, or leaves the object
-/// in the cluster. `applied` contains the uids of the objects in the current manifests.
+/// Previews what happens to an object that an earlier plan applied: Liftlock either deletes the
+/// object or leaves it in the cluster. `applied` contains the uids of the objects in the current
+/// manifests.
 ///
 /// Returns `None` if the object no longer exists or no longer has Liftlock's label. Also returns
 /// `None` if a manifest still contains the object, even with another API version.

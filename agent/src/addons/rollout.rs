@@ -59,8 +59,9 @@ mod tests {
         );
     }
 
+    /// The agent does not wait for a `DaemonSet` whose update strategy is `OnDelete`.
     #[test]
-    fn agent_does_not_wait_for_a_daemon_set_with_the_update_strategy_on_delete() {
+    fn agent_waits_for_a_daemon_set_only_during_a_rolling_update() {
         let set = |strategy: &str, updated: u8| {
             missing(&json!({
                 "kind": "DaemonSet", "metadata": {"generation": 1}, "spec": {"updateStrategy": {"type": strategy}},

@@ -147,8 +147,9 @@ fn is_name(name: &str) -> bool {
     [version, minor].into_iter().flatten().any(|read| read == name)
 }
 
-/// Reads a file, and subtracts its size from `room`. Refuses a file with more than `room` bytes,
-/// and a file that users other than root can write to.
+/// Reads a manifest file. `room` is the number of bytes that the add-on set may still use, and the
+/// file's size is subtracted from it. Refuses a file that is larger than `room`, or that users
+/// other than root can write to.
 async fn file(host: &Host, path: &Utf8Path, room: &mut u64) -> HostResult<Result<String, String>> {
     if let Some(why) = distrust(host.trees.as_ref(), &host.layout, path).await? {
         return Ok(Err(why));
@@ -194,8 +195,9 @@ mod tests {
         }
     }
 
+    /// The digest of an add-on set also depends on the file names and on the setting `take-over`.
     #[test]
-    fn addon_digest_depends_on_file_names_and_file_contents_and_the_take_over_setting() {
+    fn addon_digest_changes_if_a_file_changes() {
         let digest = |files: &[(&str, &str)], take_over| set(files, take_over).unwrap().digest;
         let one = digest(&[("a.yaml", MAP)], false);
         assert_eq!(one, digest(&[("a.yaml", MAP)], false));
@@ -209,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn addon_folder_is_refused_if_it_has_duplicate_objects_or_no_objects() {
+    fn addon_folder_without_objects_or_with_duplicates_is_refused() {
         let twice = set(&[("a.yaml", MAP), ("b.yaml", MAP)], false).unwrap_err();
         assert!(twice.contains("ConfigMap x/a is also in a.yaml"), "{twice}");
         let none = set(&[("a.yaml", "# nothing\n")], false).unwrap_err();

@@ -43,8 +43,8 @@ pub struct Contents {
     pub keys: u64,
 }
 
-/// Reads the whole database. The error says why the database is invalid or incomplete. Its text
-/// starts with "it" or with the number of a database page.
+/// Reads the whole etcd database. The error says why the database is invalid or incomplete. The
+/// error's text starts with the word "it" or with the number of a database page.
 pub fn contents(file: &mut dyn RandomAccess) -> Result<Contents, String> {
     let mut store = Store::default();
     let mut database = Database::open(file)?;
@@ -359,15 +359,16 @@ mod tests {
     use super::*;
     use crate::twin::bolt;
 
-    /// A real snapshot of etcd 3.4.23 with 120 written keys. Every third key was written twice, and
-    /// every seventh key was deleted. One value has 9000 bytes. The history was compacted at
-    /// revision 100. `etcdctl snapshot status` reports revision 180, and the server counts 103
-    /// keys.
+    /// A snapshot of a real etcd 3.4.23 to which 120 keys were written. Every third key was written
+    /// twice, and every seventh key was deleted. One value has 9000 bytes. The history was
+    /// compacted at revision 100. `etcdctl snapshot status` reports revision 180, and the server
+    /// counts 103 keys.
     const REAL: &[u8] = include_bytes!("../../../tests/fixtures/real/etcd/snapshot/snapshot.db");
 
-    /// A snapshot of etcd 3.6.8. Before the snapshot this etcd was restored with `--bump-revision
-    /// 1000000000 --mark-compacted` from revision 14 with 11 keys. Then one more key was written.
-    /// `etcdutl snapshot status` reports revision 1000000015, and the server counts 12 keys.
+    /// A snapshot of etcd 3.6.8 after a revision bump. This etcd had revision 14 and 11 keys, and
+    /// was restored with `--bump-revision 1000000000 --mark-compacted`. Then one more key was
+    /// written. `etcdutl snapshot status` reports revision 1000000015, and the server counts 12
+    /// keys.
     const RESTORED: &[u8] =
         include_bytes!("../../../tests/fixtures/real/etcd/snapshot-after-restore/snapshot.db");
 
@@ -382,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_counted_correctly_after_a_restore_that_raised_the_etcd_revision() {
+    fn key_count_is_correct_after_an_etcd_revision_bump() {
         let objects = [("a".to_owned(), vec![1]), ("b".to_owned(), vec![2])];
         let mut restored = bolt::with_skipped_revisions(7, &objects, 1_000_000_007);
         assert_eq!(contents(&mut restored), Ok(Contents { revision: 1_000_000_007, keys: 2 }));

@@ -66,9 +66,9 @@ const CLOSED: &str = "closed";
 /// The name of the file with the objects that add-ons change. It is written after the index.
 pub const ADDONS: &str = "addons.json";
 
-/// The prefix of the folders in a backup that keep the changed versions of protected files. The
-/// agent creates such a folder when it restores these files, after it has written the backup's
-/// index.
+/// The name prefix of a backup's folders for changed protected files. When the agent restores a
+/// protected file, it keeps the changed version in such a folder. These folders are created after
+/// the backup's index.
 pub const FOUND: &str = "found-";
 
 /// A backup folder. It may be incomplete.
@@ -83,7 +83,8 @@ impl Folder {
         Self { path: host.layout.backups().join(name.to_string()) }
     }
 
-    /// The newest backup folder of this node and this plan that is not closed.
+    /// The newest backup folder of this node and this plan. Folders that a rollback has closed are
+    /// ignored.
     pub async fn newest(cx: &Context) -> HostResult<Option<Self>> {
         let backups = cx.host.layout.backups();
         for name in cx.host.files.list(&backups).await?.iter().rev() {
@@ -106,8 +107,9 @@ impl Folder {
         Ok(names.iter().map(|name| Self { path: backups.join(name) }).collect())
     }
 
-    /// Returns the name of the newest backup folder that is not closed. If there is none, returns a
-    /// new name with the current time, or with a later second if that name is taken.
+    /// Chooses the backup folder for this node and this plan, and returns its name. The newest
+    /// folder is used again unless a rollback has closed it. A new folder is named after the
+    /// current time, or after a later second if that name is taken.
     pub async fn choose(cx: &Context) -> HostResult<String> {
         if let Some(folder) = Self::newest(cx).await? {
             return Ok(folder.name().to_owned());
@@ -191,9 +193,11 @@ pub struct Backup {
 }
 
 impl Backup {
-    /// The newest backup for this plan that is finished and was not closed by a rollback; `None` if
-    /// there is none. A damaged index is an error and not `None`. Otherwise the agent would make a
-    /// new backup of a node that has already changed.
+    /// The newest backup for this plan; `None` if it is unfinished or does not exist. Backups that
+    /// a rollback has closed are ignored.
+    ///
+    /// A damaged index causes an error. If it gave `None`, the agent would make a new backup of a
+    /// node that has already changed.
     pub async fn find(cx: &Context) -> HostResult<Option<Self>> {
         let Some(folder) = Folder::newest(cx).await? else {
             return Ok(None);

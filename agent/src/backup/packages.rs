@@ -1,5 +1,5 @@
-//! `packages.json` lists the packages that were installed and on hold before the plan changed
-//! anything on the node.
+//! `packages.json` lists the installed packages and the held packages, as they were before the plan
+//! changed anything on the node.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::host::{Host, HostResult};
 /// The name of the file with the list of packages, in a backup folder.
 pub const NAME: &str = "packages.json";
 
-/// The packages that were installed and on hold on a node at one moment.
+/// The installed packages and the held packages of a node at one moment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PackageState {
@@ -24,16 +24,16 @@ pub struct PackageState {
 }
 
 impl PackageState {
-    /// Reads which packages are installed and on hold now.
+    /// Reads which packages are installed now, and which are on hold.
     pub async fn now(host: &Host) -> HostResult<Self> {
         let (installed, mut held) = try_join(host.packages.installed(), host.packages.held()).await?;
         held.sort();
         Ok(Self { installed, held })
     }
 
-    /// Reads from the backup which packages were installed and on hold before the plan changed
-    /// anything. After an interrupted installation, the node's package manager no longer has this
-    /// information.
+    /// Reads from the backup which packages were installed, and which were on hold, before the plan
+    /// changed anything. After an interrupted installation, the node's package manager no longer
+    /// has this information.
     pub async fn before(cx: &Context, backup: &Backup) -> HostResult<Self> {
         let state = backup.folder.read_json(&cx.host, NAME).await?;
         state.ok_or_else(|| malformed(&backup.folder.path().join(NAME), "it is missing".to_owned()))

@@ -143,14 +143,14 @@ mod tests {
     }
 
     #[test]
-    fn complete_backup_is_not_pruned_if_all_newer_backups_are_unfinished() {
+    fn unfinished_backups_never_displace_a_complete_backup() {
         assert_eq!(left(&[(9, true), (5, false), (1, false)], limits(Some(1), Some(2), Some(0)), false), [9]);
         assert_eq!(left(&[(9, false), (5, true), (1, true)], limits(Some(2), None, None), false), [5, 1]);
         assert_eq!(left(&[(9, false), (5, false)], limits(Some(1), Some(2), Some(0)), false), [9, 5]);
     }
 
     #[test]
-    fn folders_left_by_kubeadm_upgrades_are_removed_only_on_request() {
+    fn leftover_kubeadm_folders_are_removed_only_on_request() {
         let twin = node_with_backups(&[(1, true)]);
         let host = twin.host(NODE);
         let folder = host.layout.backups();

@@ -116,8 +116,9 @@ struct Tool {
 }
 
 impl Tool {
-    /// Finds a suitable tool. Since version 3.6 etcdctl cannot restore snapshots, and before 3.4 it
-    /// uses another API.
+    /// Finds an etcdutl or etcdctl on this node that can restore snapshots of the etcd version
+    /// `etcd`. Only versions 3.4 and 3.5 of etcdctl are suitable: later versions cannot restore
+    /// snapshots, and earlier versions use another API.
     async fn find(host: &Host, etcd: Option<&str>) -> Option<Self> {
         for (program, from, to) in [("etcdutl", 5, u32::MAX), ("etcdctl", 4, 5)] {
             let Ok(said) = host.commands.read(&argv::etcd_tool_version(program), VERSION).await else {

@@ -63,8 +63,8 @@ impl Verdict {
         Ok(())
     }
 
-    /// Finds unknown files in the backup folder. A file is unknown if the backup's index does not
-    /// list it, and if it is not one of the files that Liftlock writes after the index.
+    /// Finds files that do not belong in the backup folder. A file belongs there if the backup's
+    /// index lists it, or if it is one of Liftlock's own files, such as `addons.json`.
     async fn foreign(&mut self, host: &Host, folder: &Folder, index: &Index) -> HostResult<()> {
         let ours = [index::NAME, CLOSED, ADDONS, SNAPSHOT, snapshot::FACTS].map(Utf8PathBuf::from);
         let files = host.files.files_below(folder.path()).await?;
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn files_that_liftlock_adds_to_a_backup_later_do_not_count_as_unknown() {
+    fn verification_allows_files_that_liftlock_adds_after_the_backup() {
         for name in [ADDONS, CLOSED, "found-1766476800000/etc/hosts"] {
             let later = findings(|disk, folder| disk.put(folder.join(name), "{}", 0o600));
             assert_eq!(later, [""; 0], "{name}");
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn verification_names_damaged_missing_and_unknown_files() {
+    fn verification_reports_damaged_missing_and_unknown_files() {
         let damaged = findings(|disk, folder| disk.put(folder.join(COPY), "secreT", 0o600));
         assert!(damaged.len() == 1 && damaged[0].starts_with(&format!("{COPY} is damaged")), "{damaged:?}");
         for name in [COPY, SNAPSHOT, snapshot::FACTS] {
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn verification_finds_a_flipped_byte_in_the_snapshot_or_in_the_index() {
+    fn verification_finds_a_damaged_snapshot_or_index() {
         let flip = |name: &'static str| {
             findings(move |disk, folder| {
                 let path = folder.join(name);

@@ -18,8 +18,9 @@ use crate::steps::missing_space;
 /// How long systemd may take to answer.
 const ASKING: Duration = Duration::from_secs(10);
 
-/// The agent's certificate should not expire within this time. The agent renews a certificate after
-/// 15 of its 30 days, so an earlier expiry means that several renewals have failed.
+/// `liftlock doctor` warns if the agent's certificate expires within this time, in milliseconds.
+/// The agent renews a certificate after 15 of its 30 days. So a certificate gets this close to its
+/// expiry only if several renewals have failed.
 const LATE_MS: u64 = 7 * 24 * 3600 * 1000;
 
 /// Runs all checks on this machine.

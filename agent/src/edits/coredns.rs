@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_limit_and_tolerations_of_coredns_are_kept_by_a_patch() {
+    fn patch_preserves_the_edited_memory_limit_and_tolerations_of_coredns() {
         let mut found = real();
         let pods = &mut found["spec"]["template"]["spec"];
         pods["containers"][0]["resources"]["limits"]["memory"] = json!("1Gi");

@@ -28,9 +28,9 @@ pub struct Difference {
     pub made: String,
 }
 
-/// Returns the reason why the manifests cannot be compared with those that kubeadm would write;
-/// `None` if they can. A kubeadm of another minor writes different manifests, and these differences
-/// would look like an operator's edits.
+/// Returns the reason why the manifests cannot be compared with those that kubeadm would write.
+/// Returns `None` if a comparison is possible. A kubeadm of another minor version writes different
+/// manifests, and these differences would look like an operator's edits.
 pub fn unseen(kubeadm: KubernetesVersion, running: KubernetesVersion) -> Option<String> {
     (kubeadm.minor != running.minor).then(|| {
         format!(
@@ -115,8 +115,9 @@ mod tests {
         assert_eq!(made.trim_end(), written.trim_end(), "without the flag the manifest is the original one");
     }
 
+    /// kubeadm must have the same minor version as the running API server.
     #[test]
-    fn manifests_are_compared_only_if_kubeadm_and_the_api_server_have_the_same_minor() {
+    fn manifests_are_not_compared_if_kubeadm_has_another_minor_version() {
         let [older, newer] = ["v1.30.4", "v1.31.2"].map(|version| version.parse().unwrap());
         let why = unseen(newer, older).unwrap();
         for part in ["its kubeadm is v1.31.2", "runs v1.30.4", "install kubeadm of v1.30 again"] {

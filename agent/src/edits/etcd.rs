@@ -138,8 +138,9 @@ mod tests {
         }
     }
 
+    /// The kubeadm in this test is too old to support all of Liftlock's patches.
     #[test]
-    fn changed_etcd_manifest_is_reported_even_if_kubeadm_is_too_old_for_patches() {
+    fn edited_etcd_manifest_is_reported_even_with_an_old_kubeadm() {
         let version = "v1.24.9".parse().unwrap();
         let twin = Twin::new(Shape { control_planes: 1, workers: 0, version, offered: version });
         let found = || {

@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn https_proxy_variable_and_memory_request_of_kube_proxy_are_reported_as_lost() {
+    fn edits_of_kube_proxy_are_reported_as_lost() {
         let mut found = real();
         let own = &mut found["spec"]["template"]["spec"]["containers"][0];
         own["resources"] = json!({"requests": {"memory": "64Mi"}});

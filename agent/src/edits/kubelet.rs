@@ -9,7 +9,8 @@ use super::{Compared, Patch, PatchType, edit};
 /// The fields that kubeadm sets separately on each node.
 const KUBEADMS: [&str; 3] = ["apiVersion", "containerRuntimeEndpoint", "kind"];
 
-/// The name that patches for the kubelet's configuration must have, so that kubeadm applies them.
+/// The target name in the file names of patches for the kubelet's configuration. kubeadm recognizes
+/// these patches by this name.
 pub(super) const TARGET: &str = "kubeletconfiguration";
 
 /// The field that kubeadm sets if systemd-resolved is running.
@@ -26,7 +27,8 @@ pub(super) fn compare(cluster: &Value, node: &Value) -> Compared {
     Compared { edits, patches }
 }
 
-/// The settings of a node's file that differ from those in an earlier copy of the file.
+/// Returns the kubelet settings in `node` that differ from those in `earlier`. `node` is the node's
+/// configuration file, and `earlier` is an older copy of that file.
 pub(super) fn changed(earlier: &Value, node: &Value) -> Value {
     let mut settings = Map::new();
     for (name, value) in node.as_object().into_iter().flatten() {
@@ -39,7 +41,7 @@ pub(super) fn changed(earlier: &Value, node: &Value) -> Value {
     Value::Object(settings)
 }
 
-/// The settings that only this node's file has.
+/// The kubelet settings that are in this node's file but not in the cluster's configuration.
 pub(super) fn own_settings(cluster: &Value, node: &Value) -> Value {
     Value::Object(own(cluster, node, "", &mut Vec::new()))
 }
@@ -104,8 +106,10 @@ mod tests {
         assert!(edits.is_empty() && patches.is_empty(), "{edits:?}");
     }
 
+    /// If the `ConfigMap` kubelet-config and a node's file both have a setting, the upgrade uses
+    /// the value from the `ConfigMap`.
     #[test]
-    fn upgrade_keeps_the_kubelet_settings_of_a_node_unless_the_kubelet_config_map_sets_them_too() {
+    fn upgrade_keeps_kubelet_settings_that_only_the_node_has() {
         let (cluster, mut node) = real();
         node["maxPods"] = json!(250);
         node["evictionHard"]["memory.available"] = json!("500Mi");

@@ -138,8 +138,8 @@ impl Edits {
         Ok(Some(edits))
     }
 
-    /// Finds what an operator has changed in a file since its copy `copy` was made. `path` is one
-    /// of [`REWRITTEN`]. `kubeadm` is the version of the kubeadm that is about to overwrite the
+    /// Compares a file with `copy`, an earlier copy of it, to find an operator's changes. `path` is
+    /// one of [`REWRITTEN`]. `kubeadm` is the version of the kubeadm that is about to overwrite the
     /// file. The result includes patches that keep the changes; [`late_patches`] returns their file
     /// names. Returns `None` if the file is missing or damaged, for example after a power cut.
     pub async fn since(
@@ -239,9 +239,9 @@ async fn kubelet_configurations(host: &Host) -> HostResult<Option<(Value, Value)
     Ok(Some((parse(&what, cluster.as_bytes())?, node)))
 }
 
-/// Reads the files that kubeadm will overwrite on this node, and returns an error for each one that
-/// cannot be read. An empty file is no error: a power cut can leave it, and the next lease restores
-/// it.
+/// Reads the files that kubeadm will overwrite on this node, and returns an error for each file
+/// that cannot be read. An empty file is not an error. A power cut can leave a file empty, and the
+/// next lease restores such a file.
 pub async fn unreadable(host: &Host) -> Vec<HostError> {
     let is_control_plane = host.files.exists(&host.layout.at(OF_CONTROL_PLANES)).await.unwrap_or_default();
     let mut errors = Vec::new();
@@ -273,9 +273,9 @@ async fn pod(host: &Host, component: &str, path: &str) -> HostResult<Option<Valu
     manifest.map(|manifest| parse_pod(component, path, &manifest)).transpose()
 }
 
-/// Parses the manifest of a static pod. If the manifest is invalid, the error is the same as in all
-/// other facts that come from this manifest. So the coordinator does not show the same cause
-/// several times.
+/// Parses the manifest of a static pod. An invalid manifest causes the same error text in every
+/// fact that is read from the manifest. So the coordinator does not show several errors for one
+/// cause.
 fn parse_pod(component: &str, path: &str, manifest: &[u8]) -> HostResult<Value> {
     let found: HostResult<Value> = parse(path, manifest);
     if !found.as_ref().is_ok_and(|found| found.pointer("/spec/containers").is_some()) {

@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn https_proxy_variable_of_a_static_pod_is_kept_by_a_patch() {
+    fn patch_preserves_an_added_environment_variable() {
         let mut found = real();
         found["spec"]["containers"][0]["env"] =
             json!([{"name": "HTTPS_PROXY", "value": "http://proxy:3128"}]);
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn additional_and_changed_flags_are_kept_by_a_patch() {
+    fn patch_preserves_added_and_changed_flags() {
         let mut found = real();
         command(&mut found).retain(|word| word != "--bind-address=127.0.0.1");
         command(&mut found).extend([json!("--bind-address=0.0.0.0"), json!("--profiling=false")]);
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn flag_that_an_earlier_patch_added_is_not_duplicated_by_the_next_upgrade() {
+    fn second_upgrade_does_not_duplicate_a_patched_flag() {
         let mut found = real();
         command(&mut found).push(json!("--bind-address=0.0.0.0"));
         let (_, patches) = compared(&found, &[]);
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn edits_that_no_patch_can_express_are_lost() {
+    fn edits_are_reported_as_lost_if_they_cannot_be_patched() {
         let mut found = real();
         let controllers = "--controllers=*,bootstrapsigner,tokencleaner";
         command(&mut found)

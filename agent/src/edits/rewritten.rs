@@ -1,5 +1,6 @@
 //! Reports the files and objects that kubeadm overwrites. The coordinator compares each report with
-//! earlier ones. So it notices what operators change while other nodes are upgraded.
+//! earlier reports. In this way it notices if an operator edits this node while other nodes are
+//! being upgraded.
 
 use liftlock_proto::v1::{EditFacts, RewrittenFile};
 
@@ -49,8 +50,9 @@ fn unknown(why: &str) -> String {
     format!("unknown changes ({why})")
 }
 
-/// The setting in a line of `kubeadm upgrade diff`: `--v=4` for `-    - --v=4`. A line that starts
-/// with `+` contains a setting that an operator has removed: `--v=4 (removed)`.
+/// Extracts the setting from a line of `kubeadm upgrade diff`. For example, the line `-    - --v=4`
+/// gives `--v=4`. A line that starts with `+` shows a setting that an operator has removed, and
+/// gives a text such as `--v=4 (removed)`.
 fn changed(line: &str) -> Option<String> {
     let setting = |line: &str| line.trim().trim_start_matches("- ").to_owned();
     let removed = line.strip_prefix('+').map(|line| format!("{} (removed)", setting(line)));
@@ -80,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn only_settings_that_kubeadm_does_not_keep_are_reported_as_lost() {
+    fn preserved_setting_is_not_reported_as_lost() {
         let edited = |path: &str| EditedFile {
             path: path.to_owned(),
             edits: vec![edit("--v", EditFate::Kept), edit("--controllers", EditFate::Lost)],
@@ -95,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn all_edits_of_a_manifest_are_reported_as_lost_if_kubeadm_supports_no_patches() {
+    fn all_manifest_edits_are_lost_if_kubeadm_cannot_apply_patches() {
         let lines = ["-    - --v=4", "+    - --leader-elect=true"].map(str::to_owned).to_vec();
         let manifest = Difference { path: SCHEDULER.to_owned(), lines, made: String::new() };
         assert_eq!(reported(SCHEDULER, None, &[manifest]).lost, ["--v=4", "--leader-elect=true (removed)"]);

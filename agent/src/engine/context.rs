@@ -63,8 +63,8 @@ pub struct Context {
     pub step: &'static str,
     /// The lease under which the step runs.
     pub lease: Arc<Lease>,
-    /// For each step of the plan that has started, the state of this node that the step captured
-    /// before it ran.
+    /// The state of this node before each step of the plan, as the step captured it. Only steps
+    /// that have started have an entry.
     pub captured: Arc<Captured>,
     /// Receives the step's output, and how long its commands and waits took.
     pub reporter: Arc<dyn Reporter>,
@@ -77,9 +77,9 @@ impl Context {
     }
 
     /// The name of the transient systemd unit in which this step runs a command. `what` is a short
-    /// name for the command. The unit's name stays the same after a restart of the agent and under
-    /// a later lease of the same plan, so the agent finds a command that still runs and does not
-    /// start it again.
+    /// name for the command. The unit's name is the same after a restart of the agent, and under a
+    /// later lease of the same plan. So the agent can find a command that still runs, and does not
+    /// start it twice.
     pub fn unit(&self, what: &str) -> String {
         format!("liftlock-{}-{}-{what}", self.plan, self.step)
     }

@@ -68,10 +68,9 @@ impl Fence {
         Ok(Self { disk, path, highest })
     }
 
-    /// Replaces the file that stores the highest fencing token, because this file is damaged. The
-    /// new file contains `newest`, the token of this node's newest journal. No later lease can have
-    /// changed the node, because the agent writes the journal of a lease before it changes
-    /// anything.
+    /// Replaces a damaged fencing token file. The new file contains `newest`, the token of this
+    /// node's newest journal. No later lease can have changed the node, because the agent writes
+    /// the journal of a lease before it changes anything.
     pub fn restore(disk: Arc<dyn Disk>, path: Utf8PathBuf, newest: FencingToken) -> Result<Self, FenceError> {
         tracing::warn!(
             %path, lease = %newest,
@@ -146,7 +145,7 @@ mod tests {
     // The command must not remove the file. Without the file, the import of saved files treats the
     // system as new, and fails if the store contains only files of other nodes.
     #[test]
-    fn error_for_a_damaged_fencing_token_file_shows_a_command_that_replaces_it() {
+    fn error_shows_how_to_replace_a_damaged_fencing_token_file() {
         let error = FenceError::Damaged(PATH.into()).to_string();
         let command = format!("`echo '{}' > {PATH}`", encode(FencingToken(0)).trim_end());
         assert!(error.contains(&command), "{error}");
@@ -154,7 +153,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn damaged_or_truncated_file_with_the_fencing_token_is_refused(
+        fn damaged_or_truncated_fencing_token_file_is_refused(
             token in 1..u64::MAX, at in any::<prop::sample::Index>(), flip in 1..=255u8
         ) {
             let whole = encode(FencingToken(token)).into_bytes();
@@ -170,7 +169,7 @@ mod tests {
 
         // Invariant: LEASE-3
         #[test]
-        fn fencing_token_lower_than_an_earlier_one_is_refused_even_after_a_restart(
+        fn outdated_fencing_token_is_refused_even_after_a_restart(
             tokens in prop::collection::vec(0..20u64, 0..30)
         ) {
             let disk = MemoryDisk::default();

@@ -44,8 +44,8 @@ pub struct Header {
     pub step_list: u32,
     /// The lease's steps, in order.
     pub steps: Vec<Step>,
-    /// The states of this node that the steps of earlier leases of this plan captured. Each step
-    /// captured its state before it ran. A step that was rolled back has no entry.
+    /// The state of this node before each step that ran under an earlier lease of this plan, as the
+    /// step captured it. A step that was rolled back has no entry.
     pub inherited: Captured,
     /// The time at which the agent received the lease, in milliseconds since the Unix epoch.
     pub granted_at_ms: u64,

@@ -17,8 +17,8 @@ use crate::host::idle::Idle;
 const OPEN: &str = ".journal";
 const CLOSED: &str = ".ended";
 
-/// The number of journals of ended leases that are always kept. The agent keeps the newest
-/// journals, so that operators can see what was done.
+/// The number of recent journals that are never pruned, so that operators can see what was done.
+/// Only journals of ended leases count.
 const NEWEST_KEPT: usize = 16;
 
 /// The folder with this node's journals. Each is named `<plan>-<token>.journal`, and is renamed to
@@ -254,9 +254,10 @@ impl Journals {
     }
 }
 
-/// Whether the journal of the plan's first lease is lost. The given journal reveals such a loss: it
-/// says that the node's backup existed already, but no earlier journal records the making of this
-/// backup. The lost journal may contain more steps that a rollback must undo.
+/// Whether the journal of the plan's first lease is lost. The argument is the plan's newest
+/// journal. The first journal is lost if a lease found an existing backup of the node, but no
+/// journal records the step that made this backup. The lost journal may contain more steps that a
+/// rollback must undo.
 fn lacks_first_lease(Reading { header, state, .. }: &Reading) -> bool {
     header.steps.iter().enumerate().any(|(index, step)| {
         matches!(step, Step::BackUpNode { .. })
@@ -327,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn new_lease_inherits_the_node_state_that_a_failed_lease_captured() {
+    fn new_lease_inherits_the_captured_state_of_a_failed_lease() {
         let disk = MemoryDisk::default();
         let mut journal = begin(&disk, 7);
         journal.append(1, &started()).unwrap();
@@ -350,7 +351,7 @@ mod tests {
 
     // Invariant: BACK-2
     #[test]
-    fn rollback_is_refused_if_the_journal_of_the_first_lease_is_lost() {
+    fn rollback_is_refused_without_the_journal_of_the_first_lease() {
         for is_lost in [false, true] {
             let disk = MemoryDisk::default();
             let grant = |token, purpose| {
@@ -379,8 +380,10 @@ mod tests {
         assert!(journals(&disk).held().unwrap().is_none());
     }
 
+    /// A journal is refused if another node wrote it, if it lists other steps, or if its lease was
+    /// revoked.
     #[test]
-    fn journal_is_refused_if_its_node_or_steps_differ_or_its_lease_was_revoked() {
+    fn journal_of_another_node_or_lease_is_refused() {
         let disk = MemoryDisk::default();
         begin(&disk, 7);
         let on_another_node = journals_of("cp2", &disk).held().err().unwrap();
@@ -407,8 +410,9 @@ mod tests {
         assert!(journals(&disk).held().unwrap().is_none());
     }
 
+    /// The damaged journal blocks both its own lease and the next lease.
     #[test]
-    fn damaged_journal_prevents_its_own_lease_and_the_next_lease_from_starting() {
+    fn lease_cannot_start_while_a_journal_is_damaged() {
         let disk = MemoryDisk::default();
         begin(&disk, 7);
         let path = Utf8Path::new("/journal/p-0123456789ab-7.journal");
@@ -436,9 +440,11 @@ mod tests {
         journals(disk).prune(&Turn::default().idle().unwrap(), &needed).unwrap()
     }
 
+    /// Pruning keeps the journals of every plan that still has a backup, because such a plan can be
+    /// rolled back. Pruning also keeps the newest journals.
     // Invariant: BACKUP-4
     #[test]
-    fn pruning_keeps_the_newest_journals_and_the_journals_of_plans_with_a_backup() {
+    fn pruning_keeps_the_journals_that_a_rollback_needs() {
         let disk = MemoryDisk::default();
         let (backed_up, other) = ("p-bbbbbbbbbbbb", "p-cccccccccccc");
         over(&disk, backed_up, 1);
@@ -453,9 +459,10 @@ mod tests {
         assert_eq!(journal.state().captured()["etcd-snapshot"], json!("as it was"));
     }
 
+    /// A plan counts as unfinished here if one of its leases has not ended.
     // Invariant: BACKUP-4
     #[test]
-    fn pruning_keeps_all_journals_of_a_plan_that_has_an_unfinished_lease() {
+    fn pruning_keeps_all_journals_of_an_unfinished_plan() {
         let disk = MemoryDisk::default();
         let other = "p-cccccccccccc";
         over(&disk, other, 1);

@@ -101,8 +101,8 @@ pub(crate) struct Engine {
     journal: Box<Journal>,
     gear: Gear,
     meter: Arc<Meter>,
-    /// Two values that were taken when this engine was created. The first is the time on the
-    /// monotonic clock. The second is the time for which the lease had already run.
+    /// The time on the monotonic clock at which this engine was created, and the age of the lease
+    /// at that moment.
     began: (Duration, Duration),
 }
 

@@ -116,9 +116,9 @@ pub trait StepRunner: Send + Sync {
     }
 }
 
-/// A step that runs before any lease, on all nodes at the same time. It disturbs nothing, so it
-/// needs no [`Permit`](crate::host::lease::Permit), no journal and no undo. It may run again at
-/// any time, and returns at once if its work is done.
+/// A step that runs before any lease, on all nodes at the same time. It does not disturb the node,
+/// so it needs no [`Permit`](crate::host::lease::Permit), no journal and no undo. It may run again
+/// at any time, and returns at once if its work is done.
 #[async_trait]
 pub trait Preparation: Send + Sync {
     /// Prepares the node for its lease, or reports what would fail later.

@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn events_of_a_successful_lease_are_accepted_and_end_the_lease() {
+    fn valid_sequence_of_journal_events_ends_the_lease() {
         let end = after(&[
             started(0, 1),
             succeeded(0),

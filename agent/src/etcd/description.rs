@@ -128,7 +128,7 @@ mod tests {
     use crate::twin::{Shape, Twin};
 
     #[test]
-    fn error_advises_restoring_the_etcd_manifest_only_if_etcd_is_stacked() {
+    fn error_suggests_restoring_the_manifest_only_for_stacked_etcd() {
         let version = KubernetesVersion::new(1, 30, 4);
         let twin = Twin::new(Shape { control_planes: 1, workers: 1, version, offered: version });
         let why = || {

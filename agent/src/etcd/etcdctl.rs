@@ -7,9 +7,9 @@ use crate::host::Host;
 use crate::kube::static_pod::StaticPod;
 use crate::places;
 
-/// The start of an `etcdctl` command for the etcd member on this node. `node` is the node's name.
-/// The operator adds words such as `member list`. kubectl runs the command in etcd's pod, so it
-/// works on every machine with kubectl.
+/// Builds the beginning of an `etcdctl` command for the etcd member on the node `node`. The
+/// operator appends a subcommand such as `member list`. The command uses kubectl to run etcdctl in
+/// etcd's pod, so it works on every machine with kubectl.
 pub(crate) async fn command(host: &Host, node: &str) -> String {
     let (files, layout) = (host.files.as_ref(), &host.layout);
     // An error message is more useful with kubeadm's defaults than without a command.

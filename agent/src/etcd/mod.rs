@@ -49,7 +49,8 @@ pub struct RealEtcd {
 struct Local {
     endpoint: String,
     channel: Channel,
-    /// The start of error messages about this connection: `cannot take a snapshot of etcd`.
+    /// The text with which error messages about this connection begin, such as
+    /// `cannot take a snapshot of etcd`.
     what: &'static str,
 }
 
@@ -341,8 +342,10 @@ mod tests {
         assert!(etcd.tls().await.is_ok());
     }
 
+    /// An address is local if it is a loopback address, or the address that the API server
+    /// advertises.
     #[test]
-    fn etcd_counts_as_stacked_only_if_it_runs_on_the_api_servers_node() {
+    fn etcd_is_stacked_only_at_a_local_address() {
         for (servers, own, expected) in [
             ("https://127.0.0.1:2379", None, true),
             ("https://[::1]:2379", None, true),

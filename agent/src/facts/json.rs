@@ -50,8 +50,9 @@ fn cluster(cluster: &ClusterFacts) -> Value {
     })
 }
 
-/// Converts some of a node's facts to JSON: those that the agent reads independently of each other.
-/// For a fact that could not be read, the JSON contains the reason in the field `unread`.
+/// Converts to JSON those facts of a node that the agent reads separately, such as the facts about
+/// the kubelet and swap. For a fact that could not be read, the JSON contains the reason in the
+/// field `unread`.
 fn findings(facts: &NodeFacts) -> Value {
     let settings = |all: &[FileSetting]| list(all, |one| json!({"name": one.name, "file": one.file}));
     let cluster = facts.cluster.as_ref();

@@ -23,8 +23,8 @@ const FLAG_FILES: [&str; 3] =
 /// /usr/lib is used.
 const UNIT_FOLDERS: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 
-/// The name of the source of settings that apply to all kubelets of the cluster. The agent reports
-/// this name with each such setting.
+/// The text that names the cluster-wide kubelet configuration as the source of a setting. The agent
+/// reports this text in place of a file name.
 const CLUSTERS: &str = "the ConfigMap kubelet-config";
 
 /// Collects facts about the flags and the configuration of this node's kubelet.
@@ -235,8 +235,9 @@ mod tests {
         assert_eq!(flags_in("EnvironmentFile=-/var/lib/kubelet/kubeadm-flags.env\nRestart=always"), []);
     }
 
+    /// A later configuration file overrides an earlier file. Flags override all files.
     #[test]
-    fn later_kubelet_config_files_override_earlier_ones_and_flags_override_all_files() {
+    fn last_source_of_a_kubelet_setting_takes_precedence() {
         let version = "v1.30.4".parse().unwrap();
         let twin = Twin::new(Shape { control_planes: 1, workers: 1, version, offered: version });
         let put = |path: &str, text: &str| {

@@ -42,8 +42,8 @@ impl Errors {
         })
     }
 
-    /// Does the same as [`Self::note`], and also returns the error's text. The text is empty on
-    /// success.
+    /// Like [`Self::note`], records an error and returns the default value in its place. Also
+    /// returns the error's text, which is empty on success.
     fn told<T: Default, E: Display>(&mut self, result: Result<T, E>) -> (T, String) {
         let unread = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
         (self.note(result), unread)

@@ -1,4 +1,5 @@
-//! Finds problems on this node that would make an upgrade fail. This needs no API server.
+//! Finds problems on this node that would make an upgrade fail. The checks do not need an API
+//! server.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -124,9 +125,10 @@ mod tests {
     use crate::host::Layout;
     use crate::host::real::RealFiles;
 
+    /// A manifest in a subfolder does not count as a duplicate.
     #[tokio::test]
     #[expect(clippy::disallowed_methods, reason = "the test creates its own files")]
-    async fn second_manifest_of_a_static_pod_is_found_and_folders_are_ignored() {
+    async fn duplicate_manifest_of_a_static_pod_is_reported() {
         let place = tempfile::tempdir().unwrap();
         let root = Utf8PathBuf::from_path_buf(place.path().to_owned()).unwrap();
         let layout = Layout { state_dir: root.join("state"), root };

@@ -1,14 +1,14 @@
-//! Finds objects in etcd whose kind a later minor version of Kubernetes removes. That version can
-//! no longer read them.
+//! Finds objects in etcd that a later minor version of Kubernetes cannot read, because that version
+//! removes their kind.
 
 use liftlock_proto::v1::{StoredFacts, StoredKind};
 
 use super::told;
 use crate::host::{Host, HostResult};
 
-/// The kinds of objects that some Kubernetes minor version removes. Each entry has the kind, and
-/// the API paths that list its objects shortly before the removal. The coordinator's table of
-/// minors says which minor removes each kind, and why.
+/// The kinds of objects that are removed in some minor version of Kubernetes. Each entry has the
+/// kind, and the API paths at which the last versions before the removal list its objects. A table
+/// in the coordinator says which minor version removes each kind, and why.
 pub const VANISHING: [(&str, &[&str]); 11] = [
     ("podpresets.settings.k8s.io", &["/apis/settings.k8s.io/v1alpha1/podpresets"]),
     ("podsecuritypolicies.policy", &["/apis/policy/v1beta1/podsecuritypolicies"]),
@@ -35,7 +35,7 @@ pub const VANISHING: [(&str, &[&str]); 11] = [
     ),
 ];
 
-/// The kinds in [`VANISHING`] of which the cluster still has objects.
+/// Finds out which of the kinds in [`VANISHING`] still have objects in the cluster.
 pub(crate) async fn stored(host: &Host) -> StoredFacts {
     let kinds = count(host).await;
     told(kinds.map(|kinds| StoredFacts { unread: String::new(), kinds }), |facts| &mut facts.unread)

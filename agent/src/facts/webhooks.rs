@@ -105,8 +105,10 @@ mod tests {
     use super::*;
     use crate::twin::{Shape, Twin};
 
+    /// If all pods of a webhook run on one node, a drain of this node makes the webhook
+    /// unavailable.
     #[test]
-    fn webhook_counts_as_a_risk_for_drains_if_all_its_pods_run_on_one_node() {
+    fn webhook_with_all_pods_on_one_node_is_reported() {
         let version = "v1.30.4".parse().unwrap();
         let twin = Twin::new(Shape { control_planes: 1, workers: 2, version, offered: version });
         let put = |path: &str, object: Value| twin.world().cluster.stored.put(path, Some("kubectl"), object);
@@ -145,8 +147,9 @@ mod tests {
         assert_eq!(found(), [""; 0], "the webhook does not judge its own pods");
     }
 
+    /// A webhook is mandatory if its failure policy is `Fail` and it has no match conditions.
     #[test]
-    fn unavailable_webhook_with_failure_policy_fail_blocks_new_pods() {
+    fn only_mandatory_pod_webhooks_can_block_new_pods() {
         let webhook = |operation: &str, group: &str, resource: &str| {
             let rule = json!({"operations": [operation], "apiGroups": [group], "resources": [resource]});
             json!({"name": "v.example", "failurePolicy": "Fail", "rules": [rule]})

@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn error_of_a_command_mentions_its_output_only_if_there_is_any() {
+    fn command_error_includes_only_nonempty_output() {
         let message = |output: &str| {
             let (argv, output) = (vec!["kubeadm".to_owned()], output.to_owned());
             let limit = Duration::from_secs(9);

@@ -38,9 +38,10 @@ mod tests {
 
     use super::*;
 
+    /// Housekeeping is work such as the removal of old backups.
     // Invariant: BACKUP-3
     #[tokio::test]
-    async fn housekeeping_never_runs_during_a_lease() {
+    async fn housekeeping_and_a_lease_never_run_at_the_same_time() {
         let turn = Turn::default();
         let idle = turn.idle().unwrap();
         assert!(turn.take().now_or_never().is_none(), "a lease started during housekeeping");

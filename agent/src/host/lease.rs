@@ -62,15 +62,15 @@ impl Lease {
         Self { token, state: Arc::new(Mutex::new(State::Held { deadline })), known: Vec::new() }
     }
 
-    /// Adds the state of the files that kubeadm overwrites, as this node reported it before the
-    /// lease. The coordinator sends this state with the lease.
+    /// Stores in the lease what this node reported earlier about the files that kubeadm overwrites.
+    /// The coordinator sends this report back to the agent with the lease.
     #[must_use]
     pub fn knowing(self, known: Vec<RewrittenFile>) -> Self {
         Self { known, ..self }
     }
 
-    /// The state of the files that kubeadm overwrites, as this node reported it before the lease.
-    /// Empty if the coordinator sent none.
+    /// What this node reported before the lease about the files that kubeadm overwrites. The
+    /// coordinator sends this report with the lease. Empty if it sent no report.
     pub fn known(&self) -> &[RewrittenFile] {
         &self.known
     }
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn permit_to_change_a_node_is_valid_only_as_long_as_its_lease() {
+    fn permit_becomes_invalid_when_the_lease_ends() {
         let (renewed, lost) = (lease(30), lease(30));
         let (still, not) = (renewed.permit(&At(29)).unwrap(), lost.permit(&At(29)).unwrap());
         renewed.renew(Duration::from_mins(1));
@@ -170,7 +170,7 @@ mod tests {
     proptest! {
         // Invariant: LEASE-4
         #[test]
-        fn lease_ends_at_the_latest_deadline_of_all_its_renewals(deadlines in prop::collection::vec(0..100u64, 1..9), at in 0..120u64) {
+        fn renewal_never_shortens_a_lease(deadlines in prop::collection::vec(0..100u64, 1..9), at in 0..120u64) {
             let lease = lease(0);
             for deadline in &deadlines {
                 lease.renew(Duration::from_secs(*deadline));

@@ -174,8 +174,9 @@ pub trait Files: Send + Sync {
     async fn space(&self, path: &Utf8Path) -> HostResult<Space>;
     /// The size of all regular files below a path, in bytes. Crosses no mount and follows no link.
     async fn size_of_tree(&self, path: &Utf8Path) -> HostResult<u64>;
-    /// Syncs a file or a folder with everything in it, for programs that do not sync what they
-    /// write. Does nothing if the path does not exist. Follows no link and crosses no mount.
+    /// Syncs a file, or a folder with everything in it. Call this after a program that does not
+    /// sync its own writes. Does nothing if the path does not exist. Follows no link and crosses no
+    /// mount.
     async fn make_durable(&self, path: &Utf8Path) -> HostResult<()>;
     /// Replaces a whole file atomically. Writes a temporary file, syncs it, renames it, and syncs
     /// the folder.
@@ -211,8 +212,8 @@ pub trait Files: Send + Sync {
     /// same path finishes an interrupted removal. Follows no link. If something is mounted in the
     /// folder, returns an error and removes nothing.
     async fn remove_tree(&self, by: &dyn Clearance, path: &Utf8Path) -> HostResult<()>;
-    /// The regular files below a path, relative to it and sorted; none if it does not exist.
-    /// Crosses no mount and follows no link.
+    /// The sorted paths of the regular files below `path`, relative to `path`. Empty if `path` does
+    /// not exist. Crosses no mount and follows no link.
     async fn files_below(&self, path: &Utf8Path) -> HostResult<Vec<Utf8PathBuf>>;
     /// Passes a file to `inspect` on a thread where it blocks no other task. False if the file does
     /// not exist.
@@ -392,8 +393,8 @@ pub trait Packages: Send + Sync {
     /// interrupted dpkg left half installed or unconfigured is missing here.
     async fn installed(&self) -> HostResult<BTreeMap<String, String>>;
     /// The Kubernetes versions for which the repositories offer kubeadm, kubelet and kubectl,
-    /// oldest first. If each minor has a repository of its own, the versions of later minors are
-    /// included.
+    /// oldest first. If each minor version has a separate repository, the list also includes the
+    /// versions in the repositories of later minor versions.
     async fn offered(&self) -> HostResult<Vec<KubernetesVersion>>;
     /// Whether the node's current package sources offer this version of kubeadm, kubelet and
     /// kubectl.
@@ -409,8 +410,8 @@ pub trait Packages: Send + Sync {
     async fn refresh(&self, lines: &dyn Lines) -> HostResult<()>;
     /// Downloads the packages of kubeadm, kubelet and kubectl without installing them.
     async fn download(&self, version: KubernetesVersion, lines: &dyn Lines) -> HostResult<()>;
-    /// Unpacks the downloaded kubeadm into a scratch folder, and returns the images that it lists
-    /// for the version.
+    /// Returns the container images that kubeadm needs for `version`. To list them, unpacks the
+    /// downloaded kubeadm into a temporary folder and runs it.
     async fn images_of(&self, version: KubernetesVersion) -> HostResult<Vec<String>>;
     /// The archives on the node that contain the images of a version; `None` if images come from
     /// registries.
@@ -420,7 +421,8 @@ pub trait Packages: Send + Sync {
     async fn take_archive(&self, archive: &Utf8Path) -> HostResult<Utf8PathBuf>;
     /// Finishes the work of an interrupted dpkg; does nothing if all packages are complete.
     async fn repair(&self, permit: &Permit, lines: &dyn Lines) -> HostResult<()>;
-    /// Installs the packages at the version, and sets the packages in `held` on hold again.
+    /// Installs the given Kubernetes version of `packages`. Then puts the packages in `held` back
+    /// on hold.
     async fn install(
         &self,
         permit: &Permit,
@@ -429,8 +431,8 @@ pub trait Packages: Send + Sync {
         held: &[String],
         lines: &dyn Lines,
     ) -> HostResult<()>;
-    /// Installs exact package versions, also older ones, and sets the packages in `held` on hold
-    /// again.
+    /// Installs exact package versions, even if this is a downgrade. Then puts the packages in
+    /// `held` back on hold.
     async fn reinstall(
         &self,
         permit: &Permit,
@@ -449,9 +451,9 @@ pub trait Kube: Send + Sync {
     /// This node's Node object.
     async fn node(&self) -> HostResult<NodeState>;
     /// Whether this node's Node object exists. The kubelet creates the Node after the machine has
-    /// joined. From 1.34 on `kubeadm join` does not wait for the Node of a worker.
+    /// joined. Since Kubernetes 1.34, `kubeadm join` does not wait for the Node of a worker.
     async fn has_node(&self) -> HostResult<bool>;
-    /// All Nodes. Uses admin.conf if the node has it, because from 1.32 on a worker's kubelet is
+    /// All Nodes. Uses admin.conf if the node has it. Since Kubernetes 1.32, a worker's kubelet is
     /// not allowed to list Nodes (403).
     async fn nodes(&self) -> HostResult<Vec<NodeState>>;
     /// Watches this node's Node until it satisfies the condition.
@@ -472,11 +474,11 @@ pub trait Kube: Send + Sync {
     async fn pods_of_kubelet(&self) -> HostResult<Vec<PodState>>;
     /// Asks for a pod's eviction (policy/v1, or v1beta1 for API servers before 1.22).
     async fn evict(&self, permit: &Permit, pod: &PodState) -> HostResult<Eviction>;
-    /// Deletes a pod of this node even if a budget protects it; succeeds if the pod no longer
-    /// exists. `grace` replaces the pod's own grace period, in whole seconds.
+    /// Deletes a pod of this node even if a disruption budget protects it. Succeeds if the pod no
+    /// longer exists. `grace` replaces the pod's own grace period, in whole seconds.
     async fn delete_pod(&self, permit: &Permit, pod: &PodState, grace: Option<Duration>) -> HostResult<()>;
-    /// Waits until one of these pods (by uid) is removed or the limit passes. Returns the pods that
-    /// still exist.
+    /// Waits until one of the pods with these uids is removed, or until the time limit passes.
+    /// Returns the pods that still exist.
     async fn wait_for_pods_gone(&self, uids: &[String], limit: Duration) -> HostResult<Vec<String>>;
     /// `kubernetesVersion` in the `ConfigMap` kubeadm-config. Nodes may read it with their own
     /// credentials.
@@ -494,8 +496,8 @@ pub trait Kube: Send + Sync {
     /// the instance that renews the component's Lease. Needs admin.conf.
     async fn wait_for_leader(&self, component: &str, limit: Duration) -> HostResult<()>;
     /// Waits until every node runs a kube-proxy pod with the current template of the `DaemonSet`.
-    /// Returns whether this happened within the limit. Returns true at once if the `DaemonSet` does
-    /// not exist or runs on more than `few` nodes. Needs admin.conf.
+    /// Returns whether this happened within the time limit. Returns true at once if the `DaemonSet`
+    /// does not exist, or if its number of nodes exceeds the argument `few`. Needs admin.conf.
     async fn wait_for_kube_proxies(&self, few: u32, limit: Duration) -> HostResult<bool>;
     /// Waits until this node no longer has the taint of a cordon. Returns false if the limit passes
     /// first. The node controller removes the taint some time after the node was uncordoned
@@ -522,9 +524,9 @@ pub trait Kube: Send + Sync {
     /// A lower bound for the number of objects in the collection at this API path
     /// (`/apis/policy/v1beta1/…`); 0 if the API server does not serve it. Needs admin.conf.
     async fn stored_objects(&self, collection: &str) -> HostResult<u32>;
-    /// The pods that a drain of any node would move, the budgets that allow or block their
-    /// eviction, and the room on other nodes. Reads every Node, `PodDisruptionBudget` and pod of
-    /// the cluster, page by page. Needs admin.conf.
+    /// The pods that a drain of any node would evict, the disruption budgets of these pods, and the
+    /// free capacity of other nodes. Reads every Node, `PodDisruptionBudget` and pod of the
+    /// cluster, page by page. Needs admin.conf.
     async fn workloads(&self) -> HostResult<WorkloadDescription>;
     /// Creates a bootstrap token that lets a node join until `ends_at_ms` (milliseconds since the
     /// Unix epoch). Needs admin.conf.
@@ -536,7 +538,8 @@ pub trait Kube: Send + Sync {
         ends_at_ms: u64,
     ) -> HostResult<()>;
     /// Deletes the Node of a machine that has left the cluster; succeeds if the Node does not
-    /// exist. From 1.11 on a kubelet is not allowed to do this. Needs admin.conf.
+    /// exist. Needs admin.conf, because since Kubernetes 1.11 a kubelet is not allowed to delete
+    /// its Node.
     async fn delete_node(&self, permit: &Permit, node: &NodeName) -> HostResult<()>;
     /// Sets the taint [`not_raised`] on exactly these Nodes and removes it from all others. The
     /// taint marks Nodes that are not upgraded yet. This method needs no lease, because it changes
@@ -574,8 +577,8 @@ pub struct Marked {
 /// credentials suffice to set it.
 pub const CORDONED_BY: &str = "liftlock.dev/cordoned-by";
 
-/// The annotation in which kubeadm stores the socket of the node's container runtime. From 1.34 on
-/// kubeadm removes this annotation.
+/// The annotation in which kubeadm stores the socket of the node's container runtime. Since version
+/// 1.34, kubeadm removes this annotation.
 pub const CRI_SOCKET: &str = "kubeadm.alpha.kubernetes.io/cri-socket";
 
 /// The desired and the ready number of pods of a workload, such as a Deployment.
@@ -620,8 +623,8 @@ pub struct NodeState {
     pub cordoned_by: Option<String>,
     /// Whether the Node has a `NoSchedule` or `NoExecute` taint, apart from the taint of a cordon.
     pub tainted: bool,
-    /// Whether the Node has a `NoSchedule` or `NoExecute` taint that neither a cordon nor kubeadm
-    /// has set.
+    /// Whether the Node has a `NoSchedule` or `NoExecute` taint. The taint of a cordon and
+    /// kubeadm's control-plane taint do not count.
     pub dedicated: bool,
     /// Whether the Node has the control-plane label, or the master label before 1.20.
     pub control_plane: bool,
@@ -631,8 +634,8 @@ pub struct NodeState {
     pub zone: String,
     /// All labels by key.
     pub labels: BTreeMap<String, String>,
-    /// The annotation `liftlock.dev/on-blocked`, which says what to do if budgets block the drain.
-    /// Empty if it is missing.
+    /// The annotation `liftlock.dev/on-blocked`, which says what to do if disruption budgets block
+    /// the drain. Empty if the Node does not have this annotation.
     pub on_blocked: String,
     /// The annotation [`CRI_SOCKET`]: `unix:///run/containerd/containerd.sock`.
     pub cri_socket: Option<String>,
@@ -666,7 +669,7 @@ pub enum Eviction {
     Accepted,
     /// A `PodDisruptionBudget` does not allow the eviction now (429).
     Blocked {
-        /// The API server's message, which names the budget.
+        /// The API server's message, which names the disruption budget.
         message: String,
     },
 }
@@ -742,7 +745,7 @@ pub trait ContainerRuntime: Send + Sync {
     async fn endpoint(&self) -> HostResult<RuntimeEndpoint>;
     /// The running containers.
     async fn running(&self) -> HostResult<Vec<RunningContainer>>;
-    /// The uids of pods with a ready sandbox. A pod without one has no running containers.
+    /// The uids of the pods that have a ready sandbox. All other pods have no running containers.
     async fn pods_with_sandboxes(&self) -> HostResult<BTreeSet<String>>;
     /// Stops a running container, and kills it after the grace period. A running kubelet may start
     /// it again.

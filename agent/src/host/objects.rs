@@ -10,8 +10,8 @@ use serde_json::Value;
 use crate::host::HostResult;
 use crate::host::lease::Permit;
 
-/// The kind and name of an object. The agent uses some of these fields in API paths, so it
-/// validates them when it reads the object's manifest.
+/// The kind and name of an object. Some of these fields become parts of API paths, so the agent
+/// validates the fields when it reads the object's manifest.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ObjectName {

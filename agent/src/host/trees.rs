@@ -19,8 +19,8 @@ use super::{ChunkSink, Clearance, HostResult};
 /// Surveys whole folders, and restores single files and folders in them.
 #[async_trait]
 pub trait Trees: Send + Sync {
-    /// Describes the file or folder at a path, and everything below it. If a file's metadata match
-    /// `known`, its content is not read.
+    /// Describes the file or folder at a path, and everything below it. A file is not read if its
+    /// metadata are the same as in the earlier survey [`Survey::known`].
     async fn survey(&self, survey: Survey) -> HostResult<Tree>;
     /// Sends a regular file to `sink` in chunks. False if the file does not exist.
     async fn read(&self, place: &Place, sink: &mut dyn ChunkSink) -> HostResult<bool>;
@@ -125,9 +125,9 @@ pub const PART: &str = ".liftlock-part";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Tree {
-    /// The time at which the survey started. If a file changed less than two seconds before this
-    /// moment, the file's times may stay the same when it changes again. Such a file is always read
-    /// again.
+    /// The time at which the survey started. The next survey rereads every file that changed less
+    /// than two seconds before this time. The reason is that timestamps can be coarse, so a second
+    /// change may leave the file's timestamps the same.
     pub began: Moment,
     /// The file system that contains the surveyed folder. `None` if this folder does not exist.
     pub mount: Option<Mount>,
@@ -151,7 +151,7 @@ pub struct Mount {
     pub kind: String,
     /// The mounted device: `/dev/sda1`.
     pub source: String,
-    /// The folder of the file system that appears at the mount point, usually `/`.
+    /// The folder within the file system that is mounted at the mount point. This is usually `/`.
     pub root: String,
 }
 
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn is_within_is_true_only_for_the_path_itself_and_the_folders_above_it() {
+    fn path_is_within_only_itself_and_its_ancestors() {
         let path = Name::from("pki/etcd/ca.crt");
         for above in ["", "pki", "pki/etcd", "pki/etcd/ca.crt"] {
             assert!(path.is_within(&above.into()), "{above}");
@@ -440,7 +440,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn file_name_is_printed_without_control_characters_and_parsed_back_unchanged(bytes: Vec<u8>) {
+        fn escaped_file_name_is_parsed_back_unchanged(bytes: Vec<u8>) {
             let name = Name::from(bytes.as_slice());
             let text = name.to_string();
             prop_assert!(!text.chars().any(char::is_control));

@@ -19,7 +19,7 @@ use crate::host::{HostError, HostResult};
 /// The time limit for one request. For a watch, the limit applies only until the answer begins.
 pub(super) const REQUEST: Duration = Duration::from_secs(15);
 
-/// The credentials in a kubeconfig, and the server that gets them.
+/// The credentials in a kubeconfig, and the API server to which they are sent.
 pub(super) struct Access {
     kubeconfig: Utf8PathBuf,
     /// The address of this node's own API server, if it is used instead of the kubeconfig's server.

@@ -55,7 +55,8 @@ struct Term {
 pub(super) struct Bounds {
     /// The names of the allowed nodes; `None` if all nodes are allowed.
     pub(super) only_on: Option<BTreeSet<String>>,
-    /// True if further rules, which the agent does not evaluate, also restrict the nodes.
+    /// True if the pod or volume has further rules that restrict its nodes. The agent does not
+    /// evaluate those rules.
     pub(super) otherwise: bool,
 }
 
@@ -75,8 +76,8 @@ impl Bounds {
 }
 
 impl VolumeObject {
-    /// The volume's claim (namespace and name) and its node rule. `None` if the volume lacks one of
-    /// them.
+    /// Returns the namespace and name of the volume's claim, and the volume's required node
+    /// affinity. `None` if the volume has no claim or no such affinity.
     pub(super) fn bound(self) -> Option<((String, String), NodeRule)> {
         let ClaimRef { namespace, name } = self.spec.claim_ref?;
         Some(((namespace, name), self.spec.node_affinity.required?))
@@ -133,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn node_affinity_is_evaluated_only_for_rules_that_select_nodes_by_name_or_hostname() {
+    fn only_node_affinity_by_name_or_hostname_is_evaluated() {
         let is = |key: &str, values: &[&str]| json!({"key": key, "operator": "In", "values": values});
         let hosts = |values: &[&str]| json!({"matchExpressions": [is(HOSTNAME, values)]});
         let some = |names: &[&str]| Some(names.iter().map(|&name| name.to_owned()).collect());

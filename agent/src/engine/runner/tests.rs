@@ -226,9 +226,9 @@ impl Bench {
         self.run(lease).done().expect("the engine is stuck").expect("the lease has ended")
     }
 
-    /// Runs the lease, and injects a fault into write number `at` to the journal. Checks that the
-    /// steps have made exactly `effects` changes by then. Then continues the lease, and returns how
-    /// it ended.
+    /// Runs the lease, and makes the journal write with the number `at` fail. Checks that the steps
+    /// have made exactly `effects` changes by then. Then continues the lease, and returns how it
+    /// ended.
     fn ended_after_a_crash(&self, lease: &Header, at: usize, fault: AppendFault, effects: usize) -> End {
         let mut engine = self.engine(lease.clone());
         self.disk.fail_append(at, fault);
@@ -284,7 +284,7 @@ fn steps_that_are_complete_already_do_not_run() {
 
 // Invariant: CRASH-2
 #[test]
-fn lease_recovers_from_a_crash_during_any_write_to_its_journal() {
+fn lease_recovers_from_a_crash_during_any_journal_write() {
     // Each step appends two records. The appends are counted from 0. Before an append with an even
     // number the step has no effect yet. Before an append with an odd number it has both effects.
     // The last append records the end of the lease.
@@ -298,7 +298,7 @@ fn lease_recovers_from_a_crash_during_any_write_to_its_journal() {
 }
 
 #[test]
-fn step_that_runs_again_after_a_crash_gets_the_state_captured_before_its_first_run() {
+fn state_captured_before_a_step_survives_crashes() {
     let bench = Bench::new(Behaviour { die: all(3), ..Behaviour::default() });
     for _ in 0..3 {
         assert_eq!(bench.run(header(7)).done().map(|_| ()), None, "it did not die");
@@ -328,8 +328,9 @@ fn step_is_retried_as_often_as_its_policy_allows() {
     assert_eq!(failing_check.ended(header(7)).failure, None);
 }
 
+/// If the step's command is killed a second time, the engine pauses before the next attempt.
 #[test]
-fn step_is_retried_at_once_if_its_command_is_killed_but_after_a_pause_if_it_is_killed_again() {
+fn killed_step_is_retried_immediately_only_the_first_time() {
     for (killed, pauses) in [(1, 0), (2, 1)] {
         let bench = Bench::new(Behaviour { killed: all(killed), attempts: all(3), ..Behaviour::default() });
         let end = bench.ended(header(7));
@@ -416,7 +417,7 @@ fn rollback_undoes_the_steps_of_an_earlier_lease_in_reverse_order() {
 }
 
 #[test]
-fn undo_of_a_step_is_retried_as_often_as_its_policy_allows() {
+fn failed_undo_is_retried_according_to_the_step_policy() {
     let failure = "the node is not rolled back: step restart-kubelet: another process holds the lock";
     for (attempts, expected) in [(2, None), (1, Some(failure))] {
         let bench = half_upgraded();
@@ -428,7 +429,7 @@ fn undo_of_a_step_is_retried_as_often_as_its_policy_allows() {
 
 // Invariant: CRASH-2
 #[test]
-fn rollback_recovers_from_a_crash_during_any_write_to_its_journal() {
+fn rollback_recovers_from_a_crash_during_any_journal_write() {
     for (at, effects) in [(0, 4), (1, 2), (2, 2), (3, 0), (4, 0)] {
         for fault in FAULTS {
             let bench = half_upgraded();
@@ -447,8 +448,9 @@ fn undo_of_a_step_continues_after_a_crash() {
     assert_eq!(bench.effects(), 0);
 }
 
+/// A preparation step runs before any lease, so a plan must not list it among the steps of a lease.
 #[test]
-fn lease_fails_if_the_plan_gives_it_a_step_that_needs_no_lease() {
+fn lease_fails_if_it_contains_a_preparation_step() {
     let bench = Bench::new(Behaviour::default());
     let mut engine = bench.engine(header(7));
     engine.gear.steps = Arc::new(|_| None);

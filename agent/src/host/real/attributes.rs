@@ -85,8 +85,8 @@ pub(super) fn apply(file: impl AsFd, entry: &Entry) -> Result<()> {
     fs::futimens(&file, &times(entry))
 }
 
-/// The times to set when an entry is restored: its modification time. The access time is not
-/// changed.
+/// The timestamps for a restored file or folder. They set its modification time, and leave its
+/// access time unchanged.
 pub(super) fn times(entry: &Entry) -> Timestamps {
     let Moment(seconds, nanoseconds) = entry.stamp.modified;
     Timestamps {

@@ -40,8 +40,9 @@ fn since(clock: ClockId) -> Duration {
 mod tests {
     use super::*;
 
+    /// The monotonic clock does not run backwards, and the wall clock shows the year 2000 or later.
     #[test]
-    fn clock_does_not_run_backwards_and_shows_the_year_2000_or_later() {
+    fn real_clock_returns_plausible_times() {
         let clock = RealClock;
         let earlier = clock.monotonic();
         assert!(clock.monotonic() >= earlier);

@@ -48,8 +48,9 @@ impl RealCommands {
         Self { programs, units, state_dir: layout.state_dir.clone() }
     }
 
-    /// Removes files of transient units that no longer exist. Call this only before the first
-    /// command.
+    /// Cleans up after an earlier agent process. Stops its systemd units that run without a lease,
+    /// and removes the files of units that no longer exist. Call this only before the agent runs
+    /// its first command.
     pub async fn forget_lost_units(&self) -> HostResult<()> {
         self.units.forget_lost().await
     }

@@ -21,7 +21,8 @@ use crate::host::{
 /// The size of the buffer for a streamed file, in bytes.
 pub(super) const CHUNK: usize = 256 * 1024;
 
-/// The node's files. Paths outside the layout's root and the state folder are refused.
+/// Gives access to the node's files. A path must be below the node's root folder or in the agent's
+/// state folder. Other paths are refused.
 #[derive(Debug, Clone)]
 pub struct RealFiles {
     layout: Layout,

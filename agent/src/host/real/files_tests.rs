@@ -94,8 +94,9 @@ async fn every_file_operation_refuses_paths_outside_the_configured_root() {
     }
 }
 
+/// The copy has the same modes, modification times, symbolic links and hard links.
 #[tokio::test]
-async fn copy_of_a_folder_keeps_contents_and_modes_and_times_and_links() {
+async fn copy_of_a_folder_preserves_content_and_metadata() {
     let place = NodeFolder::new();
     let key = place.put("pki/etcd/ca.key", "secret", 0o600);
     place.put("pki/ca.crt", "public", 0o644);
@@ -126,7 +127,7 @@ async fn copy_of_a_folder_keeps_contents_and_modes_and_times_and_links() {
 
 // Invariant: PROTECT-2
 #[tokio::test]
-async fn copying_a_folder_follows_no_link_and_skips_sockets() {
+async fn copying_a_folder_does_not_follow_links_or_copy_sockets() {
     let place = NodeFolder::new();
     let outside = place.put("outside/secret", "secret", 0o600);
     fs::create_dir(place.at("tree")).unwrap();
@@ -141,7 +142,7 @@ async fn copying_a_folder_follows_no_link_and_skips_sockets() {
 }
 
 #[tokio::test]
-async fn copying_a_folder_again_completes_a_copy_that_was_interrupted() {
+async fn interrupted_folder_copy_is_completed_by_the_next_attempt() {
     let place = NodeFolder::new();
     place.put("tree/a", "whole", 0o600);
     symlink("a", place.at("tree/b")).unwrap();
@@ -171,8 +172,9 @@ async fn copying_a_folder_into_itself_is_refused() {
     assert!(error.to_string().contains("the copy would contain itself"), "{error}");
 }
 
+/// A symbolic link is restored as a symbolic link.
 #[tokio::test]
-async fn restoring_keeps_the_mode_of_a_file_and_restores_a_link_as_a_link() {
+async fn restored_file_has_the_mode_and_type_of_its_backup() {
     let place = NodeFolder::new();
     let backup = place.put("backup/ca.key", "secret", 0o600);
     let target = place.put("pki/ca.key", "changed, and longer", 0o644);
@@ -204,8 +206,9 @@ async fn streamed_file_appears_only_when_finished() {
     assert_eq!(place.files.list(path.parent().unwrap()).await.unwrap(), ["snapshot.db"]);
 }
 
+/// For a missing path, the disk space is measured at the nearest existing folder above it.
 #[tokio::test]
-async fn missing_path_reports_the_disk_space_of_the_nearest_existing_folder_above_it() {
+async fn disk_space_can_be_measured_for_a_missing_path() {
     let place = NodeFolder::new();
     let here = place.files.space(&place.at("")).await.unwrap();
     let below = place.files.space(&place.at("not/yet/there")).await.unwrap();

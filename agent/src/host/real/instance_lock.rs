@@ -26,13 +26,14 @@ pub async fn lock_instance(folder: &Utf8Path) -> HostResult<InstanceLock> {
     .await
 }
 
-/// Like [`lock_instance`], but waits at most for this time. Returns `None` if another process still
-/// has the lock then.
+/// Takes the lock of a folder like [`lock_instance`], but waits no longer than `limit`. Returns
+/// `None` if another process still has the lock then.
 pub async fn lock_instance_within(folder: &Utf8Path, limit: Duration) -> HostResult<Option<InstanceLock>> {
     tokio::time::timeout(limit, lock_instance(folder)).await.ok().transpose()
 }
 
-/// The ID of the process that has the lock of a folder. `None` if the kernel does not tell it.
+/// The ID of the process that has the lock of a folder. `None` if the kernel does not report that
+/// process.
 #[expect(clippy::disallowed_methods, reason = "only the kernel's list of locks is read")]
 pub fn lock_holder(folder: &Utf8Path) -> Option<u32> {
     let found = folder.metadata().ok()?;
@@ -56,7 +57,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn second_process_waits_for_the_folder_lock_of_the_first() {
+    async fn second_process_waits_until_the_folder_lock_is_released() {
         let folder = tempfile::tempdir().unwrap();
         let path = Utf8Path::from_path(folder.path()).unwrap();
         let first = lock_instance(path).await.unwrap();
@@ -68,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn process_that_has_a_lock_is_found() {
+    fn lock_holder_is_found_in_proc_locks() {
         let locks = "1: POSIX  ADVISORY  WRITE 7 08:01:42 0 EOF\n2: FLOCK  ADVISORY  WRITE 1234 08:01:42 0 EOF\n2: -> \
                      FLOCK  ADVISORY  WRITE 99 08:01:43 0 EOF\n";
         assert_eq!(held_by(locks, "08:01:42"), Some(1234));

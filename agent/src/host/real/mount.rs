@@ -46,7 +46,7 @@ mod tests {
                          36 22 98:0 /mnt1 /data\\040x rw,noatime master:1 shared:2 - xfs /dev/vdb rw,errors=continue\n";
 
     #[test]
-    fn mount_is_found_by_its_id_in_a_mountinfo_line_with_optional_fields() {
+    fn mountinfo_line_with_optional_fields_is_parsed() {
         let mount = in_table(TABLE, "36").unwrap();
         let found = (mount.root.as_str(), mount.point.as_str(), mount.kind.as_str(), mount.source.as_str());
         assert_eq!(found, ("/mnt1", "/data\\040x", "xfs", "/dev/vdb"));

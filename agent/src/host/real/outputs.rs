@@ -111,9 +111,9 @@ impl Outputs {
         Ok(records)
     }
 
-    /// Removes the oldest stored outputs of commands until the number and the total size of the
-    /// remaining outputs are within their limits. Keeps the outputs of running commands. Also keeps
-    /// the outputs of the newest lease, because that lease may still be active.
+    /// Removes the oldest stored command outputs while there are too many, or while their total
+    /// size is too large. Keeps the outputs of running commands. Also keeps the outputs of the
+    /// newest lease, because that lease may still be active.
     fn make_room(&self, records: Vec<Record>, token: FencingToken) -> HostResult<()> {
         let newest = records.iter().map(|record| record.token).fold(token, Ord::max);
         let size = |record: &Record| record.text(&self.folder).metadata().map_or(0, |file| file.len());

@@ -82,7 +82,7 @@ async fn stored_output_has_no_secrets_and_only_root_can_read_it() {
 }
 
 #[tokio::test]
-async fn restarted_agent_stores_the_whole_output_of_a_command_once() {
+async fn stored_output_has_no_gaps_or_duplicates_after_an_agent_restart() {
     let node = Node::new();
     node.prints("one\ntw");
     let mut before = node.begin("install-kubeadm", 7, false);
@@ -134,8 +134,9 @@ async fn beginning_and_end_of_a_long_output_are_kept() {
     assert!(text.contains(&format!("\n({left_out} bytes of output are left out here)\n")));
 }
 
+/// The outputs of the newest lease always stay, because that lease may still be active.
 #[tokio::test]
-async fn oldest_outputs_are_removed_except_those_of_the_newest_lease() {
+async fn oldest_command_outputs_are_removed_to_free_space() {
     let node = Node::new();
     node.prints("text\n");
     let folder = outputs::folder(&node.place.layout);

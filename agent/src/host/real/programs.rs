@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn command_over_its_time_limit_is_stopped() {
+    async fn command_is_stopped_at_its_time_limit() {
         let limit = Duration::from_millis(50);
         let failure = programs("/").output(&argv(&["sleep", "60"]), limit).await.unwrap_err();
         assert!(matches!(failure, HostError::CommandLimit { limit: l, .. } if l == limit), "{failure}");

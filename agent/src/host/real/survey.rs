@@ -88,8 +88,8 @@ pub(super) fn survey(top: &Utf8Path, survey: &Survey) -> HostResult<Tree> {
 
 struct Walk<'a> {
     survey: &'a Survey,
-    /// If a file changed at this moment or later, the survey reads it again even if its metadata
-    /// look unchanged.
+    /// The survey rereads every file that changed at this moment or later, even if the file's
+    /// metadata are the same as in the previous survey.
     settled: Moment,
     queue: Mutex<Queue>,
     changed: Condvar,
@@ -103,7 +103,7 @@ struct Queue {
     failure: Option<HostError>,
 }
 
-/// Jobs of a survey that have not run yet, and the entries that finished jobs have found. A job
+/// The waiting jobs of a folder survey, and the entries that finished jobs have found. A job
 /// examines one folder, or reads some files of a folder.
 #[derive(Default)]
 struct Yield {

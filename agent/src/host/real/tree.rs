@@ -97,7 +97,8 @@ pub(super) fn sync(path: &Utf8Path) -> HostResult<()> {
     fs::fsync(&folder).map_err(failed("cannot sync the folder of", path))
 }
 
-/// The regular files below a folder, relative to it and sorted; none if the folder does not exist.
+/// The sorted paths of the regular files below a folder, relative to that folder. Empty if the
+/// folder does not exist.
 pub(super) fn files(path: &Utf8Path) -> HostResult<Vec<Utf8PathBuf>> {
     let mut files = Vec::new();
     walk(path, Mounts::Refused, &mut |entry| {
@@ -220,8 +221,8 @@ fn there(path: &Utf8Path) -> HostResult<bool> {
 
 struct Copy {
     device: u64,
-    /// Maps the device and inode of each file with several hard links to the first copy of this
-    /// file.
+    /// The first copy of each file that has several hard links. The key is the device and the inode
+    /// of the original file.
     links: HashMap<(u64, u64), (CopiedFile, Utf8PathBuf)>,
     files: Vec<CopiedFile>,
 }
@@ -411,7 +412,7 @@ mod tests {
 
     // Invariant: PROTECT-2
     #[test]
-    fn content_of_a_folder_on_another_device_is_neither_listed_nor_copied() {
+    fn listing_and_copying_do_not_enter_another_file_system() {
         let (_folder, path) = folder();
         let (from, to) = (path.join("tree"), path.join("copy"));
         let (inside, name) = folder_of(&from).unwrap();
@@ -437,9 +438,10 @@ mod tests {
         assert!(to.exists());
     }
 
+    /// The removal also deletes the remains of an earlier removal that was interrupted.
     // Invariant: PROTECT-2
     #[test]
-    fn removing_a_folder_follows_no_link_and_completes_an_earlier_interrupted_removal() {
+    fn removing_a_folder_does_not_follow_symbolic_links() {
         let (_folder, path) = folder();
         let (tree, elsewhere) = (path.join("tree"), path.join("elsewhere"));
         std::fs::create_dir_all(tree.join("a/b")).unwrap();

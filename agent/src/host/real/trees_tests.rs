@@ -92,8 +92,9 @@ fn acl() -> Vec<u8> {
     acl
 }
 
+/// The survey does not follow symbolic links.
 #[tokio::test]
-async fn survey_of_a_folder_describes_its_files_and_links_and_pipes_and_follows_no_link() {
+async fn folder_survey_describes_each_type_of_file() {
     let bench = Bench::new();
     bench.put("d/file", "content");
     symlink("/etc", bench.at("away")).unwrap();
@@ -113,8 +114,9 @@ async fn survey_of_a_folder_describes_its_files_and_links_and_pipes_and_follows_
     assert_eq!(serde_json::from_str::<Tree>(&json).unwrap(), tree);
 }
 
+/// A survey of a missing folder also succeeds, and has no entries.
 #[tokio::test]
-async fn survey_accepts_a_missing_folder_and_leaves_out_excluded_paths() {
+async fn folder_survey_skips_excluded_paths() {
     let bench = Bench::new();
     bench.put("d/file", "content");
     let tree = bench.try_to_look(None, vec!["d".into()]).await.unwrap();
@@ -125,7 +127,7 @@ async fn survey_accepts_a_missing_folder_and_leaves_out_excluded_paths() {
 
 // Invariant: PROTECT-3
 #[tokio::test]
-async fn survey_of_a_folder_lists_a_mount_point_but_not_its_content() {
+async fn folder_survey_does_not_enter_a_mount_point() {
     let trees = RealTrees::new(Layout { root: "/".into(), state_dir: "/var/lib/liftlock".into() });
     let tree = trees.survey(whole("/dev")).await.unwrap();
     assert_eq!(kind(&tree, "shm"), Some(Kind::MountPoint));
@@ -136,7 +138,7 @@ async fn survey_of_a_folder_lists_a_mount_point_but_not_its_content() {
 }
 
 #[tokio::test]
-async fn symbolic_link_above_a_protected_path_is_refused() {
+async fn protected_path_is_refused_if_a_parent_is_a_symlink() {
     let bench = Bench::new();
     symlink("tree", bench.root.join("link")).unwrap();
     let error = bench.trees.survey(whole(bench.root.join("link/d"))).await.unwrap_err();
@@ -151,7 +153,7 @@ async fn symbolic_link_above_a_protected_path_is_refused() {
 
 // Invariant: PROTECT-4
 #[tokio::test]
-async fn survey_reads_a_file_again_only_if_it_may_have_changed() {
+async fn second_survey_rereads_only_files_that_may_have_changed() {
     let bench = Bench::new();
     let path = bench.put("d/file", "content");
     let was = bench.look(None).await;
@@ -182,9 +184,10 @@ async fn survey_reads_a_file_again_only_if_it_may_have_changed() {
 /// A change to a tree, with its description.
 type Happening = (&'static str, fn(&Bench));
 
+/// An incremental survey reuses the results of an earlier survey.
 // Invariant: PROTECT-4
 #[tokio::test]
-async fn second_survey_finds_every_change_even_if_it_reuses_the_results_of_the_first() {
+async fn incremental_folder_survey_finds_every_change() {
     let bench = Bench::new();
     let changes: [Happening; 9] = [
         ("nothing", |_| ()),
@@ -232,8 +235,9 @@ async fn second_survey_finds_every_change_even_if_it_reuses_the_results_of_the_f
     }
 }
 
+/// The restored file has its extended attributes, its ACL, its modification time and its holes.
 #[tokio::test]
-async fn file_is_restored_with_its_attributes_and_acl_and_times_and_holes() {
+async fn file_is_restored_with_all_its_metadata() {
     let bench = Bench::new();
     let mut content = vec![0; 1 << 20];
     content[600_000..600_003].copy_from_slice(b"end");
@@ -276,7 +280,7 @@ async fn file_is_restored_with_its_attributes_and_acl_and_times_and_holes() {
 }
 
 #[tokio::test]
-async fn hard_links_and_symlinks_and_pipes_and_folders_are_restored() {
+async fn links_pipes_and_folders_are_restored() {
     let bench = Bench::new();
     bench.put("a", "one");
     fs::hard_link(bench.at("a"), bench.at("d/b")).unwrap();

@@ -249,8 +249,9 @@ mod tests {
         assert_eq!(echo.1.into_inner(), 3);
     }
 
+    /// The reader reports how many bytes it has skipped.
     #[tokio::test]
-    async fn only_the_end_of_a_large_log_is_read_and_the_number_of_skipped_bytes_is_reported() {
+    async fn reader_skips_to_the_end_of_a_large_log() {
         let (mut file, mut log, lines) = log(&[b'a'; 1000]);
         log.read(&lines).unwrap();
         let most = usize::try_from(AT_ONCE).unwrap();

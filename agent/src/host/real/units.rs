@@ -27,9 +27,9 @@ use crate::host::{Bounds, Clock as _, HostError, HostResult, Limits, Lines, Unit
 const ASKING: Duration = Duration::from_secs(30);
 /// The time between SIGTERM and SIGKILL, in seconds.
 const STOP_SECONDS: u64 = 30;
-/// The number of requests in a row that systemd may leave unanswered. The pauses between the
-/// requests grow. systemd does not answer for a moment while its own package is upgraded and it
-/// re-executes itself.
+/// The number of consecutive requests to systemd that may fail before the agent gives up. The
+/// pauses between the requests grow. systemd does not answer for a moment when it re-executes
+/// itself during an upgrade of its package.
 const ANSWERS_MISSED: u32 = 10;
 /// The first pause between two requests to systemd. It is short, because systemd records the end of
 /// a process shortly after the process has exited. Later pauses grow up to [`LONGEST_PAUSE`].
@@ -163,8 +163,9 @@ impl Units {
         })
     }
 
-    /// Makes systemd forget a unit that has upgraded the agent. The upgrade restarted the agent, so
-    /// the agent has not read the unit's result. Does nothing while the unit's command runs.
+    /// Makes systemd forget the unit that upgraded the agent's package. The upgrade restarted the
+    /// agent, so the agent could not read the unit's result. Does nothing while the unit's command
+    /// runs.
     pub(super) async fn forget_ended(&self, name: &str) -> HostResult<()> {
         let unit = format!("{name}.service");
         let shown = self.show(&unit).await?;
@@ -250,9 +251,9 @@ impl Units {
         }
     }
 
-    /// Stores the output of a step's command on the node. `there` is the state of the command's
-    /// systemd unit before the agent started the unit or began to wait for it. If the output cannot
-    /// be stored, the command still runs.
+    /// Starts to store the output of a step's command on the node. The argument `there` is the
+    /// state in which the agent first found the command's systemd unit. If the output cannot be
+    /// stored, the command still runs.
     async fn keep_output(
         &self,
         log: &mut UnitLog,
@@ -613,16 +614,17 @@ mod tests {
     }
 
     #[test]
-    fn unit_name_is_refused_if_it_is_not_a_safe_name_for_a_log_file() {
+    fn unit_name_must_be_a_safe_file_name() {
         for name in ["", ".", "..", "../x", "a/b", "a b", "a\0", "-%n$", &"x".repeat(201)] {
             assert!(admit_name(name).is_err(), "{name:?}");
         }
         assert!(admit_name("liftlock-7-apt-install-kubelet-kubectl-1.20.2").is_ok());
     }
 
+    /// The properties of a systemd unit make the protected paths read-only for the unit's command.
     // Invariant: PROTECT-5
     #[test]
-    fn protected_paths_are_read_only_for_a_unit_even_if_they_contain_quotes() {
+    fn protected_paths_are_quoted_in_systemd_properties() {
         let limits = Limits { time: Duration::ZERO, silence: Duration::ZERO };
         assert_eq!(mounts(&limits.into()), [""; 0]);
         let bounds = Bounds {
