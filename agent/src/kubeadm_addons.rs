@@ -5,7 +5,8 @@ use serde_json::Value;
 use crate::host::objects::{ObjectName, Resource};
 use crate::host::{Host, HostResult};
 
-/// A workload in the namespace kube-system, and the `ConfigMap` with the same name that it reads.
+/// An add-on that kubeadm installs. It consists of a workload in kube-system and a `ConfigMap` with
+/// the same name.
 pub struct Addon {
     /// The name of the workload and of its `ConfigMap`.
     pub name: &'static str,
@@ -23,8 +24,8 @@ pub const KUBE_PROXY: Addon = Addon { name: "kube-proxy", kind: "DaemonSet", plu
 pub const ADDONS: [Addon; 2] = [COREDNS, KUBE_PROXY];
 
 impl Addon {
-    /// Reads the workload. `None` if the cluster does not have it, because another program does its
-    /// work.
+    /// Reads the add-on's workload from the cluster. `None` if the workload does not exist, for
+    /// example because the network plugin replaces kube-proxy.
     pub async fn read(&self, host: &Host) -> HostResult<Option<Value>> {
         let (resource, name) = self.workload();
         host.objects.object(&resource, &name).await

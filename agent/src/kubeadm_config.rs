@@ -5,8 +5,9 @@
 //! from the manifests, because an upgrade rewrites the manifests from the `ConfigMap`.
 //! [`crate::edits`] finds an operator's edits of the manifests.
 //!
-//! So flags that only an older kubeadm wrote into a manifest, such as `--insecure-port=0`, are not
-//! reported. They disappear with the upgrade.
+//! An older kubeadm may have written flags such as `--insecure-port=0` into a manifest. The agent
+//! does not report these flags, because they are not in the `ConfigMap`. They disappear with the
+//! upgrade.
 
 use std::collections::BTreeMap;
 

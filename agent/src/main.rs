@@ -31,8 +31,8 @@ use tonic::Code;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
 
-/// The time for which a new agent process waits until an earlier agent process, which was just
-/// killed, has ended.
+/// How long the agent waits at startup for its previous process to exit. That process may have been
+/// killed only a moment ago.
 const LAST_MOMENTS: Duration = Duration::from_secs(3);
 
 fn main() -> ExitCode {
@@ -119,16 +119,16 @@ impl Start {
         Ok(enrolling::enroll(&self.store, &coordinator, &node, &self.token_file, clock).await?)
     }
 
-    /// The identity from an earlier enrolment of this node with the same coordinator. `None` if the
-    /// node has not enrolled there, or if its certificate has expired.
+    /// Returns the stored identity if this node has already enrolled with the same coordinator.
+    /// Returns `None` if it has not, or if the certificate has expired.
     fn earlier(&self, node: &NodeName, clock: &dyn Clock) -> Option<Enrolled> {
         let earlier = self.store.load().ok()??;
         let is_same = self.config.coordinator().is_none_or(|coordinator| *coordinator == earlier.coordinator);
         (is_same && earlier.node == *node && clock.unix_ms() < earlier.ends_at_ms).then_some(earlier)
     }
 
-    /// The stored identity. Enrols the node if no identity is stored, or if the certificate has
-    /// expired and a join token exists.
+    /// Returns the agent's identity, and enrols the node first if no identity is stored. If the
+    /// stored certificate has expired, the node enrols again, which needs a join token.
     async fn identity(&self, clock: &dyn Clock) -> Result<Enrolled> {
         let unreadable = || format!("cannot read {}", self.token_file);
         let token_is_there =

@@ -13,9 +13,9 @@ use crate::host::{Host, HostError, HostResult, Layout};
 /// The file in the agent's state folder that records the replacement of the system.
 const NAME: &str = "redeployed.json";
 
-/// The record that this node's whole system was replaced. The agent writes the record while it
-/// restores the saved files to the new system. Only the kubelet's kubeconfig and the fencing token
-/// are written later.
+/// The record that this node's whole system was replaced. The agent writes the record on the new
+/// system, after it has restored all saved files except the kubelet's kubeconfig and the fencing
+/// token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Record {

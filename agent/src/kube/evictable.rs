@@ -1,5 +1,5 @@
-//! Collects the pods that a drain would move, the budgets that allow or block the evictions, and
-//! the room on other nodes. The objects are read page by page, and only the fields that a forecast
+//! Collects the pods that a drain would move, the disruption budgets that cover them, and the free
+//! resources of the nodes. The objects are read page by page, and only the fields that a forecast
 //! needs are kept.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -171,8 +171,8 @@ impl Asked {
 
 impl PodSpec {
     /// The resources that the scheduler reserves for the pod. The scheduler takes the larger of two
-    /// sums. One sum is over all containers and sidecars. The other is over an init container and
-    /// the sidecars that start before it
+    /// sums. The first adds the requests of all containers and sidecars. The second adds the
+    /// requests of one init container and of the sidecars that start before it
     /// (<https://kubernetes.io/docs/concepts/workloads/pods/sidecar-containers/#resource-sharing-within-containers>).
     /// Pod-level requests override these sums
     /// (<https://kubernetes.io/docs/tasks/configure-pod-container/assign-pod-level-resources/>).
@@ -241,12 +241,13 @@ struct Alike {
     apart: bool,
     only_on: Option<BTreeSet<String>>,
     bound_otherwise: bool,
-    /// The names of the volume claims. Empty after `bind` has found the nodes of the volumes.
+    /// The names of the pods' `PersistentVolumeClaim`s. The method `bind` empties this list when it
+    /// works out on which nodes the volumes are available.
     claims: Vec<String>,
 }
 
 /// The objects that are collected for a forecast of drains. They must be added in this order:
-/// budgets, Nodes, pods, volumes.
+/// disruption budgets, Nodes, pods, volumes.
 #[derive(Default)]
 pub(super) struct Evictable {
     budgets: Vec<(Option<Selector>, v1::DisruptionBudget)>,
@@ -261,8 +262,8 @@ pub(super) struct Evictable {
 }
 
 impl Evictable {
-    /// Adds a budget. `empty_selects` is true for policy/v1, where an empty selector selects every
-    /// pod of the namespace. In policy/v1beta1 an empty selector selects no pod.
+    /// Adds a disruption budget. If `empty_selects` is true, an empty selector selects every pod of
+    /// the namespace, as in policy/v1. Otherwise it selects no pod, as in policy/v1beta1.
     pub(super) fn add_budget(&mut self, budget: BudgetObject, empty_selects: bool) {
         let BudgetObject { metadata, spec, status } = budget;
         let count = |counted: i32| u32::try_from(counted).unwrap_or_default();
@@ -316,8 +317,8 @@ impl Evictable {
         u32::try_from(at).unwrap_or(u32::MAX)
     }
 
-    /// Adds a pod. Ignores pods without a node, and pods that have finished or are being deleted,
-    /// because a drain does not move them.
+    /// Adds a pod to the data for the forecast of drains. Ignores a pod that has no node, has
+    /// finished, or is being deleted, because a drain does not move such a pod.
     pub(super) fn add_pod(&mut self, pod: PodObject) {
         let PodObject { metadata, spec, status } = pod;
         if spec.node_name.is_empty() || status.is_finished() || metadata.deletion_timestamp.is_some() {

@@ -1,5 +1,5 @@
-//! Interprets an API server's refusal to evict a pod: the pod no longer exists, it must not be
-//! evicted now, or the request must be repeated.
+//! Interprets an API server's refusal to evict a pod. A refusal can mean that the pod no longer
+//! exists, that the eviction is blocked for now, or that the request must be repeated.
 
 use kube::core::Status;
 
@@ -36,16 +36,16 @@ pub(super) fn knows_no_such_eviction(status: &Status) -> bool {
     status.code == 400 && status.message.contains("no kind \"Eviction\" is registered")
 }
 
-/// Whether the eviction was refused because several budgets select the pod. Among the refusals with
-/// the code 500, only this one is permanent. The API server sets no reason and no cause for it, so
-/// this function checks the message.
+/// Whether the eviction was refused because several disruption budgets select the pod. Among the
+/// refusals with the code 500, only this one is permanent. The API server sets no reason and no
+/// cause for it, so this function checks the message.
 fn has_two_budgets(status: &Status) -> bool {
     status.code == 500 && status.message.contains("more than one PodDisruptionBudget")
 }
 
-/// Whether a budget refused the eviction. The code 429 means that the budget allows no disruption
-/// now. The code 403 means that the budget's status is invalid, or that too many evictions are not
-/// confirmed yet. A 429 that names no budget comes from an overloaded API server.
+/// Whether a disruption budget refused the eviction. The code 429 means that the budget allows no
+/// disruption now. The code 403 means that the budget's status is invalid, or that too many
+/// evictions are not confirmed yet. A 429 that names no budget comes from an overloaded API server.
 fn is_of_a_budget(status: &Status) -> bool {
     let of_a_budget = |kind: &str| kind.starts_with("poddisruptionbudget");
     has_cause(status, "DisruptionBudget")
@@ -58,8 +58,9 @@ fn namespace_ends(status: &Status) -> bool {
     status.code == 403 && has_cause(status, "NamespaceTerminating")
 }
 
-/// Whether a webhook or an admission policy refused the eviction. Their answers may have any code.
-/// Some webhooks move the pod themselves, and allow the eviction afterwards.
+/// Whether an admission webhook or an admission policy refused the eviction. Such a refusal may
+/// have any HTTP status code. Some webhooks move the pod themselves, and allow the eviction
+/// afterwards.
 fn is_denied(status: &Status) -> bool {
     let said = |text| status.message.contains(text);
     (said("admission webhook") && said("denied the request"))
@@ -83,8 +84,10 @@ mod tests {
         refused(&serde_json::from_value(status).unwrap(), &pod)
     }
 
+    /// An eviction is blocked if a disruption budget, an admission webhook or an admission policy
+    /// refuses it.
     #[test]
-    fn eviction_counts_as_blocked_if_a_budget_or_webhook_or_policy_refuses_it() {
+    fn eviction_refused_by_a_disruption_budget_counts_as_blocked() {
         let two = "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.";
         let invalid = "poddisruptionbudget.policy \"web\" is forbidden: pdb disruptions allowed is negative";
         let budget = json!({"name": "web", "group": "policy", "kind": "poddisruptionbudget"});
@@ -112,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn overloaded_or_broken_api_server_does_not_count_as_a_blocked_eviction() {
+    fn api_server_failure_does_not_count_as_a_blocked_eviction() {
         for (code, message) in [
             (429, "Too many requests, please try again later."),
             (500, "Internal error occurred: failed calling webhook \"x\": connection refused"),

@@ -1,5 +1,5 @@
-//! Reads the cluster's version and its etcd release in kubeadm-config. Replaces the etcd release
-//! (`etcd.local.imageTag`) temporarily.
+//! Reads the cluster's Kubernetes version and the tag of etcd's image from kubeadm-config. Can also
+//! override this tag (`etcd.local.imageTag`) temporarily.
 //!
 //! An annotation keeps the operator's tag. One patch writes the annotation and the new tag, so the
 //! operator's tag can always be restored.
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn liftlock_sets_and_restores_only_the_etcd_image_tag_in_kubeadm_config() {
+    fn pinning_the_etcd_image_tag_in_kubeadm_config_can_be_undone() {
         let map = serde_json::from_str(recorded!("api/configmap-kubeadm-config")).unwrap();
         let registry = "k8s.gcr.io".to_owned();
         let free = EtcdPin { registry, image_tag: String::new(), replaced_by: None };
@@ -121,9 +121,11 @@ mod tests {
         assert_eq!(pin_etcd(&back, None).unwrap(), None);
     }
 
+    /// Undoing Liftlock's change to `kubeadm-config` restores the operator's image tag for etcd.
+    /// The operator's registry stays unchanged.
     // Invariant: ETCD-2
     #[test]
-    fn etcd_image_tag_and_registry_that_the_operator_set_are_restored() {
+    fn custom_etcd_image_tag_is_restored() {
         let text = "etcd:\n  local:\n    dataDir: /data\n    imageRepository: mirror:5000/k8s\n    imageTag: 3.6.8-0\n\
                     kubernetesVersion: v1.33.7\nnetworking:\n  note: 'on'\n";
         let map = json!({"metadata": {"resourceVersion": "7"}, "data": {"ClusterConfiguration": text}});

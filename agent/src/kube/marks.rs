@@ -26,8 +26,8 @@ impl Taints {
     }
 
     /// The merge patch that adds or removes Liftlock's taint; `None` if nothing has to change. The
-    /// patch replaces the whole list of taints. So the API server refuses it (409) if the Node was
-    /// changed after the agent read it.
+    /// patch replaces the whole list of taints, so it includes the Node's `resourceVersion`. The
+    /// API server then refuses the patch (409) if the Node was changed after the agent read it.
     pub(super) fn patch(&self, marked: bool) -> Option<Value> {
         let mut taints = self.spec.taints.clone();
         if marked {
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn taints_of_other_clients_are_kept_even_if_they_have_the_key_of_the_liftlock_taint() {
+    fn foreign_taint_with_the_same_key_as_the_liftlock_taint_is_kept() {
         let valued = json!({"key": KEY, "effect": EFFECT, "value": "theirs"});
         let stronger = json!({"key": KEY, "effect": "NoSchedule", "timeAdded": "2026-01-01T00:00:00Z"});
         assert_eq!(node(&json!([valued])).patch(true), None, "the API accepts one taint per key and effect");
@@ -116,7 +116,7 @@ mod tests {
     proptest! {
         // Invariant: NODE-5
         #[test]
-        fn one_patch_adds_or_removes_the_liftlock_taint_and_keeps_all_others(
+        fn adding_or_removing_the_liftlock_taint_keeps_all_other_taints(
             taints in prop::collection::vec(taint(), 0..5), marked: bool,
         ) {
             let foreign = |taints: &[Value]| -> Vec<Value> {

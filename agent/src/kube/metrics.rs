@@ -1,8 +1,8 @@
 //! Reads the deprecated API versions from an API server's metrics.
 
-/// The beginning of a line about a deprecated API version. The metric is 1 if the version was
-/// requested since the API server's start. It exists since 1.19
-/// (<https://kubernetes.io/blog/2020/09/03/warnings/>).
+/// The prefix of the lines in an API server's metrics that report a deprecated API version. The
+/// metric is 1 if the version was requested since the API server's start. The metric exists since
+/// Kubernetes 1.19 (<https://kubernetes.io/blog/2020/09/03/warnings/>).
 const REQUESTED: &str = "apiserver_requested_deprecated_apis{";
 
 /// The API version in this line, such as `policy/v1beta1/podsecuritypolicies`, and the minor that
@@ -25,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deprecated_api_and_the_minor_that_removes_it_are_read_from_the_metrics() {
+    fn deprecated_api_is_read_from_the_metrics_with_its_removal_version() {
         let line = "apiserver_requested_deprecated_apis{group=\"policy\",removed_release=\"1.25\",\
                     resource=\"podsecuritypolicies\",subresource=\"\",version=\"v1beta1\"} 1";
         assert_eq!(deprecated_api(line), Some(("policy/v1beta1/podsecuritypolicies".to_owned(), 25)));

@@ -1,6 +1,6 @@
 //! The client for the Kubernetes API. It uses the kubelet's credentials for the node's own Node and
-//! pods. On a control plane it uses the existing admin.conf for the rest, such as kubeadm's
-//! `ConfigMap`s and the node's own API server.
+//! pods. On a control plane it uses the existing admin.conf for all other requests, such as those
+//! for kubeadm's `ConfigMap`s and the node's own API server.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -61,8 +61,8 @@ const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
 const CONFIG_MAPS: &str = "/api/v1/namespaces/kube-system/configmaps";
 const KUBEADM_CONFIG: &str = "/api/v1/namespaces/kube-system/configmaps/kubeadm-config";
 
-/// The API path of the Leases that the leading kube-controller-manager and kube-scheduler renew.
-/// Kubernetes uses these Leases since 1.17 (`--leader-elect-resource-lock`).
+/// The API path of the Lease objects that kube-controller-manager and kube-scheduler use for leader
+/// election. Kubernetes uses these Leases since 1.17 (`--leader-elect-resource-lock`).
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
 
 /// The API path of kubeadm's `DaemonSet` for kube-proxy.
@@ -503,8 +503,8 @@ impl RealKube {
         }
     }
 
-    /// Adds Liftlock's taint to a Node if `is` is true, and removes it otherwise. `node` is the
-    /// Node's last known state.
+    /// Adds Liftlock's taint to a Node, or removes it. The parameter `is` is true if the Node must
+    /// have the taint. `node` is the Node's last known state.
     async fn mark(&self, mut node: Taints, is: bool) -> HostResult<()> {
         let path = format!("/api/v1/nodes/{}", node.name());
         let what = format!("cannot change the taints of the Node {}", node.name());
@@ -629,7 +629,8 @@ fn as_manifest(mut object: Value) -> HostResult<String> {
     })
 }
 
-/// Lists a collection with `page` objects per request, and passes each object to `object`.
+/// Lists the API objects at `path`, and calls the closure `object` for each of them. `page` is the
+/// number of objects per request.
 async fn each<T: DeserializeOwned>(
     access: &Access,
     path: &str,

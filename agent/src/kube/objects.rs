@@ -49,7 +49,7 @@ impl ObjectMeta {
         self.annotations.contains_key(MIRROR_ANNOTATION)
     }
 
-    /// The owner that would start the pod again.
+    /// The owner reference of the object's controller, such as the `ReplicaSet` of a pod.
     pub(super) fn controller(&self) -> Option<&OwnerReference> {
         self.owner_references.iter().find(|owner| owner.controller)
     }
@@ -74,8 +74,8 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// Whether new pods can be scheduled: the Node is not cordoned, and the taint of an earlier
-    /// cordon was removed.
+    /// Whether the Node is fully uncordoned: `spec.unschedulable` is false, and the taint that
+    /// Kubernetes adds during a cordon is gone.
     pub(super) fn is_open(&self) -> bool {
         !self.spec.unschedulable && self.spec.taints.iter().all(|taint| taint.key != CORDON_TAINT)
     }
@@ -192,7 +192,8 @@ pub(super) struct Version {
     pub(super) git_version: String,
 }
 
-/// The labels of control planes. The first one exists since 1.20, the second one until 1.24.
+/// The labels that mark a Node as a control plane. kubeadm introduced the first label in 1.20, and
+/// dropped the second label in 1.24.
 const CONTROL_PLANE_LABELS: [&str; 2] =
     ["node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master"];
 /// The node controller sets this taint while `spec.unschedulable` is true.
@@ -255,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn control_plane_node_of_1_19_is_parsed() {
+    fn control_plane_node_of_kubernetes_1_19_is_parsed() {
         let read = node(recorded!("api/node-control-plane"));
         let expected = NodeState {
             name: "cp1".to_owned(),

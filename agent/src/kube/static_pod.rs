@@ -60,8 +60,8 @@ impl StaticPod {
         Ok(Self { name: name.to_owned(), image: container.image, command })
     }
 
-    /// The value of `--flag=value` or `--flag value`. If the flag is given several times, the last
-    /// value counts, as in the programs themselves.
+    /// The value of `--flag=value` or `--flag value`. If the flag is given several times, returns
+    /// the last value, which is also the value that the Kubernetes component uses.
     pub fn flag(&self, flag: &str) -> Option<&str> {
         let mut value = None;
         let mut words = self.command.iter().map(String::as_str).peekable();
@@ -109,15 +109,17 @@ mod tests {
         assert!(pod.required("no-such-flag").is_err());
     }
 
+    /// The value of a flag may follow an equals sign, or it may be the next argument.
     #[test]
-    fn last_value_of_a_repeated_flag_is_used_whether_or_not_it_follows_an_equals_sign() {
+    fn last_value_of_a_repeated_flag_is_used() {
         let manifest = b"spec: {containers: [{name: x, command: [x, --a, '1', --b], args: [--a=2, --c]}]}";
         let pod = StaticPod::parse("x", manifest).unwrap();
         assert_eq!((pod.flag("a"), pod.flag("b"), pod.flag("c")), (Some("2"), None, None));
     }
 
+    /// The error for a truncated manifest is a single line that starts with the path of the file.
     #[test]
-    fn error_for_a_truncated_manifest_is_one_line_that_names_the_file() {
+    fn error_for_a_truncated_manifest_names_the_file() {
         let error = StaticPod::parse("kube-apiserver", &REAL.as_bytes()[..200]).unwrap_err().to_string();
         assert!(error.starts_with("/etc/kubernetes/manifests/kube-apiserver.yaml: "), "{error}");
         assert_eq!(error.lines().count(), 1, "{error}");
@@ -125,7 +127,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn flag_is_found_between_any_other_flags(
+        fn flag_is_found_after_arbitrary_other_flags(
             before in proptest::collection::vec("--[a-z]{1,8}(=[a-z0-9:/.,]{0,12})?", 0..6),
             value in "[a-z0-9:/.,]{1,20}",
             apart in proptest::bool::ANY,

@@ -14,7 +14,7 @@ use crate::host::testing::{NodeFolder, permit, recorded};
 
 const LIMIT: Duration = Duration::from_secs(20);
 
-/// The time limit of a wait that must fail.
+/// The time limit for tests in which a wait is expected to time out.
 const SHORT: Duration = Duration::from_millis(300);
 
 /// The status and body of an answer.
@@ -195,7 +195,7 @@ async fn pods_that_the_kubelet_runs_are_read_through_the_api_server() {
 }
 
 #[tokio::test]
-async fn eviction_request_contains_the_uid_of_the_pod_and_is_accepted() {
+async fn eviction_request_contains_the_uid_of_the_pod() {
     let (eviction, asked) = evict([replay(recorded!("api/eviction-accepted"))]).await;
     assert_eq!(eviction.unwrap(), Eviction::Accepted);
     let [asked] = asked.as_slice() else { panic!("{asked:?}") };
@@ -234,8 +234,9 @@ async fn pod_that_was_deleted_or_replaced_counts_as_evicted() {
     }
 }
 
+/// The uid in the delete request protects a new pod that has the same name as the old pod.
 #[tokio::test]
-async fn request_to_delete_a_pod_names_its_uid_so_that_a_new_pod_with_the_same_name_stays() {
+async fn pod_deletion_has_the_uid_as_a_precondition() {
     for (grace, seconds) in [(None, Value::Null), (Some(Duration::ZERO), json!(0))] {
         let server = Server::start([refusal(409, "the UID in the precondition does not match")]).await;
         server.kube().delete_pod(&permit(), &app(), grace).await.unwrap();
@@ -269,7 +270,7 @@ async fn cordon_and_uncordon_need_one_patch_each() {
 }
 
 #[tokio::test]
-async fn has_node_returns_false_instead_of_an_error_if_the_node_is_missing() {
+async fn missing_node_object_is_detected_without_an_error() {
     let server = Server::start([refusal(404, ""), replay(recorded!("api/cordon-self"))]).await;
     let kube = server.kube();
     assert!(!kube.has_node().await.unwrap());
@@ -277,7 +278,7 @@ async fn has_node_returns_false_instead_of_an_error_if_the_node_is_missing() {
 }
 
 #[tokio::test]
-async fn kubeconfig_is_read_again_once_if_the_api_server_refuses_the_credentials() {
+async fn kubeconfig_is_reloaded_once_after_an_unauthorized_response() {
     let unauthorized = || refusal(401, "");
     let node = || replay(recorded!("api/cordon-self"));
     let server = Server::start([node(), unauthorized(), node(), unauthorized(), unauthorized()]).await;
@@ -298,7 +299,7 @@ fn node(version: &str, ready: &str) -> Value {
 const CONDITION: NodeCondition = NodeCondition { kubelet_version: Some(KubernetesVersion::new(1, 20, 2)) };
 
 #[tokio::test]
-async fn wait_for_a_node_continues_if_the_watch_ends_or_expires_or_breaks() {
+async fn waiting_for_a_node_continues_after_an_interrupted_watch() {
     let expired = json!({"kind": "Status", "status": "Failure", "code": 410, "reason": "Expired", "message": "too old resource version"});
     let server = Server::start([
         list(&[node("v1.19.7", "True")]),
@@ -330,8 +331,9 @@ fn pod(uid: &str) -> Value {
     json!({"metadata": {"name": "p", "namespace": "n", "uid": uid}})
 }
 
+/// `wait_for_pods_gone` returns the pods that still exist.
 #[tokio::test]
-async fn wait_for_pod_deletions_ends_when_one_pod_is_gone_and_returns_the_remaining_pods() {
+async fn waiting_for_pod_deletions_ends_when_one_pod_is_gone() {
     let uids = ["a".to_owned(), "b".to_owned()];
     let changes = [("MODIFIED", pod("a")), ("DELETED", pod("c")), ("DELETED", pod("b"))];
     let server = Server::start([list(&["a", "b", "c"].map(pod)), events(&changes)]).await;
@@ -341,8 +343,9 @@ async fn wait_for_pod_deletions_ends_when_one_pod_is_gone_and_returns_the_remain
     assert_eq!(left, ["b"], "deleted before the wait");
 }
 
+/// On a timeout, `wait_for_pods_gone` returns an error only if the API server is down.
 #[tokio::test]
-async fn wait_for_pod_deletions_returns_the_remaining_pods_at_its_time_limit_but_fails_if_the_api_is_down() {
+async fn waiting_for_pod_deletions_returns_the_remaining_pods_on_timeout() {
     let uids = ["a".to_owned()];
     let server = Server::start([list(&[pod("a")])]).await;
     assert_eq!(server.kube().wait_for_pods_gone(&uids, SHORT).await.unwrap(), ["a"]);
@@ -444,7 +447,7 @@ fn kube_proxies([generation, observed, desired, updated, available]: [i64; 5]) -
 
 // Invariant: DRAIN-4
 #[tokio::test]
-async fn wait_for_kube_proxy_ends_when_all_its_pods_have_the_new_template() {
+async fn waiting_for_kube_proxy_ends_when_all_its_pods_are_updated() {
     let changes = [[2, 2, 2, 1, 2], [2, 2, 2, 2, 1], [2, 2, 2, 2, 2]]
         .map(|numbers| ("MODIFIED", kube_proxies(numbers)));
     let server = Server::of_admin([list(&[kube_proxies([2, 1, 2, 2, 2])]), events(&changes)]).await;
@@ -454,7 +457,7 @@ async fn wait_for_kube_proxy_ends_when_all_its_pods_have_the_new_template() {
 
 // Invariant: DRAIN-5
 #[tokio::test]
-async fn wait_for_an_uncordoned_node_ends_when_its_cordon_taint_is_removed() {
+async fn waiting_for_an_uncordon_ends_when_the_unschedulable_taint_is_gone() {
     let node = |taints: &[Value]| json!({"metadata": {"name": "w1"}, "spec": {"taints": taints}});
     let [other, cordon] =
         ["a", "node.kubernetes.io/unschedulable"].map(|key| json!({"key": key, "effect": "NoSchedule"}));
@@ -467,7 +470,7 @@ async fn wait_for_an_uncordoned_node_ends_when_its_cordon_taint_is_removed() {
 }
 
 #[tokio::test]
-async fn agent_waits_for_the_rollout_of_kube_proxy_only_in_small_clusters() {
+async fn kube_proxy_update_is_not_awaited_in_a_large_cluster() {
     for (sets, expected) in [
         (vec![], true),
         (vec![kube_proxies([2, 1, 4, 0, 0])], true),
@@ -511,7 +514,7 @@ async fn workloads(
 }
 
 #[tokio::test]
-async fn workloads_of_a_real_1_20_cluster_are_described() {
+async fn workloads_are_read_from_recorded_responses_of_kubernetes_1_20() {
     let budgets = list(&[budget_of(&json!({"matchLabels": {"k8s-app": "kube-dns"}}))]);
     let answers =
         [refusal(404, ""), budgets, ok(recorded!("api/nodes")), ok(recorded!("api/pods-kube-system"))];
@@ -566,8 +569,8 @@ fn bound_pod(name: &str, changes: &Value) -> Value {
     pod
 }
 
-/// Returns the groups that the client forms from `pods`. The test server lists one pod per page.
-/// All pods are on node w1, and a policy/v1 budget covers all of them.
+/// Returns the groups of similar pods into which the client sorts `pods`. The test server lists one
+/// pod per page. All pods are on node w1, and one disruption budget (policy/v1) covers all pods.
 async fn groups(pods: &[Value]) -> Vec<liftlock_proto::v1::PodGroup> {
     let node = json!({"metadata": {"name": "w1"}, "status": {"allocatable": {"cpu": "4"}}});
     let last = pods.len() - 1;
@@ -631,7 +634,7 @@ async fn pods_that_a_drain_moves_are_grouped_by_workload() {
 }
 
 #[tokio::test]
-async fn budget_is_reported_with_its_rule_and_current_numbers() {
+async fn disruption_budget_is_reported_with_its_rule_and_status() {
     let rules = [
         (json!({"minAvailable": "60%"}), "minAvailable: 60%"),
         (json!({"maxUnavailable": 0}), "maxUnavailable: 0"),
@@ -653,8 +656,9 @@ async fn budget_is_reported_with_its_rule_and_current_numbers() {
     assert_eq!(budgets.iter().map(|one| one.unhealthy_may_go).collect::<Vec<_>>(), [false, false, true]);
 }
 
+/// An empty selector matches all pods only in `policy/v1`. In `policy/v1beta1`, it matches no pod.
 #[tokio::test]
-async fn budget_with_an_empty_selector_covers_all_pods_only_in_policy_v1() {
+async fn disruption_budget_with_an_empty_selector_covers_all_pods() {
     let pod = bound_pod("lone", &json!({}));
     assert_eq!(groups(std::slice::from_ref(&pod)).await[0].budgets, [0]);
     let node = json!({"metadata": {"name": "w1"}});
@@ -663,7 +667,7 @@ async fn budget_with_an_empty_selector_covers_all_pods_only_in_policy_v1() {
 }
 
 #[tokio::test]
-async fn resource_requests_and_placement_rules_of_pods_are_evaluated() {
+async fn resource_requests_and_placement_rules_are_read_from_pod_specs() {
     let against = |key: &str| {
         let term = json!([{"topologyKey": key, "labelSelector": {"matchLabels": {"app": "shop"}}}]);
         json!({"spec": {"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": term}}}})
@@ -757,8 +761,9 @@ async fn local_volumes_and_hostnames_bind_pods_to_nodes() {
     assert_eq!(seen, expected);
 }
 
+/// A patch that fails with a conflict is retried.
 #[tokio::test]
-async fn taint_update_patches_only_the_nodes_that_must_change_and_retries_after_a_conflict() {
+async fn only_nodes_whose_taints_must_change_are_patched() {
     let node = |name: &str, version: &str, taints: &[&Value]| json!({"metadata": {"name": name, "resourceVersion": version}, "spec": {"taints": taints}});
     let ours = json!({"key": "liftlock.dev/not-raised", "effect": "PreferNoSchedule"});
     let shop = json!({"key": "shop", "effect": "NoSchedule"});

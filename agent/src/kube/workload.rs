@@ -1,4 +1,5 @@
-//! Counts the pods of a workload, and those that are ready and follow its current template.
+//! Counts how many pods a workload should have, and how many of its pods are ready and use the
+//! current pod template.
 
 use serde::Deserialize;
 
@@ -97,8 +98,9 @@ mod tests {
         serde_json::from_value::<Workload>(object).unwrap().unready("Kind")
     }
 
+    /// The cluster DNS is not included in the list of unready workloads.
     #[test]
-    fn unready_workload_is_reported_unless_it_is_the_cluster_dns() {
+    fn workloads_with_missing_replicas_are_reported_as_unready() {
         let replicas = |wanted, ready| Some(("Kind x".to_owned(), Replicas { wanted, ready }));
         let metadata = json!({"name": "x"});
         let deployment = |ready| json!({"metadata": metadata, "spec": {"replicas": 2}, "status": {"readyReplicas": ready, "updatedReplicas": 2}});

@@ -34,7 +34,8 @@ pub(super) struct View {
 }
 
 impl View {
-    /// Changes a command so that apt uses these sources instead of the node's own.
+    /// Changes an apt command so that it uses this view's package sources instead of the node's
+    /// source files.
     pub(super) fn of(&self, argv: Argv) -> Argv {
         let sources =
             AptSources { list: self.list.as_str(), parts: self.parts.as_str(), lists: self.lists.as_str() };
@@ -62,7 +63,8 @@ impl Ahead {
         View { list, parts: NOTHING.into(), lists: self.lists().path().to_owned() }
     }
 
-    /// Checks again which later minors exist. Stops at the first repository that does not answer.
+    /// Finds out which later Kubernetes minor versions have a package repository. Tries them in
+    /// ascending order, and stops at the first repository that does not answer.
     pub(super) async fn look(&self, lines: &dyn Lines) -> HostResult<()> {
         let found = self.machine.split().await?;
         let Some(newest) = minors_of(&found).last().copied() else {
@@ -89,7 +91,8 @@ impl Ahead {
         Ok(())
     }
 
-    /// The package sources of all later minors that were found; `None` if there are none.
+    /// The package sources for the later Kubernetes minor versions that the method `look` has
+    /// found. `None` if it has found none.
     pub(super) async fn known(&self) -> HostResult<Option<View>> {
         let offers = self.offers().path().to_owned();
         if self.machine.files.list(&offers).await?.is_empty() {
@@ -99,8 +102,8 @@ impl Ahead {
     }
 
     /// Returns the node's package sources as they will be after a switch to the minor of `version`.
-    /// `None` if no switch is needed: the source files name this minor already, or they name no
-    /// repository for a single minor.
+    /// Returns `None` if no switch is needed, because the sources already point to this minor or
+    /// are not split by minor.
     pub(super) async fn view(&self, version: KubernetesVersion) -> HostResult<Option<View>> {
         let Machine { layout, files, .. } = &*self.machine;
         let led = led_to(&self.machine.split().await?, version.minor);

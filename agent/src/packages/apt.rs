@@ -93,8 +93,8 @@ impl Apt {
         Ok(output::offered(&self.machine.ask(argv).await?, &KUBERNETES_PACKAGES))
     }
 
-    /// Adapts a command so that it finds packages of this version, even if the node's source files
-    /// still name another minor.
+    /// Changes an apt command so that it finds the packages of `version`, even if the node's
+    /// package sources still point to another minor version.
     async fn looking_for(&self, version: KubernetesVersion, argv: Argv) -> HostResult<Argv> {
         Ok(match self.ahead.view(version).await? {
             Some(view) => view.of(argv),

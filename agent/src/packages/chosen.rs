@@ -47,7 +47,8 @@ fn absolute<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Utf8Path
 /// Manages the packages of this node with the configured or detected package manager.
 pub struct NodePackages {
     machine: Arc<Machine>,
-    /// Reads the cluster's configuration, which names the image repository.
+    /// The Kubernetes client. It is needed to read the image repository from the cluster's
+    /// configuration.
     kube: Arc<dyn Kube>,
     apt: Apt,
     dnf: Rpm,
@@ -105,8 +106,9 @@ impl NodePackages {
         Ok(chosen)
     }
 
-    /// Detects the package manager that knows kubeadm or kubelet. If no package manager knows them
-    /// but the kubelet exists, the programs are plain files.
+    /// Detects which package manager installed kubeadm or the kubelet. Returns
+    /// `PackageManager::Files` if the kubelet exists although no package manager installed either
+    /// program.
     async fn detected(&self) -> HostResult<Option<PackageManager>> {
         if self.lists_ours(&argv::dpkg_query("kube*")).await {
             return Ok(Some(PackageManager::Apt));

@@ -1,10 +1,11 @@
 //! A folder on the node with packages and images, for upgrades without a network.
 //!
 //! `SHA256SUMS` in the folder lists the allowed files, in the format of `sha256sum`. A file is
-//! refused if it is not listed, or if users other than root can write to it. The agent uses its own
-//! copy in its state folder, and computes the checksum while it copies. So nobody can change a file
-//! between the check and its use. The agent makes all copies before the lease, including a copy of
-//! the list. A lease needs the folder only if a copy is missing.
+//! refused if it is not listed, or if users other than root can write to it. The agent copies each
+//! file to its state folder, computes the checksum while it copies, and then uses only the copy. So
+//! nobody can change a file between the check and its use. The agent makes all copies before the
+//! lease, including a copy of the list. During a lease, the agent reads the package folder only if
+//! a copy is missing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -132,8 +133,9 @@ impl Directory {
         Ok(in_all(versions, &KUBERNETES_PACKAGES))
     }
 
-    /// Copies the packages that an upgrade to this version needs. If `back` is true, also copies
-    /// the packages that a rollback needs. Returns the paths of the copies.
+    /// Copies the packages for an upgrade to `version` from the package folder to the agent's state
+    /// folder. If `back` is true, also copies the packages that a rollback needs. Returns the paths
+    /// of the copies.
     pub(super) async fn prepare(
         &self,
         installed: &BTreeMap<String, String>,
@@ -185,8 +187,8 @@ impl Directory {
         Ok(found)
     }
 
-    /// Returns a verified copy of a program or package. Makes a new copy if the existing one is
-    /// missing or has another checksum.
+    /// Returns the path of the agent's verified copy of a program or package. If the copy is
+    /// missing or has a wrong checksum, copies the file from the package folder again.
     async fn found(&self, name: &str, wanted: Wanted<'_>) -> HostResult<Utf8PathBuf> {
         let taken = self.taken();
         if self.files.exists(&taken.join(LIST)).await? {
@@ -260,8 +262,9 @@ impl Directory {
         self.take(file, sum).await
     }
 
-    /// Copies a file, and checks that the copy has the SHA-256 `expected`. An existing copy is
-    /// replaced, because it may have been changed.
+    /// Copies a file from the package folder to the agent's state folder, and checks that the copy
+    /// has the SHA-256 `expected`. Overwrites an earlier copy, because somebody may have changed
+    /// it.
     async fn take(&self, file: &str, expected: &str) -> HostResult<Utf8PathBuf> {
         let (path, copy) = (self.path.join(file), self.taken().join(file));
         let refused = |why: String| HostError::Malformed { what: format!("the file {path}"), why };
@@ -457,9 +460,10 @@ mod tests {
         );
     }
 
+    /// A rollback uses the exact build that was installed before the upgrade.
     // Invariant: PKG-4
     #[test]
-    fn upgrade_takes_the_newest_package_build_and_rollback_takes_the_build_that_was_installed() {
+    fn upgrade_uses_the_newest_build_of_a_package() {
         for (format, name, build) in [
             (PackageFormat::Deb, "kubeadm_VERSION_amd64.deb", "1"),
             (PackageFormat::Rpm, "kubeadm-VERSION.x86_64.rpm", "150500.1"),
@@ -511,7 +515,7 @@ mod tests {
 
     // Invariant: PKG-3
     #[test]
-    fn checked_copy_of_a_package_is_used_even_if_the_package_folder_changes() {
+    fn verified_copy_of_a_package_is_unaffected_by_later_folder_changes() {
         let (twin, directory) = with_packages();
         let prepared = run(&twin, directory.prepare(&installed().into(), TO, true)).unwrap();
         assert_eq!(prepared.len(), 4, "{prepared:?}");

@@ -1,4 +1,5 @@
-//! Creates the configuration with which kubeadm lists its images before it is installed.
+//! Creates the configuration file for `kubeadm config images list`. The agent runs this command
+//! with the new kubeadm before it installs that kubeadm.
 //!
 //! `kubeadm config images list --config` validates the whole configuration. It refuses fields that
 //! its minor no longer supports, such as a removed feature gate of kubeadm. `kubeadm upgrade` only
@@ -72,14 +73,15 @@ mod tests {
 
     const TO: KubernetesVersion = KubernetesVersion::new(1, 33, 2);
 
-    /// The configuration that kubeadm gets if this is the cluster's configuration.
+    /// Returns the configuration that the agent passes to `kubeadm config images list` if the
+    /// cluster's `ClusterConfiguration` is `configuration`.
     fn given(configuration: &str) -> Value {
         let map = json!({"data": {"ClusterConfiguration": configuration}}).to_string();
         serde_saphyr::from_str(&image_configuration(&map, TO).unwrap()).unwrap()
     }
 
     #[test]
-    fn kubeadm_gets_only_the_fields_that_select_images() {
+    fn configuration_for_listing_images_has_only_image_related_fields() {
         let configuration = "apiServer: {extraArgs: [{name: v, value: '2'}]}\napiVersion: kubeadm.k8s.io/v1beta4\n\
                              controlPlaneEndpoint: lb:6443\ndns: {imageRepository: registry:5000/dns, imageTag: '1.10'}\n\
                              encryptionAlgorithm: RSA-2048\netcd:\n  local: {dataDir: /var/lib/etcd, imageTag: 3.5.26-0}\n\
@@ -98,8 +100,9 @@ mod tests {
         assert_eq!(given(configuration), expected);
     }
 
+    /// For an external etcd, `kubeadm config images list` gets the endpoints but no certificates.
     #[test]
-    fn kubeadm_gets_endpoints_of_an_external_etcd_but_no_certificates() {
+    fn configuration_for_listing_images_omits_external_etcd_certificates() {
         let configuration = "apiVersion: kubeadm.k8s.io/v1beta3\nkind: ClusterConfiguration\nkubernetesVersion: v1.32.1\n\
                              dns: {}\netcd:\n  external:\n    caFile: /etc/ca.crt\n    endpoints: ['https://10.0.0.7:2379']\n";
         let given = given(configuration);

@@ -19,7 +19,8 @@ use crate::host::{Bounds, Commands, HostError, HostResult, Limits, Lines, Silent
 /// The time limit for waiting for a package manager's lock. It is long enough for `apt-daily` to
 /// download all updates of the machine.
 const PATIENCE: Duration = Duration::from_mins(15);
-/// How long a query waits for a lock. A plan waits only one minute for the answers to its queries.
+/// How long a query waits for the package manager's lock. The time is short, because the
+/// coordinator waits only one minute for the agent's answer when it makes a plan.
 const BRIEFLY: Duration = Duration::from_secs(40);
 const PAUSE: Duration = Duration::from_secs(3);
 
@@ -230,7 +231,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn wait_for_a_package_manager_lock_has_a_time_limit() {
+    async fn waiting_for_a_package_manager_lock_times_out() {
         let why = run(u32::MAX, LISTS).await.0.unwrap_err().to_string();
         assert!(why.contains("2s") && why.contains("/var/lib/apt/lists/lock"), "{why}");
     }

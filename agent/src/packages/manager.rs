@@ -30,8 +30,9 @@ pub(super) const INSTALL: Limits = Limits { time: Duration::from_mins(20), silen
 /// The time limit for queries.
 pub(super) const ASKING: Duration = Duration::from_mins(1);
 
-/// The largest number of later Kubernetes minors that the agent looks for. The count starts at the
-/// minor that the node's package sources name. Kubernetes releases about three minors a year.
+/// The largest number of later Kubernetes minor versions for which the agent looks for a
+/// repository. The search starts after the newest minor in the node's package sources. Kubernetes
+/// releases about three minors a year.
 pub(super) const FURTHEST: u16 = 8;
 
 /// The operations that differ between package managers. A method without a comment does the same as
@@ -59,8 +60,8 @@ pub(super) trait Manager: Send + Sync {
     async fn known(&self) -> HostResult<Vec<KubernetesVersion>> {
         Err(no_directory())
     }
-    /// The offered Kubernetes versions of later minors. This applies only if each minor has its own
-    /// repository.
+    /// The Kubernetes versions that the repositories of later minor versions offer. Only for nodes
+    /// whose package repositories are split by minor version.
     async fn known_ahead(&self) -> HostResult<Vec<KubernetesVersion>> {
         Err(no_directory())
     }
@@ -87,8 +88,8 @@ pub(super) trait Manager: Send + Sync {
     async fn reinstall(&self, cx: &Change<'_>, packages: &[(String, String)]) -> HostResult<()>;
 }
 
-/// The values that every installation needs: the lease's permit, the packages on hold, and a
-/// receiver for the output.
+/// The arguments that every installation of packages needs: the permit to change the node, the
+/// packages that are on hold, and a receiver for the command's output.
 pub(super) struct Change<'a> {
     pub(super) permit: &'a Permit,
     /// The packages that must be set on hold again after the installation.
@@ -111,9 +112,11 @@ pub(super) fn no_directory() -> HostError {
 pub(super) struct Machine {
     pub(super) layout: Layout,
     pub(super) files: Arc<dyn Files>,
-    /// Runs downloads and changes. They wait for other package managers.
+    /// Runs the commands that download or change packages. These commands wait if another process
+    /// holds the package manager's lock.
     pub(super) commands: WaitingForLocks,
-    /// Runs queries. They wait only briefly for other package managers.
+    /// Runs queries. A query waits only briefly if another process holds the package manager's
+    /// lock.
     asking: WaitingForLocks,
     /// A lock that the agent holds while it uses the scratch folder or the copies of package source
     /// files.
@@ -168,9 +171,10 @@ impl Machine {
         split_files(self.files.as_ref(), &self.layout).await
     }
 
-    /// Copies the package source files from the folder `from` to the folder `to`, and switches the
-    /// copies to another minor. `led` contains the files that the switch changes, with their new
-    /// content. If `all` is true, `to` also gets links to the unchanged files.
+    /// Writes the package source files for another Kubernetes minor into the folder `to`. `from` is
+    /// the node's folder with the original files. `led` contains the files that differ for that
+    /// minor, with their new content. If `all` is true, `to` also gets links to the other files in
+    /// `from`.
     pub(super) async fn copy_sources(
         &self,
         from: &str,

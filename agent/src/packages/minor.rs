@@ -64,9 +64,9 @@ pub fn minors_of(files: &[SplitFile]) -> BTreeSet<u16> {
     files.iter().flat_map(|file| minors(&file.content)).collect()
 }
 
-/// Returns the package source files that must change before packages of `minor` can be installed.
-/// Each file has its new content, in which `minor` replaces the newest minor that the files name.
-/// The list is empty if a file already names `minor`.
+/// Switches package source files to `minor` in memory, and returns the changed files with their new
+/// content. Only the URLs of the newest minor in `files` are changed. The result is empty if a file
+/// already points to `minor`.
 pub fn led_to(files: &[SplitFile], minor: u16) -> Vec<SplitFile> {
     let there = minors_of(files);
     let Some(newest) = there.last().copied().filter(|_| !there.contains(&minor)) else { return Vec::new() };
@@ -179,7 +179,7 @@ mod tests {
 
     // Invariant: PKG-1
     #[test]
-    fn switching_package_sources_to_another_minor_skips_commented_out_urls() {
+    fn switching_the_repository_to_another_minor_leaves_comments_unchanged() {
         for content in [LIST, SOURCES, REPO] {
             let led = led_to(&[file("k", content)], 31);
             for (before, after) in content.lines().zip(led[0].content.lines()) {
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn package_source_files_change_only_if_none_names_the_new_minor() {
+    fn repository_is_not_switched_if_the_new_minor_is_already_configured() {
         let files = [file("a", SOURCES), file("b", &SOURCES.replace("v1.30", "v1.29"))];
         assert_eq!(led_to(&files, 29), []);
         assert_eq!(led_to(&files, 30), []);
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn repository_for_a_single_minor_version_is_recognized_by_the_path_or_host_in_its_url() {
+    fn minor_version_is_read_from_the_url_of_a_repository() {
         for url in [
             "https://pkgs.k8s.io/isv:/kubernetes:/core:/stable:/v1.30/deb/",
             "https://pkgs.k8s.io/anything/v1.30/deb/",
@@ -243,7 +243,7 @@ mod tests {
     proptest! {
         // Invariant: PKG-1
         #[test]
-        fn switching_to_another_minor_and_back_restores_the_source_file(
+        fn repository_switch_to_another_minor_is_reversible(
             lines in proptest::collection::vec(
                 prop_oneof!["[ -~é]{0,60}", "(deb |URIs: |baseurl=)https://pkgs.k8s.io/core:/stable:/v1.30/(deb|rpm)/ ?/?[ -~]{0,10}"],
                 0..8,

@@ -8,8 +8,8 @@ use std::cmp::Ordering;
 
 use liftlock_proto::packages::PackageFormat;
 
-/// Compares two versions of a package. For programs that belong to no package, the result is always
-/// equality, because such programs have no builds.
+/// Compares two versions of a package. Always returns `Equal` for programs that were installed
+/// without a package, because they have no build numbers.
 pub(super) fn compare(format: PackageFormat, one: &str, other: &str) -> Ordering {
     let part = match format {
         PackageFormat::Deb => dpkgs_part,

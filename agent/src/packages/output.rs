@@ -186,8 +186,9 @@ mod tests {
         text.parse().unwrap()
     }
 
+    /// A package counts as installed if dpkg has completely installed it, even if it is on hold.
     #[test]
-    fn packages_on_hold_count_as_installed_but_half_installed_ones_do_not() {
+    fn half_installed_packages_do_not_count_as_installed() {
         let expected = PACKAGES.map(|package| (package.to_owned(), "1.19.7-00".to_owned()));
         assert_eq!(installed(recorded!("dpkg/query")), expected.into());
         let text = "kubeadm\t1.20.2-00\tiU \nkubelet\t1.20.2-00\tiF \nkubectl\t1.20.2-00\tii \n\
@@ -196,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn kubernetes_version_is_offered_only_if_all_packages_are_available_at_that_version() {
+    fn kubernetes_version_is_offered_only_if_all_its_packages_are_available() {
         let by_dnf = |text: &str| offered_by_all(&dnf::rows(Ok(text.to_owned())).unwrap(), &PACKAGES);
         let text = " kubeadm | 1.30.4-1.1 | https://x Packages\n kubeadm | 1.31.2-1.1 | https://x Packages\n\
                     kubelet | 1.31.2-1.1 | https://x Packages\n kubectl | 1.31.2-1.1 | https://x Packages\n\
@@ -219,7 +220,7 @@ mod tests {
 
     // Invariant: PKG-7
     #[test]
-    fn older_version_of_a_package_is_found_if_two_versions_are_installed() {
+    fn older_of_two_installed_versions_of_a_package_is_identified() {
         let real = recorded!("rpm/query");
         assert_eq!(installed_once(real).get("kubeadm").map(String::as_str), Some("1.30.4-150500.1.1"));
         assert_eq!((installed_once(real).len(), older_of_two(real)), (3, Vec::new()));
@@ -231,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn kubectl_version_is_read_from_the_client_version_in_its_output() {
+    fn client_version_is_read_from_the_output_of_kubectl() {
         let text = r#"{"clientVersion": {"major": "1", "gitVersion": "v1.30.4"}, "kustomizeVersion": "v5"}"#;
         assert_eq!(kubectl_version(text).unwrap(), version("v1.30.4"));
         assert!(kubectl_version("{}").is_err());
@@ -305,7 +306,7 @@ mod tests {
         }
 
         #[test]
-        fn offered_versions_are_sorted_and_common_to_all_packages(
+        fn versions_available_for_all_packages_are_offered_in_ascending_order(
             rows in proptest::collection::vec((0_usize..3, 0_u16..4, 0_u16..4), 0..30)
         ) {
             let row = |(package, minor, patch): &(usize, u16, u16)| {

@@ -107,9 +107,10 @@ impl Own {
         Ok(Self { commands, installer, version })
     }
 
-    /// Finds the version `wanted` of the agent's package, or the one that the package manager
-    /// prefers if `wanted` is empty. `None` if this version is not offered, or not newer than the
-    /// installed one. Fails if there is a newer version but the package is on hold.
+    /// Returns the version to which the agent's package can be upgraded. This is `wanted`, or the
+    /// package manager's preferred version if `wanted` is empty. Returns `None` if that version is
+    /// not offered or is not newer than the installed one. Fails if it is newer but the package is
+    /// on hold.
     async fn offered(&self, wanted: &str) -> HostResult<Option<String>> {
         let (format, versions) = match self.installer {
             None => {
@@ -147,8 +148,8 @@ impl Own {
     }
 }
 
-/// The versions in the output of `apt-cache policy`, the one that apt prefers first. Leaves out
-/// versions that a pin forbids with a negative priority.
+/// Parses the versions in the output of `apt-cache policy`. The result starts with apt's candidate
+/// version. It leaves out versions that are pinned to a negative priority.
 fn allowed_by_apt(policy: &str) -> Vec<String> {
     let (head, table) = policy.split_once("Version table:").unwrap_or((policy, ""));
     let preferred = head.lines().filter_map(|line| line.trim().strip_prefix("Candidate: "));
@@ -202,8 +203,9 @@ mod tests {
         run(&twin, describe(&host, &wanted))
     }
 
+    /// If a specific version is requested, only that version can be offered.
     #[test]
-    fn newest_allowed_agent_version_is_offered_unless_another_is_requested() {
+    fn newest_allowed_agent_version_is_offered_by_default() {
         for (by_dnf, wanted, offered) in [
             (false, "", "0.2.0-1"),
             (false, "0.2.0", "0.2.0-1"),
@@ -231,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn version_that_apt_prefers_comes_first() {
+    fn candidate_version_of_apt_is_first_among_the_allowed_versions() {
         let versions = allowed_by_apt(recorded!("apt/policy-kubeadm"));
         assert_eq!(versions, ["1.20.2-00", "1.20.2-00", "1.19.7-00"]);
         assert_eq!(allowed_by_apt("x:\n  Installed: 1\n  Candidate: (none)\n  Version table:\n"), [""; 0]);

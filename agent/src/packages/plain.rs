@@ -213,7 +213,7 @@ mod tests {
 
     // Invariant: PKG-9
     #[test]
-    fn programs_without_a_package_are_replaced_and_restored_from_copies() {
+    fn programs_installed_without_a_package_can_be_upgraded_and_rolled_back() {
         let (twin, programs) = node();
         assert_eq!(run(&twin, programs.offered()).unwrap(), [TO]);
         let before = before(&twin, &programs);

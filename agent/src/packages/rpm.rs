@@ -39,8 +39,8 @@ pub(super) struct Installer {
     /// Parses the names and versions of packages in the output of the command
     /// [`RpmCommands::query`].
     pub(super) rows: fn(answer: HostResult<String>) -> HostResult<Rows>,
-    /// A function that gets the result of a command that changes packages, and turns harmless
-    /// errors into success.
+    /// Checks the result of a command that installed or changed packages. The function converts a
+    /// harmless error to `Ok`.
     pub(super) end: fn(ended: HostResult<()>, lines: &dyn Lines) -> HostResult<()>,
 }
 
@@ -85,7 +85,8 @@ impl Rpm {
         Ok(Some(copy.path().to_owned()))
     }
 
-    /// Checks which later minors exist. Stops at the first repository that does not answer.
+    /// Finds out which later Kubernetes minor versions have a package repository. Tries them in
+    /// ascending order, and stops at the first repository that does not answer.
     async fn look_ahead(&self, lines: &dyn Lines) -> HostResult<()> {
         let found = self.machine.split().await?;
         let Some(newest) = minors_of(&found).last().copied() else {
@@ -107,8 +108,8 @@ impl Rpm {
         self.ahead.write(OFFERS, &offers.join("\n")).map(drop)
     }
 
-    /// Runs a command that changes packages. The command also completes an interrupted transaction.
-    /// `name` is the end of the systemd unit's name.
+    /// Runs a dnf or zypper command that changes packages. Such a command also completes an
+    /// interrupted transaction. The command runs in a systemd unit whose name ends in `name`.
     async fn change(&self, permit: &Permit, name: &str, argv: &Argv, lines: &dyn Lines) -> HostResult<()> {
         let unit = format!("liftlock-{}-{}-{name}", permit.token(), self.name().name());
         let bounds = self.machine.bounds().await?;
@@ -200,8 +201,8 @@ impl Manager for Rpm {
         Ok(into.path().join("usr/bin/kubeadm"))
     }
 
-    /// If a package is installed in two versions, removes the older one. An interrupted transaction
-    /// had already installed the newer one.
+    /// Cleans up after an interrupted rpm transaction, which can leave two versions of a package
+    /// installed. Removes the older version.
     async fn repair(&self, permit: &Permit, lines: &dyn Lines) -> HostResult<()> {
         let older = output::older_of_two(&self.machine.ask(&argv::rpm_query("kube*")).await?);
         if older.is_empty() {

@@ -55,8 +55,9 @@ pub async fn remove(host: &Host, node: &NodeName, idle: &Idle) -> HostResult<Vec
     Ok(removed)
 }
 
-/// The Kubernetes versions that are installed or that a backup names. `None` if a complete backup
-/// has no list of its packages.
+/// The Kubernetes versions whose packages must be kept: those that are installed now, and those
+/// that were installed when a backup was made. `None` if a complete backup has no list of its
+/// packages.
 async fn needed(host: &Host, node: &NodeName) -> HostResult<Option<BTreeSet<KubernetesVersion>>> {
     let mut states = vec![host.packages.installed().await?];
     for backup in Inventory::take(host, node).await?.backups {

@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn zypper_exit_codes_for_success_with_a_note_are_accepted() {
+    fn informational_exit_codes_of_zypper_count_as_success() {
         let printed = Printed::default();
         end(result!("zypper/install-led").map(drop), &printed).unwrap();
         assert!(printed.take().is_empty());

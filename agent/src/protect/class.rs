@@ -17,7 +17,7 @@ pub enum Class {
     /// the same folder on the same mount, and a log must still begin with its earlier content. The
     /// content of folders is never read.
     Live,
-    /// The class of a path whose changes are ignored although it is inside a protected path.
+    /// The class for exceptions: the path is inside a protected path, but its changes are ignored.
     Except,
 }
 

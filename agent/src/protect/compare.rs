@@ -30,7 +30,7 @@ pub enum Difference {
     Links,
     /// Another file system is mounted at the path.
     Mount,
-    /// Another folder has replaced the folder.
+    /// The folder was replaced by a new folder at the same path: its inode has changed.
     Replaced,
     /// The file is a log, and it no longer begins with its earlier content.
     Rewritten,
@@ -260,8 +260,9 @@ mod tests {
         assert_eq!(one(&broken), [("a".to_owned(), links.clone()), ("b".to_owned(), links)]);
     }
 
+    /// For a new folder, the comparison lists only the folder itself.
     #[test]
-    fn comparison_lists_the_content_of_a_removed_folder_but_not_of_a_new_one() {
+    fn comparison_lists_the_files_inside_a_removed_folder() {
         let was = few();
         let gone = found(&was, &without(&was, "d"));
         assert_eq!(gone.iter().map(|(path, _)| path.as_str()).collect::<Vec<_>>(), ["d", "d/x"]);
@@ -270,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_below_a_skipped_folder_are_not_reported() {
+    fn changes_inside_an_excluded_folder_are_not_reported() {
         let was = few();
         let now = change(&was, "d/x", |x| *x = file("new", 12, 1));
         let skip = |path: &Name| path.is_within(&"d".into());
@@ -279,8 +280,10 @@ mod tests {
         assert!(sealed(&without(&was, "d"), &was, skip).is_empty());
     }
 
+    /// `live` is the class of protected paths whose content may change. Such a path must not be
+    /// removed, replaced, or moved to another mount.
     #[test]
-    fn protected_path_of_the_class_live_counts_as_changed_if_it_is_gone_or_replaced_or_on_another_mount() {
+    fn replacing_or_removing_a_live_path_is_reported_as_a_change() {
         let mount = |source: &str| Mount {
             point: "/var/lib/etcd".to_owned(),
             kind: "ext4".to_owned(),
@@ -319,7 +322,7 @@ mod tests {
         }
 
         #[test]
-        fn comparison_finds_the_same_changed_paths_if_the_two_states_are_swapped(one in any_tree(), other in any_tree()) {
+        fn swapping_old_and_new_state_gives_the_same_changed_paths(one in any_tree(), other in any_tree()) {
             let there = sealed(&one, &other, |_| false);
             let back = sealed(&other, &one, |_| false);
             let keys = |differences: &Differences| differences.keys().cloned().collect::<Vec<_>>();

@@ -41,15 +41,15 @@ pub enum Cure {
     /// Replace the changed file with a hard link. The field names the link's target, a file below
     /// the same protected path.
     Link(Name),
-    /// Move the file or folder to the backup folder.
+    /// Move the file or folder to the backup folder, because it did not exist before the upgrade.
     Aside,
-    /// Do nothing. The file will be correct as soon as the agent has restored the other hard links
-    /// to it.
+    /// Do nothing. Only the file's hard links have changed, and the agent repairs them when it
+    /// restores the other paths of the same file.
     Follows,
     /// The file or folder cannot be restored. The field gives the reason.
     None(&'static str),
-    /// Leave the file as it is. The upgrade cannot write to this file, so somebody else changed it
-    /// on purpose.
+    /// Do not restore the file. The upgrade has no write access to it, so somebody else must have
+    /// changed it on purpose.
     Left,
 }
 
@@ -73,8 +73,8 @@ impl Finding {
         !matches!(self.cure, Cure::Follows | Cure::None(_) | Cure::Left)
     }
 
-    /// Whether the agent saves the changed file in the backup folder when it restores the earlier
-    /// state.
+    /// Whether the agent keeps the changed version of this file in the backup folder when it
+    /// restores the original.
     pub fn is_kept_aside(&self) -> bool {
         let replaced = [Difference::Content, Difference::Type];
         self.cure == Cure::Aside || replaced.iter().any(|difference| self.differences.contains(difference))
@@ -86,8 +86,8 @@ impl Finding {
     }
 }
 
-/// Compares every protected path with its earlier state in `manifest`. Ignores changes that the
-/// current rules allow, because the operator may have added a rule in the meantime.
+/// Compares every protected path with its earlier state, which `manifest` records. Ignores changes
+/// that the current rules allow, because the operator may have added a rule in the meantime.
 ///
 /// `plan` is the plan whose backup contains `manifest`. If this plan has replaced the node's whole
 /// system, the agent has recreated the saved folders. A recreated folder may be new or on another

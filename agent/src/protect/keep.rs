@@ -21,14 +21,16 @@ use crate::host::{HostError, HostResult};
 /// The file in the backup folder that contains the copies of sealed files.
 pub const NAME: &str = "protected.pack";
 
-/// The largest size of a protected path whose files the agent copies, in bytes.
+/// The size limit for copying a protected path, in bytes. The agent does not copy the files of a
+/// larger path.
 pub const TREE_LIMIT: u64 = 16 << 20;
 
 /// The largest total size of the copies of protected files, in bytes. The agent reads all copies
 /// into memory when it must restore a file.
 pub const LIMIT: u64 = 64 << 20;
 
-/// The space that must remain free after the copy, in bytes, because etcd uses the same disk.
+/// The disk space that must remain free after the protected files are copied, in bytes. etcd uses
+/// the same disk and must not run out of space.
 const MARGIN: u64 = 64 << 20;
 
 /// Copies the files of each protected path that is small enough into `protected.pack`. Stores the

@@ -12,7 +12,8 @@ const PACKED: [&str; 4] = ["bz2", "gz", "xz", "zst"];
 
 /// Whether a log's earlier content still exists. This content had `size` bytes and the hash `hash`.
 /// Returns true if the log at `path` or one of its rotated files begins with this content. Also
-/// returns true if a rotated file is compressed. `path` includes the configured root.
+/// returns true if a rotated file is compressed. On a simulated node, `path` includes the node's
+/// root folder.
 pub(super) async fn hold(host: &Host, path: &Utf8Path, size: u64, hash: Hash) -> HostResult<bool> {
     let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
         return Ok(false);

@@ -3,10 +3,11 @@
 //!
 //! * *prevent*: kubeadm and the package manager run without write access to sealed paths
 //!   ([`rules::Rules::bounds`]);
-//! * *prove*: a manifest with metadata and BLAKE3 digests is made before the first change. At the
-//!   end of the lease, the paths are compared with the manifest ([`manifest`], [`compare`]);
+//! * *prove*: before the first change, the agent records the metadata and BLAKE3 digests of the
+//!   paths. At the end of the lease, the paths are compared with this record ([`manifest`],
+//!   [`compare`]);
 //! * *restore*: changed sealed files are restored from copies that were made together with the
-//!   manifest ([`findings`], [`repair`]).
+//!   record ([`findings`], [`repair`]).
 
 pub mod class;
 pub mod compare;

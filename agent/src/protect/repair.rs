@@ -1,8 +1,8 @@
 //! Restores changed files of the protection class `sealed`. The changed versions are kept in the
 //! backup folder, so that an intended change is not lost.
 //!
-//! The agent restores only files that the upgrade could have written. Somebody else has changed the
-//! other files, and an old copy would destroy that work.
+//! The agent restores only files that the upgrade could have written. If any other file has
+//! changed, somebody else changed it, and restoring an old copy would destroy that work.
 //!
 //! A person or a network add-on may also change a file that the upgrade can write. So the rollout's
 //! status names every restored file, and the place of its newer version.

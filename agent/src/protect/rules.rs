@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn kubeadm_can_write_etcd_data_even_in_a_sealed_folder() {
+    fn etcd_data_stays_writable_for_kubeadm_inside_a_read_only_folder() {
         let rules = read(None, &[("a.conf", "/srv\n")]).unwrap();
         assert_eq!(class_of(&rules, "/srv/etcd"), Some(Class::Live));
         assert_eq!(rules.below("/srv".into()), ["etcd".into()]);
@@ -268,8 +268,9 @@ mod tests {
         assert!(kubeadm.read_write.contains(&"/srv/etcd".into()), "{kubeadm:?}");
     }
 
+    /// A path that is already protected by default keeps its class.
     #[test]
-    fn jelastic_redeploy_conf_adds_protected_paths_but_does_not_change_the_class_of_default_paths() {
+    fn paths_listed_in_jelastic_redeploy_conf_are_protected() {
         let rules = read(Some("/etc/kubernetes\n/var/lib/etcd\n/srv/x\n"), &[]).unwrap();
         assert_eq!(class_of(&rules, "/etc/kubernetes"), Some(Class::Managed));
         assert_eq!(class_of(&rules, "/var/lib/etcd"), Some(Class::Live));
@@ -306,9 +307,11 @@ mod tests {
         Limits { time: Duration::from_secs(1), silence: Duration::from_secs(1) }
     }
 
+    /// `sealed` is the class of protected paths that must not change. The package manager may still
+    /// write to some of these paths.
     // Invariant: PROTECT-5
     #[test]
-    fn kubeadm_cannot_change_sealed_paths_but_the_package_manager_may_write_to_some_of_them() {
+    fn sealed_paths_are_read_only_for_kubeadm() {
         let rules = read(None, &[("a.conf", "/srv\nlive /srv/spool\n")]).unwrap();
         let layout = Layout { root: "/node".into(), state_dir: "/node/var/lib/liftlock".into() };
         let kubeadm = rules.bounds(Program::Kubeadm, &layout, limits());

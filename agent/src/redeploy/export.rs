@@ -25,7 +25,8 @@ use crate::protect::rules::{REDEPLOY, Rules};
 /// configuration, and Jelastic's list of protected paths.
 const OURS: [&str; 2] = ["/etc/liftlock", REDEPLOY];
 
-/// The space that must remain free for the index, in bytes.
+/// The space that an export needs in addition to the saved files, in bytes. It is for the export's
+/// index.
 const MARGIN: u64 = 64 << 20;
 
 /// Exports the protected paths of all classes, and the agent's own state and configuration.
@@ -104,8 +105,8 @@ async fn look(cx: &Context, replacement: &Replacement, index: &mut Index) -> Res
     Ok(())
 }
 
-/// Whether `path` is already saved as a part of `exported`. An exported path does not include other
-/// file systems that are mounted below it.
+/// Whether `path` is inside the exported path `exported`, and so is saved already. Returns false
+/// for a path on another file system that is mounted below `exported`.
 fn holds(exported: &Exported, path: &Utf8Path) -> bool {
     let seen =
         |tree: &Tree, path: &Name| tree.entry(path).is_some_and(|entry| entry.kind != Kind::MountPoint);

@@ -28,8 +28,8 @@ const FENCE: &str = "fence";
 /// The folder with the journals in the agent's state folder.
 const JOURNALS: &str = "journal";
 
-/// The suffix that a file of the new system gets when the import moves it aside to make room for a
-/// saved file.
+/// If a file of the new system is in the way of a saved file, the import renames it with this
+/// suffix.
 const FOUND: &str = ".liftlock-found";
 
 /// Proof that this system is new, so that restoring the saved files overwrites no newer data. A
@@ -176,8 +176,8 @@ pub async fn import(host: &Host, node: &NodeName, store: &Utf8Path) -> Result<Im
 /// saved, or a newer lease. `fence` is the content of the file with the fencing token. If this file
 /// is missing or damaged, the function searches the journals instead.
 ///
-/// If the file is missing, the open journal of the lease that saved the files is no proof. An
-/// interrupted import may have restored this journal but not yet the fencing token.
+/// If the file with the token is missing, an open journal of the lease that saved the files does
+/// not count. An interrupted import may have restored this journal, but not yet the token.
 async fn seen_since(
     host: &Host,
     export: &Export,

@@ -38,8 +38,8 @@ pub struct Index {
     /// The parent folders of the exported paths, the highest first. The import creates those that
     /// the new system does not have.
     pub above: Vec<(Utf8PathBuf, Entry)>,
-    /// Paths that the replacement of the system does not change. When the export was made, they
-    /// existed and were not empty.
+    /// The paths that must survive the replacement of the node's system. Each of them existed and
+    /// was not empty when the export was made.
     pub kept: Vec<Utf8PathBuf>,
     /// The position of each file's content in [`PACK`].
     pub contents: BTreeMap<Hash, Slice>,

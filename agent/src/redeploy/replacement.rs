@@ -106,7 +106,8 @@ impl Replacement {
         Ok(store.zip(path).is_some_and(|(store, path)| is_part(&path, &store)))
     }
 
-    /// The command that replaces the system, with the path of its program on this machine.
+    /// The command that replaces the node's system. On a simulated node, the path of the program
+    /// begins with the node's root folder.
     pub fn argv(&self, layout: &Layout) -> Argv {
         let mut argv = self.command.clone();
         if let Some(program) = argv.first_mut() {
@@ -168,8 +169,8 @@ async fn mount(host: &Host, path: Utf8PathBuf) -> HostResult<Option<Mount>> {
     Ok(host.trees.survey(Survey::at(path)).await?.mount)
 }
 
-/// Returns true if the source folder of `mount` is inside the source folder of `of`. Both mounts
-/// must be of the same file system.
+/// Whether the first mount's source folder is inside the second mount's source folder. The caller
+/// must check that both mounts belong to the same file system.
 ///
 /// It is not enough to compare the file systems. A node in a container mounts many folders of its
 /// host's file system, and only some of them survive the replacement of the node's system.
@@ -181,9 +182,10 @@ fn is_part(mount: &Mount, of: &Mount) -> bool {
 mod tests {
     use super::*;
 
+    /// A mount inside the volume for the saved files survives when the host's system is replaced.
     // Invariant: HOST-1
     #[test]
-    fn mount_survives_a_system_replacement_only_if_it_is_part_of_the_mount_with_the_saved_files() {
+    fn mount_inside_the_volume_for_saved_files_is_recognized() {
         let mount = |root: &str| Mount {
             point: "/x".to_owned(),
             kind: "ext4".to_owned(),
@@ -202,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn redeploy_settings_need_only_a_command_and_a_folder_for_the_saved_files() {
+    fn only_command_and_store_are_required_in_the_redeploy_settings() {
         let text =
             "command = ['/usr/local/sbin/replace-system', '--all']\nstore = '/mnt/persistent/liftlock/'\n";
         let replacement = read(text).unwrap();

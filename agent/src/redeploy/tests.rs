@@ -121,9 +121,10 @@ impl Bench {
     }
 }
 
+/// The test covers links, sparse files, extended attributes, modes and modification times.
 // Invariant: HOST-1
 #[tokio::test]
-async fn import_restores_links_sparse_files_attributes_modes_and_times() {
+async fn restored_files_keep_their_metadata() {
     let bench = Bench::new();
     bench.put("data/one", "content");
     fs::hard_link(bench.at("data/one"), bench.at("data/d/two")).unwrap();
@@ -181,7 +182,7 @@ async fn exported_files_are_private_and_equal_contents_are_stored_once() {
 
 // Invariant: HOST-1
 #[tokio::test]
-async fn import_moves_an_existing_file_aside_if_the_saved_file_has_another_file_type() {
+async fn restoring_moves_aside_an_existing_file_of_another_type() {
     let bench = Bench::new();
     bench.put("data/file", "ours");
     fs::create_dir_all(bench.at("data/folder")).unwrap();
@@ -203,9 +204,10 @@ async fn import_moves_an_existing_file_aside_if_the_saved_file_has_another_file_
     }
 }
 
+/// A folder is persistent if the setting `keeps` lists it.
 // Invariant: HOST-4
 #[tokio::test]
-async fn restore_stops_if_a_folder_that_should_survive_the_replacement_is_empty() {
+async fn restoring_fails_if_a_persistent_folder_has_lost_its_content() {
     let mut bench = Bench::new();
     for (kept, inside) in [("var/lib/etcd", "var/lib/etcd/db"), ("data/large", "data/large/file")] {
         fs::create_dir_all(bench.at(kept)).unwrap();
@@ -226,7 +228,7 @@ async fn restore_stops_if_a_folder_that_should_survive_the_replacement_is_empty(
 }
 
 #[tokio::test]
-async fn system_replacement_is_refused_if_it_would_keep_the_state_folder_of_the_agent() {
+async fn redeploy_is_refused_if_the_state_folder_would_survive_it() {
     let mut bench = Bench::new();
     assert_eq!(bench.replacement.refusal(&bench.host).await.unwrap(), None);
     bench.keep("/var");
@@ -236,7 +238,7 @@ async fn system_replacement_is_refused_if_it_would_keep_the_state_folder_of_the_
 
 // Invariant: HOST-4
 #[tokio::test]
-async fn folder_for_saved_files_is_refused_if_other_users_can_write_to_it() {
+async fn world_writable_folder_is_refused_as_the_store_for_saved_files() {
     let bench = Bench::new();
     bench.export().await;
     bench.replace();
@@ -290,7 +292,7 @@ async fn restore_of_saved_files_ignores_unknown_files_and_incomplete_copies() {
 }
 
 #[tokio::test]
-async fn missing_saved_files_are_an_error_only_after_a_system_replacement() {
+async fn absence_of_saved_files_is_an_error_only_on_a_replaced_system() {
     let bench = Bench::new();
     bench.export().await;
     let store = bench.replacement.store(&bench.host.layout);

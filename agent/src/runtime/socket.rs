@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn runtime_socket_is_found_if_a_space_separates_it_from_its_kubelet_flag() {
+    fn runtime_socket_is_read_from_a_space_separated_kubelet_flag() {
         let found = |text| in_flags(text).as_deref().map(socket).map(ToString::to_string);
         let text = "KUBELET_KUBEADM_ARGS=\"--a=b --container-runtime-endpoint unix:///run/crio.sock --c\"\n";
         assert_eq!(found(text).as_deref(), Some("/run/crio.sock"));

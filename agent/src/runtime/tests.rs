@@ -200,7 +200,7 @@ async fn old_runtime_is_called_with_cri_v1alpha2() {
 }
 
 #[tokio::test]
-async fn list_of_pods_with_a_sandbox_contains_their_uids() {
+async fn uids_of_pods_that_have_a_sandbox_are_listed() {
     let (_folder, _, runtime) = start("v1");
     let pods = runtime.pods_with_sandboxes().await.unwrap();
     assert_eq!(pods.iter().map(String::as_str).collect::<Vec<_>>(), ["u1", "u2"]);

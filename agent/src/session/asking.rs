@@ -16,8 +16,8 @@ use crate::host::{Clock, HostError, HostResult};
 use crate::invitation::{Invitation, Invitations};
 use crate::session::outbox::Outbox;
 
-/// How long to wait for an answer from a control plane. Then the agent asks again, because the
-/// stream may have broken.
+/// How long the agent waits for the data with which this machine joins the cluster. After this time
+/// it asks again, because the stream to the coordinator may have broken.
 const ANSWER: Duration = Duration::from_secs(30);
 
 /// How long to wait after a refusal before asking again.

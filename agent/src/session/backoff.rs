@@ -20,9 +20,9 @@ impl Backoff {
         ceiling.mul_f64(f64::from(random) / f64::from(u32::MAX))
     }
 
-    /// Records how long a connection lasted. If it lasted at least as long as the longest possible
-    /// next wait, the backoff is reset. After a shorter connection, the waits between attempts keep
-    /// growing. Connections are short, for example, if a second agent has the same certificate.
+    /// Resets the backoff if the last connection lasted at least as long as the current maximum
+    /// delay. After a shorter connection, the delays keep growing. Connections are short, for
+    /// example, if a second agent has the same certificate.
     pub(crate) fn was_connected(&mut self, lasted: Duration) {
         if lasted >= self.ceiling() {
             self.failures = 0;
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn longest_wait_before_a_reconnect_doubles_up_to_ten_seconds() {
+    fn maximum_reconnect_delay_doubles_until_it_reaches_ten_seconds() {
         let mut backoff = Backoff::default();
         let ceilings: Vec<_> = (0..40).map(|_| backoff.next(u32::MAX).as_millis()).collect();
         assert_eq!(ceilings[..7], [200, 400, 800, 1600, 3200, 6400, 10_000]);
@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn wait_before_a_reconnect_is_a_random_fraction_of_the_longest_wait() {
+    fn reconnect_delay_is_a_random_fraction_of_the_maximum_delay() {
         assert_eq!(Backoff::default().next(0), Duration::ZERO);
         assert_eq!(Backoff::default().next(u32::MAX / 2).as_millis(), 100);
     }

@@ -35,10 +35,12 @@ use crate::session::tasks::{Task, TaskFailed, Tasks};
 use crate::session::tidying::tidy;
 use crate::session::unchanged::is_unchanged;
 
-/// Finds the code that runs a step under a lease. Returns `None` for a preparation.
+/// A function that finds the code for a step that runs under a lease. It returns `None` for a step
+/// that needs no lease, such as a download.
 pub type LeasedSteps = dyn Fn(&Step, &Resources) -> Option<Box<dyn StepRunner>> + Send + Sync;
 
-/// Finds the code that runs a preparation. Returns `None` for a step that needs a lease.
+/// A function that finds the code for a preparation: a step that needs no lease, such as a
+/// download. It returns `None` for all other steps.
 pub type PreparationTable = dyn Fn(&Step) -> Option<Box<dyn Preparation>> + Send + Sync;
 
 /// Everything that the agent's tasks need: the machine, the settings, and the code of the steps.
@@ -74,7 +76,8 @@ pub(crate) struct Duties {
     fence: Arc<Mutex<Fence>>,
     outbox: Arc<Outbox>,
     held: Option<Held>,
-    /// A newer lease. It starts when the engine of the older lease has stopped.
+    /// A granted lease that has not started yet. It starts when the work of the current lease has
+    /// stopped.
     next: Option<Granted>,
     pub(crate) preparing: Preparing,
     inquiry: Inquiry,
@@ -95,8 +98,8 @@ struct Held {
 }
 
 enum Stage {
-    /// The journal is open but nothing runs, because the agent was restarted or the lease expired.
-    /// A new grant continues the lease.
+    /// The lease's journal is open, but no step runs, because the agent was restarted or the lease
+    /// expired. The agent continues when the coordinator grants the lease again.
     Open,
     /// An engine runs the lease.
     Running(Running),
@@ -121,7 +124,8 @@ struct Granted {
     ttl: Duration,
     /// The time at which the lease expires, on the monotonic clock.
     deadline: Duration,
-    /// The files that kubeadm overwrites, as this node reported them before the lease.
+    /// The files that kubeadm will overwrite. This is their state as the agent reported it before
+    /// the lease was granted.
     known: Vec<v1::RewrittenFile>,
 }
 
@@ -134,10 +138,10 @@ pub(crate) enum Finished {
 
 /// How an engine stopped.
 pub(crate) enum Outcome {
-    /// The lease ended. The journal says how.
+    /// The lease has ended. The field says whether it succeeded or failed.
     Ended(End),
     /// The lease could not start, or its journal could not be written. The string gives the reason,
-    /// which no journal contains.
+    /// which is not recorded in any journal.
     Refused(String),
     /// The agent no longer holds the lease. The journal stays open.
     Lost(String),
@@ -267,9 +271,9 @@ impl Duties {
         }
     }
 
-    /// Starts a new session with the coordinator. If the coordinator requested facts in the
-    /// previous session, these facts answer no request of the new session. Reports about steps are
-    /// sent again, because the coordinator may have missed them.
+    /// Starts a new session with the coordinator. Facts that were requested in the previous session
+    /// no longer count as an answer to any request. The agent also sends its step reports again,
+    /// because the coordinator may have missed them.
     pub(crate) fn of_another_session(&mut self) {
         self.inquiry.of_another_session();
         self.outbox.forget_what_facts_answer();
@@ -309,8 +313,9 @@ impl Duties {
         self.place.tasks.start_blocking(Box::pin(tidying));
     }
 
-    /// Handles a grant: starts the lease, continues it, or renews it. `known` contains the files
-    /// that kubeadm overwrites, as this node reported them before the lease.
+    /// Handles a lease that the coordinator grants: starts the lease, continues it, or renews it.
+    /// `known` describes the files that kubeadm will overwrite, as the agent reported them before
+    /// the grant.
     pub(crate) fn grant(&mut self, lease: Box<Header>, ttl: Duration, known: Vec<v1::RewrittenFile>) {
         let (plan, token) = (lease.plan.clone(), lease.token);
         let highest = self.highest_token();
@@ -341,8 +346,8 @@ impl Duties {
         }
     }
 
-    /// Handles the answer to a renewal. `sent` is when the renewal was sent, on the monotonic
-    /// clock.
+    /// Extends the lease after the coordinator has confirmed a renewal. `sent` is the time at which
+    /// the agent requested the renewal, on the monotonic clock.
     pub(crate) fn renewed(&mut self, token: FencingToken, sent: Duration, ttl: Duration) {
         if let Some(Held { token: held, stage: Stage::Running(running), .. }) = &mut self.held
             && *held == token
@@ -376,8 +381,9 @@ impl Duties {
         }
     }
 
-    /// Waits until some work has ended, or forever if there is none. This call may be cancelled
-    /// without losing a result. Pass the result to [`Self::take`] before the next call.
+    /// Waits until one of the agent's background tasks has ended. Waits forever if no task runs.
+    /// This call may be cancelled without losing a result. Pass the result to [`Self::take`] before
+    /// the next call.
     pub(crate) async fn finished(&mut self) -> Finished {
         let message = tokio::select! {
             biased;
@@ -546,7 +552,7 @@ impl Held {
     }
 }
 
-/// Proves that no lease runs on this node. Otherwise returns why the node may be busy.
+/// Returns a proof that no lease runs on this node, or else the reason why the node may be busy.
 fn idle(turn: &Turn, held: Option<&Held>, unreadable: Option<&str>) -> Idleness {
     match (held, unreadable) {
         (Some(held), _) => {
@@ -575,8 +581,8 @@ async fn engine(held: &mut Option<Held>) -> Result<Outcome, TaskFailed> {
     }
 }
 
-/// Stores the fencing token, opens the journal, then runs the steps. A rollback that has nothing to
-/// undo needs no journal.
+/// Runs a lease: stores its fencing token, opens its journal, and runs its steps. No journal is
+/// opened for a rollback that has nothing to undo.
 async fn carry_out(fence: &Mutex<Fence>, journals: &Journals, mut header: Header, gear: Gear) -> Outcome {
     let admitted = fence.lock().unwrap_or_else(PoisonError::into_inner).admit(header.token);
     if let Err(error) = admitted {

@@ -10,8 +10,8 @@ use crate::identity::{Enrolled, IdentityError, IdentityStore};
 use crate::session::backoff::Backoff;
 use crate::session::line::{Line, TlsLine};
 
-/// Exchanges the join token in a file for a certificate. It retries while the coordinator is
-/// unreachable or busy. A refusal is final.
+/// Enrols the agent with the join token in `token_file`. Retries while the coordinator is
+/// unreachable or busy, but not if the coordinator refuses the token.
 pub async fn enroll(
     store: &IdentityStore,
     coordinator: &CoordinatorUrl,

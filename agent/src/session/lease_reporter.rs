@@ -15,7 +15,8 @@ use crate::engine::transition::Event;
 use crate::host::Clock;
 use crate::session::outbox::Outbox;
 
-/// Puts the reports of a lease into the outbox. For a preparation, `token` is 0.
+/// Queues the step reports and the output of a lease for sending to the coordinator. It also
+/// reports on steps that need no lease, such as downloads. For these steps, `token` is 0.
 pub(crate) struct LeaseReporter {
     outbox: Arc<Outbox>,
     clock: Arc<dyn Clock>,

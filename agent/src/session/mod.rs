@@ -68,14 +68,15 @@ pub struct Agent {
     /// The time at which the current connection began, on the monotonic clock. `None` without a
     /// connection.
     connected_at: Option<Duration>,
-    /// Why the last attempt to connect failed. The same reason is not logged again as a warning.
+    /// The error of the last attempt to connect. If the next attempt fails with the same error, the
+    /// agent logs no second warning.
     last_failure: String,
     contact: Arc<Contact>,
 }
 
 impl Agent {
-    /// Opens the agent's state and finds a lease that an earlier run was working on. No work starts
-    /// before the coordinator asks for it.
+    /// Creates the agent from its state folder, including any lease that was unfinished when the
+    /// agent last stopped. No work starts before the coordinator asks for it.
     pub async fn open(
         place: Workplace,
         store: IdentityStore,
@@ -105,8 +106,8 @@ impl Agent {
         Arc::clone(&self.contact)
     }
 
-    /// Serves the coordinator until `stop` is set. Commands that still run continue in their
-    /// systemd units, and the journal of the lease stays open.
+    /// Runs the agent until `stop` becomes true. Stopping the agent does not end a lease: its
+    /// journal stays open, and running commands continue in their systemd units.
     pub async fn run(mut self, mut stop: watch::Receiver<bool>) -> Result<(), StartError> {
         tracing::info!(node = %self.place.node, coordinator = %self.enrolled.coordinator, "the agent has started and is connecting to the coordinator");
         tokio::select! {

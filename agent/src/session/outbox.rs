@@ -66,8 +66,8 @@ impl Outbox {
     }
 
     /// Removes the request number from each queued message that reports the node's facts. The
-    /// coordinator requested these facts in the last session. They are still sent, but must not
-    /// count as an answer to a request of the new session.
+    /// coordinator requested these facts in the previous session. The messages are still sent, but
+    /// must not count as an answer to a request of the new session.
     pub(crate) fn forget_what_facts_answer(&self) {
         for message in &mut self.lock().messages {
             if let Message::Facts(facts) = message {
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn step_reports_that_are_sent_again_come_before_all_waiting_messages() {
+    fn repeated_step_reports_go_to_the_front_of_the_outbox() {
         let report = |index| StepReport { index, ..StepReport::default() };
         let outbox = Outbox::default();
         outbox.push(line("from the second step"));

@@ -17,8 +17,9 @@ use crate::session::tasks::Task;
 pub(crate) struct Preparing(Option<(PlanId, Task<Result<(), String>>)>);
 
 impl Preparing {
-    /// Starts a preparation unless the same one is running. A preparation for another plan is
-    /// aborted; the files that it fetched stay and do no harm.
+    /// Starts to prepare the node for `plan`, unless this is already in progress. Aborts a running
+    /// preparation for another plan. The files that the aborted preparation downloaded stay on the
+    /// node and do no harm.
     pub(crate) fn begin(&mut self, place: &Workplace, outbox: &Arc<Outbox>, plan: PlanId, steps: Vec<Step>) {
         match &self.0 {
             Some((same, _)) if *same == plan => return,

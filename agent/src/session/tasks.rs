@@ -1,4 +1,4 @@
-//! Starts work that runs beside the session: on threads of the runtime, or in a simulation.
+//! Starts the agent's background tasks, either on tokio's threads or in a simulation.
 
 use std::any::Any;
 use std::panic::AssertUnwindSafe;

@@ -35,7 +35,8 @@ use crate::host::{Bounds, Clock, Commands, Host, HostResult, Limits, Lines, Unit
 use crate::resources::Resources;
 use crate::twin::{Shape, Twin};
 
-/// How long a test waits for the agent before it fails. Even a busy machine needs less.
+/// How long a test waits for the agent before the test fails. This is long enough even on a busy
+/// machine.
 const PATIENCE: Duration = Duration::from_mins(1);
 const PLAN: &str = "p-0123456789ab";
 const HOUR: u64 = 3600;
@@ -107,8 +108,8 @@ impl Stream {
         hello
     }
 
-    /// Requests facts, and returns their errors. When the facts arrive, the agent has processed all
-    /// earlier messages.
+    /// Requests the node's facts, and returns the errors that they list. Tests also use this call
+    /// to wait until the agent has processed all earlier messages.
     async fn errors(&mut self) -> Vec<String> {
         self.tell(Told::FactsRequest(v1::FactsRequest::default())).await;
         hear!(self, Said::Facts(facts) => facts.errors.clone())
@@ -392,7 +393,8 @@ async fn leased() -> (Bench, Running, Stream, OwnedMutexGuard<()>) {
     (bench, agent, stream, held)
 }
 
-/// An agent that was restarted under lease 7, and its second `Hello`.
+/// Starts an agent, grants it lease 7, and restarts it. The result includes the `Hello` that the
+/// agent sends after the restart.
 async fn restarted() -> (Bench, Running, Stream, v1::Hello, OwnedMutexGuard<()>) {
     let (mut bench, agent, _stream, held) = leased().await;
     agent.stop().await;
@@ -405,7 +407,7 @@ async fn restarted() -> (Bench, Running, Stream, v1::Hello, OwnedMutexGuard<()>)
 }
 
 #[tokio::test]
-async fn new_request_to_taint_nodes_replaces_an_earlier_request_that_still_waits() {
+async fn new_request_to_taint_nodes_replaces_the_queued_request() {
     let (_bench, agent, mut stream, held) = leased().await;
     let order = |id, nodes: &[&str], pause_ms| {
         let nodes = nodes.iter().map(|&node| node.to_owned()).collect();
@@ -505,7 +507,7 @@ async fn agent_renews_its_lease_while_a_step_runs() {
 }
 
 #[tokio::test]
-async fn agent_changes_nothing_after_its_lease_expires_until_the_lease_is_granted_again() {
+async fn expired_lease_allows_no_changes_until_it_is_granted_again() {
     let (mut bench, agent, mut stream) = connected().await;
     let held = bench.hold().await;
     stream.tell(Told::Grant(grant(7, Duration::from_secs(2)))).await;
@@ -552,7 +554,7 @@ async fn restarted_agent_drops_a_lease_that_the_coordinator_refuses() {
 
 // Invariant: CRASH-5
 #[tokio::test]
-async fn revoked_lease_ends_only_when_its_last_command_has_ended() {
+async fn revoked_lease_ends_only_after_its_running_command_exits() {
     let (bench, agent, mut stream, _, _held) = restarted().await;
     let kubeadm = Arc::clone(&bench.node.command).lock_owned().await;
     stream.revoke_lease("the store is an older copy").await;
@@ -580,7 +582,7 @@ async fn revoked_lease_ends_only_when_its_last_command_has_ended() {
 
 // Invariant: CRASH-5
 #[tokio::test]
-async fn newer_lease_waits_until_the_last_command_of_the_older_lease_has_ended() {
+async fn newer_lease_waits_for_the_running_command_of_the_older_lease() {
     let (bench, agent, mut stream, _, _held) = restarted().await;
     let kubeadm = Arc::clone(&bench.node.command).lock_owned().await;
     stream.tell(long_grant(8)).await;
@@ -593,7 +595,7 @@ async fn newer_lease_waits_until_the_last_command_of_the_older_lease_has_ended()
 }
 
 #[tokio::test]
-async fn step_report_has_the_time_of_its_event_and_the_time_of_sending() {
+async fn step_report_contains_the_event_time_and_the_send_time() {
     let (_bench, agent, mut stream) = connected().await;
     let before = RealClock.unix_ms();
     stream.tell(long_grant(7)).await;
@@ -633,7 +635,7 @@ async fn lease_with_a_lower_fencing_token_is_refused_with_a_reason() {
 
 // Invariant: BACK-2
 #[tokio::test]
-async fn rollback_without_a_journal_succeeds_only_if_the_node_is_unchanged() {
+async fn rollback_without_a_journal_succeeds_only_on_an_unchanged_node() {
     let (_bench, agent, mut stream) = connected().await;
     // The node has v1.19.7.
     for (token, to, is_unchanged) in [(7, "v1.20.2", true), (8, "v1.19.7", false)] {
@@ -648,7 +650,7 @@ async fn rollback_without_a_journal_succeeds_only_if_the_node_is_unchanged() {
 
 // Invariant: LEASE-3
 #[tokio::test]
-async fn lease_with_an_old_token_is_refused_even_if_the_file_with_the_highest_token_is_damaged() {
+async fn damaged_fencing_token_file_does_not_let_an_old_lease_start() {
     let mut bench = Bench::new();
     LocalDisk.create_folder(&bench.state_dir().join("journal")).unwrap();
     LocalDisk.replace(&bench.journal("ended"), b"the journal of lease 7").unwrap();
@@ -713,7 +715,7 @@ fn facts_request(number: u64, pause_ms: u32) -> Told {
 
 // Invariant: PATH-1
 #[tokio::test]
-async fn facts_are_read_again_for_a_request_that_arrives_while_they_are_being_read() {
+async fn request_during_a_collection_of_facts_triggers_another_collection() {
     let (_bench, agent, mut stream) = connected().await;
     for (number, pause_ms) in [(1, 50), (2, 0), (3, 0)] {
         stream.tell(facts_request(number, pause_ms)).await;
@@ -724,7 +726,7 @@ async fn facts_are_read_again_for_a_request_that_arrives_while_they_are_being_re
 
 // Invariant: PATH-1
 #[tokio::test]
-async fn facts_requested_in_an_earlier_session_do_not_answer_a_request_of_the_new_session() {
+async fn facts_requested_in_an_old_session_do_not_answer_new_requests() {
     let (mut bench, agent, mut stream) = connected().await;
     stream.tell(facts_request(1_000_001, 1000)).await;
     stream.tell(facts_request(1_000_002, 0)).await;
@@ -765,7 +767,7 @@ async fn certificate_is_renewed_halfway_through_its_validity() {
 
 // Invariant: BACKUP-3
 #[tokio::test]
-async fn backups_are_listed_but_not_pruned_during_a_lease() {
+async fn backups_can_be_listed_but_not_pruned_during_a_lease() {
     let (_bench, agent, mut stream, held) = leased().await;
     let listed = stream.ask(1, Some(Kind::ListBackups(v1::ListBackups {}))).await;
     let nothing = v1::reply::Kind::Backups(v1::Backups::default());

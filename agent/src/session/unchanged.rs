@@ -84,7 +84,7 @@ mod tests {
             Self { twin: Twin::new(shape), journals, lease }
         }
 
-        /// Returns a test node like this one, whose simulated machine was modified by `change`.
+        /// Creates a test node, and applies `change` to its simulated machine.
         fn after(change: impl FnOnce(&mut Machine)) -> Self {
             let node = Self::new();
             node.twin.world().change("cp1", change).unwrap();
@@ -97,14 +97,16 @@ mod tests {
         }
     }
 
+    /// A lease leaves no traces if the disk was too full for the agent to write a journal.
     #[test]
-    fn node_counts_as_unchanged_if_its_disk_was_too_full_to_write_a_journal() {
+    fn node_without_a_journal_or_other_traces_counts_as_unchanged() {
         assert!(Node::new().is_unchanged());
     }
 
+    /// A backup, a new kubeadm or a new kubelet shows that the plan has changed the node.
     // Invariant: BACK-2
     #[test]
-    fn node_without_a_journal_counts_as_changed_if_it_has_a_backup_or_a_new_kubeadm_or_kubelet() {
+    fn node_with_a_backup_counts_as_changed_even_without_a_journal() {
         let backup = "liftlock-p-0123456789ab-cp1-20261121T150007Z";
         for name in [backup.to_owned(), format!(".{backup}{HALF_REMOVED}")] {
             let folder = format!("/etc/kubernetes/tmp/{name}");
@@ -123,9 +125,11 @@ mod tests {
         }
     }
 
+    /// A node counts as changed if it has a journal. If the lease installs no programs, the agent
+    /// cannot prove that the node is unchanged, so the node counts as changed too.
     // Invariant: BACK-2
     #[test]
-    fn node_does_not_count_as_unchanged_if_it_has_a_journal_or_if_the_plan_installs_no_programs() {
+    fn node_with_a_journal_counts_as_changed() {
         let node = Node::new();
         assert!(node.journals.begin(node.lease.clone()).is_ok());
         assert!(!node.is_unchanged());

@@ -5,12 +5,12 @@ use std::time::Duration;
 use crate::engine::context::Context;
 use crate::host::{HostError, HostResult};
 
-/// The pause between two requests. The agent has to ask, because no event reports that the server
-/// is available again.
+/// The pause before a failed request is repeated. The agent must poll, because no event reports
+/// that the server is available again.
 pub(super) const ASK_EVERY: Duration = Duration::from_secs(1);
 
-/// Repeats a request until it is answered. Gives up with the last error after the configured time,
-/// or at once if a retry cannot help.
+/// Repeats a request while it fails with a transient API error. Returns the last error when the
+/// configured API timeout has passed. Returns any other error at once.
 pub(super) async fn patiently<T, A>(cx: &Context, mut ask: impl FnMut() -> A) -> HostResult<T>
 where
     A: Future<Output = HostResult<T>>,

@@ -87,8 +87,8 @@ impl StepRunner for ApplyAddons {
     }
 
     /// Restores the objects as they were before this step, and deletes the objects that did not
-    /// exist then. The earlier objects are in the node's backup, because they may be large. A retry
-    /// under another lease finds them there too.
+    /// exist then. The earlier objects are stored in the node's backup instead of the journal,
+    /// because they may be large. The backup is also available to a retry under another lease.
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         let backup = Backup::original(cx).await?;
         let Some(earlier) = Earlier::read(cx, &backup).await? else { return Ok(()) };
@@ -238,9 +238,9 @@ async fn wait_for(cx: &Context, name: &ObjectName) -> Result<(), StepFailure> {
     cx.timed(TimeSpent::Wait, waiting).await
 }
 
-/// Deletes an object that Liftlock has applied, unless the list `but` contains its uid. Never
-/// deletes objects of some kinds, such as Namespaces, because deleting a Namespace would also
-/// delete objects that others have created.
+/// Deletes an object that Liftlock has applied, unless its uid is in `but`, the list of objects to
+/// keep. Never deletes objects of some kinds, such as Namespaces, because deleting a Namespace
+/// would also delete objects that others have created.
 async fn delete(cx: &Context, name: &ObjectName, but: &[String]) -> Result<(), StepFailure> {
     let Some(resource) = resource(cx, name).await? else { return Ok(()) };
     let found = patiently(cx, || cx.host.objects.object(&resource, name)).await?;

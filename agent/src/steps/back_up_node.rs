@@ -173,9 +173,8 @@ async fn manifests(cx: &Context, kubeadm: KubernetesVersion) -> HostResult<Vec<d
 
 #[async_trait]
 impl StepRunner for BackUpNode {
-    /// The step is done if the backup is complete. The whole plan uses one backup, because a later
-    /// one would contain what the upgrade has changed since. So a damaged backup is an error and is
-    /// not replaced.
+    /// The step is done if the backup is complete. A damaged backup is an error, and the step does
+    /// not replace it: a new backup would already contain the changes of the upgrade.
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         let Some(backup) = Backup::find(cx).await? else { return Ok(Observed::Absent) };
         backup.verify(&cx.host).await?;
@@ -221,7 +220,7 @@ impl StepRunner for BackUpNode {
         Ok(index.write(cx, &folder).await?)
     }
 
-    /// Keeps the backup. The next upgrade makes its own.
+    /// Keeps the backup during a rollback. A later upgrade makes a new backup.
     async fn undo(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
         Ok(chosen_folder(cx, pre)?.close(cx).await?)
     }

@@ -95,8 +95,8 @@ pub(super) async fn wait_until_all_are_ready(cx: &Context) -> HostResult<()> {
     .await
 }
 
-/// Restores the node's control plane from the backup, waits until it runs, and restores what
-/// kubeadm changed in the cluster for this node.
+/// Restores the node's control plane from the backup, and waits until it runs. Then undoes
+/// kubeadm's changes to the Node object and to the add-ons.
 pub(super) async fn put_back(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     static_pods::refuse_etcd_downgrade(cx, backup).await?;
     put_back_files(cx, backup).await?;

@@ -64,8 +64,8 @@ async fn led_within(cx: &Context, limit: Duration) -> HostResult<()> {
 /// kube-system: the important ones have a second replica, and clients of the cluster's DNS retry.
 const FEW_NODES_WITHOUT_APPS: u32 = 3;
 
-/// How long the new kube-proxy of one node may take to start. A kubelet of 1.20 may need a minute,
-/// until its next garbage collection of sandboxes.
+/// How long the new kube-proxy of one node may take to start. A 1.20 kubelet may delay the start by
+/// a minute, because it deletes the old pod only at its next garbage collection of sandboxes.
 const KUBE_PROXY: Duration = Duration::from_mins(1);
 
 /// Returns two limits for a drain that evicts these pods. The first is a number of nodes: in a
@@ -109,7 +109,7 @@ mod tests {
 
     // Invariant: DRAIN-4
     #[test]
-    fn drain_waits_for_new_kube_proxies_only_in_small_clusters() {
+    fn drain_that_evicts_application_pods_waits_longer_for_kube_proxy() {
         let pod = |namespace: &str| PodState { namespace: namespace.to_owned(), ..PodState::default() };
         assert_eq!(patience(&[pod("kube-system")]), (3, Duration::from_mins(4)));
         assert_eq!(patience(&[pod("kube-system"), pod("shop")]), (10, Duration::from_mins(11)));

@@ -25,7 +25,8 @@ const SIDE_BY_SIDE: usize = 32;
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
-/// How often to ask the runtime which pods are left. CRI has no events before 1.25.
+/// How often a drain asks the container runtime which pods still run. The drain must poll, because
+/// CRI has no events before Kubernetes 1.25.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// How often to log what the drain is waiting for.
@@ -50,13 +51,15 @@ enum Fate {
     Left,
     /// The pod is evicted.
     Evicted,
-    /// The pod must not be evicted, for this reason. The whole drain then stops.
+    /// The pod must not be evicted. The field gives the reason. One such pod makes the whole drain
+    /// fail.
     Refused(&'static str),
 }
 
 impl Drain {
-    /// Decides by the rules of `kubectl drain` what happens to a pod. A pod that has finished or is
-    /// terminating can be evicted without an option such as `--delete-unmanaged-pods`.
+    /// Decides what the drain does with a pod. The rules are those of `kubectl drain`. A pod that
+    /// has finished or is terminating can be evicted without an option such as
+    /// `--delete-unmanaged-pods`.
     fn fate(&self, pod: &PodState) -> Fate {
         if pod.mirror || pod.controller.as_deref() == Some("DaemonSet") {
             Fate::Left
@@ -379,8 +382,8 @@ impl StepRunner for Drain {
         cx.timed(TimeSpent::Wait, self.evict_all(cx)).await
     }
 
-    /// Uncordons the node if its annotation says that Liftlock has cordoned it. Evicted pods stay
-    /// where they are now.
+    /// Uncordons the node if an annotation on the Node shows that Liftlock cordoned it. Evicted
+    /// pods are not moved back.
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         if patiently(cx, || cx.host.kube.node()).await?.cordoned_by.is_some() {
             patiently(cx, || async { cx.host.kube.uncordon(&cx.permit()?).await }).await?;

@@ -154,13 +154,13 @@ impl StepRunner for EtcdQuorumGate {
         Ok(if open { Observed::Done } else { Observed::Absent })
     }
 
-    /// Waits until the gate is open, and restores missing manifests first. A manifest is missing if
+    /// Restores missing manifests, and then waits until the gate is open. A manifest is missing if
     /// the power failed while kubeadm was replacing it, between two renames. Without the manifest
     /// of etcd, this node's own member does not start, and the gate would stay closed forever.
     ///
     /// If kubeadm still runs, the agent restores nothing, because kubeadm itself puts the new
-    /// manifest in place. If the agent overwrote it with the old one, kubeadm would wait for a
-    /// change that never comes.
+    /// manifest in place. If the agent overwrote the new manifest with the old one, kubeadm would
+    /// wait for a change that never comes.
     async fn run(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         let backup = Backup::find(cx).await?;
         if !kubeadm::replaces_manifests(cx).await? && missing_manifests::put_back(cx, backup.as_ref()).await?
@@ -201,9 +201,10 @@ pub(super) mod tests {
         EtcdQuorumGate { allow_api_outage: consent }.judge(members, alarms, "etcdctl --endpoints=URL")
     }
 
+    /// With one or two members, the gate opens only if the operator accepts an API outage.
     // Invariant: ETCD-1
     #[test]
-    fn quorum_gate_opens_only_if_etcd_can_lose_a_member_or_an_outage_is_accepted() {
+    fn quorum_gate_opens_if_etcd_can_lose_a_member() {
         for (n, without, with) in [
             (0, false, false),
             (1, false, true),
@@ -238,8 +239,9 @@ pub(super) mod tests {
         }
     }
 
+    /// The error names the `etcdctl` command that the operator should run.
     #[test]
-    fn etcd_alarm_or_learner_closes_the_quorum_gate_until_an_operator_acts() {
+    fn quorum_gate_closes_if_etcd_has_an_alarm_or_a_learner() {
         let mut learning = members(3);
         learning[2].learner = true;
         for (members, alarms, cause, command) in [

@@ -1,7 +1,7 @@
-//! Takes a snapshot of etcd and tests it. The step verifies the checksum while the snapshot
-//! arrives, restores the snapshot in a trial, compares its content with etcd, and later verifies
-//! the file on the disk again. A snapshot that cannot be restored stops the upgrade before the
-//! first change.
+//! Takes a snapshot of etcd and tests it. The step verifies the checksum while it receives the
+//! snapshot. It then does a trial restore, and compares the restored data with etcd. Later it
+//! verifies the file on the disk again. A snapshot that cannot be restored stops the upgrade before
+//! the first change.
 
 use async_trait::async_trait;
 
@@ -108,7 +108,7 @@ impl StepRunner for EtcdSnapshot {
         cx.timed(TimeSpent::Snapshot, Self::take(cx, &folder)).await
     }
 
-    /// Keeps the snapshot. The next upgrade takes its own.
+    /// Keeps the etcd snapshot during a rollback. A later upgrade takes a new snapshot.
     async fn undo(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
         Ok(chosen_folder(cx, pre)?.close(cx).await?)
     }

@@ -26,10 +26,10 @@ impl StepRunner for InstallKubelet {
         self.0.run(cx, pre).await
     }
 
-    /// Returns to the earlier kubelet before the node accepts pods: reinstalls its packages,
-    /// restores its files, restarts it, and waits until the Node is Ready and the static pods run.
-    /// The undo of `restart-kubelet` cannot do this work, because it runs before the earlier
-    /// kubelet is installed.
+    /// Rolls the kubelet back: reinstalls the earlier packages, restores the kubelet's files, and
+    /// restarts it. Then waits until the Node is Ready and the static pods run. The undo of
+    /// `restart-kubelet` cannot do this work, because it runs before the earlier kubelet is
+    /// installed.
     async fn undo(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
         let backup = Backup::original(cx).await?;
         let before: PackageState = serde_json::from_value(pre.clone())?;

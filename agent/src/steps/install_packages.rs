@@ -127,10 +127,9 @@ impl InstallPackages {
     }
 }
 
-/// Returns packages to an earlier state during a rollback. Reinstalls the packages even if they
-/// look unchanged, because a package manager may be about to change them. An earlier agent process
-/// may have started it. The new installation waits until that package manager has released its
-/// lock.
+/// Reinstalls the earlier packages during a rollback. Does so even if they look unchanged, because
+/// a package manager that an earlier agent process started may be about to change them. The
+/// installation waits until that package manager has released its lock.
 pub(super) async fn put_back(cx: &Context, before: &PackageState, names: &[&str]) -> Result<(), StepFailure> {
     let (installed, held) = (before.installed_of(names), before.held_of(names));
     if let Some(version) = installed.iter().find_map(|(_, version)| kubernetes_version(version)) {
@@ -145,8 +144,9 @@ pub(super) async fn put_back(cx: &Context, before: &PackageState, names: &[&str]
     Ok(())
 }
 
-/// How the engine retries steps that use the package manager. Another package manager may have the
-/// lock: one that an earlier agent process started, or one that a user started.
+/// The retry policy for steps that use the package manager. An attempt can fail because another run
+/// of the package manager holds the lock. A user or an earlier agent process may have started that
+/// run.
 pub(super) const RETRY: StepPolicy = StepPolicy { attempts: 4, pause: Duration::from_secs(15) };
 
 #[cfg(test)]

@@ -25,8 +25,8 @@ const LIMITS: Limits = Limits { time: Duration::from_mins(30), silence: Duration
 /// itself waits until the node has recovered from the failed one.
 pub(super) const RETRY: StepPolicy = StepPolicy { attempts: 2, pause: Duration::from_secs(1) };
 
-/// The space that is needed besides kubeadm's copy of etcd's data, in bytes: for the manifests, and
-/// for what etcd writes during the copy.
+/// The disk space that kubeadm needs in addition to its copy of etcd's data, in bytes. It is for
+/// the manifests, and for the data that etcd writes during the copy.
 const MARGIN: u64 = 64 << 20;
 
 /// A kubeadm command and its systemd unit. Each command has its own unit, so a restarted agent
@@ -62,8 +62,8 @@ pub(super) async fn replaces_manifests(cx: &Context) -> HostResult<bool> {
 }
 
 impl Command {
-    /// Makes kubeadm apply the patches in this folder. They keep the operator's changes to the
-    /// files that kubeadm overwrites.
+    /// Makes kubeadm apply the patches in `folder`. The patches preserve the operator's changes to
+    /// the files that kubeadm overwrites.
     pub(super) fn patched(self, folder: Option<&Utf8Path>) -> Self {
         Self { argv: with_patches(self.argv, folder.map(Utf8Path::as_str)), ..self }
     }
@@ -105,8 +105,8 @@ impl Command {
     }
 }
 
-/// Syncs the files that kubeadm has written, because kubeadm does not. Otherwise a power cut long
-/// after the step could empty or remove a manifest.
+/// Calls fsync on the files that kubeadm has written, because kubeadm does not do this itself.
+/// Otherwise a power cut could empty or remove a manifest, even long after the step.
 async fn make_durable(cx: &Context) -> HostResult<()> {
     let sources = BackUpNode::sources(cx).await?;
     let synced = sources.iter().map(|source| async {

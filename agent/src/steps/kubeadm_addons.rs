@@ -84,7 +84,7 @@ pub(super) async fn without_restored(
 
 /// Restores the add-ons that kubeadm has replaced since the backup. A rollback must do this,
 /// because kube-proxy must not be newer than an API server. Also, the earlier kubeadm refuses to
-/// run if `CoreDNS` is newer than the release that this kubeadm installs.
+/// run if the cluster has a newer `CoreDNS` than it would install.
 pub(super) async fn put_back(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     // A kubeadm without phases writes both add-ons again when it returns the cluster to its earlier
     // version. Then they have the earlier images, but not the operator's settings.

@@ -188,9 +188,9 @@ impl StepRunner for KubeadmJoin {
         Ok(Mark { version: self.version, seen: [].into() }.write(cx).await?)
     }
 
-    /// Refuses to undo the join if the machine has files of a cluster, because it may have joined.
-    /// A node that has joined runs pods, and a control plane also runs a member of etcd. Such a
-    /// node has to leave the cluster like any other node.
+    /// Refuses the rollback if the machine has files of a cluster, because the join may then have
+    /// succeeded. The machine may already run pods or a member of etcd, so it must be removed from
+    /// the cluster like any other node.
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         self.command(cx).settle(cx).await?;
         Self::forget_configuration(cx).await?;

@@ -61,9 +61,9 @@ const NONE: KubernetesVersion = KubernetesVersion::new(1, 0, 0);
 
 #[async_trait]
 impl StepRunner for KubeadmReset {
-    /// The step is done if the cluster's files are gone and the step's [`Mark`] exists. kubeadm
-    /// removes these files before it removes the data of etcd and the kubelet. So only the mark
-    /// shows that kubeadm has finished.
+    /// The step is done if the cluster's files are gone and the step's [`Mark`] exists. The mark
+    /// records that `kubeadm reset` has finished. The missing files do not prove this, because
+    /// kubeadm removes them before it removes the data of etcd and the kubelet.
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         let ended = Mark::read(cx).await?.is_some();
         Ok(match (has_traces(cx, self.role).await?, ended) {

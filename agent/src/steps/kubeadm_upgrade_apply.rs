@@ -27,8 +27,8 @@ impl KubeadmUpgradeApply {
     }
 
     /// The command that repeats an interrupted `kubeadm upgrade apply`. It has `--force`, which
-    /// skips the checks that refuse a half-upgraded cluster. The first run has already checked the
-    /// versions.
+    /// skips the checks that refuse a half-upgraded cluster. This is safe, because the first run
+    /// has already checked the versions.
     fn again(&self) -> Command {
         let argv = argv::kubeadm_upgrade_apply_force(self.version, &self.ignore_preflight_errors);
         Command { unit: "kubeadm-apply-again", argv }

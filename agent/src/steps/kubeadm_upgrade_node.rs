@@ -93,10 +93,10 @@ impl StepRunner for ControlPlane {
     }
 }
 
-/// Upgrades only the kubelet's files. These files may be the same before and after, so only the
-/// step's [`Mark`] shows that kubeadm has run. The mark is valid as long as the files do not
-/// change. Without a valid mark kubeadm runs again, which takes less than a second on a worker and
-/// writes the same files.
+/// The step `kubeadm-upgrade-node` on a worker, where kubeadm rewrites only the kubelet's files.
+/// Their content may stay the same, so the step records kubeadm's success in a [`Mark`]. The mark
+/// is valid as long as the files do not change. Without a valid mark kubeadm runs again, which
+/// takes less than a second and writes the same files.
 struct Worker(UpgradeNode);
 
 impl Worker {

@@ -51,8 +51,8 @@ pub(super) async fn stop_with_containers(cx: &Context) -> HostResult<()> {
     cx.timed(TimeSpent::Wait, cx.host.runtime.stop_all(&cx.permit()?, GRACE)).await
 }
 
-/// Waits until this node is Ready and its kubelet reports this version. `None` accepts any version.
-/// First logs what the step is waiting for.
+/// Waits until this node is Ready and its kubelet reports `version`. If `version` is `None`, any
+/// version is accepted. Logs a line before it starts to wait.
 pub(super) async fn wait_until_ready(cx: &Context, version: Option<KubernetesVersion>) -> HostResult<()> {
     let kubelet = version.map_or_else(String::new, |version| format!(" with kubelet {version}"));
     cx.reporter.line(cx.step, &format!("waiting for the Node {} to be Ready{kubelet}", cx.node));

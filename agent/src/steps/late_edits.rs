@@ -1,8 +1,8 @@
 //! Notices what an operator changes on a node after the coordinator has granted the node's lease.
 //!
 //! The coordinator checks the settings in the node's files before it grants the lease, and the step
-//! `back-up-node` saves the operator's changes as patches. But kubeadm starts only later. It may
-//! start days later if the node fails and an operator retries it.
+//! `back-up-node` saves the operator's changes as patches. But kubeadm starts only later. If the
+//! node's upgrade fails, days may pass until an operator retries it and kubeadm runs.
 
 use camino::Utf8PathBuf;
 use liftlock_proto::v1::EditedFile;
@@ -67,8 +67,8 @@ pub(super) async fn patches(cx: &Context, backup: &Backup) -> Result<Option<Utf8
 }
 
 /// Fails if kubeadm would overwrite a setting that an operator has changed since the coordinator
-/// granted the lease. If the operator then retries the node, the new lease lists the setting as
-/// known, and kubeadm may overwrite it.
+/// granted the lease. If the operator then runs `liftlock retry`, the change is older than the new
+/// lease, so kubeadm may overwrite it.
 pub(super) async fn refuse_new_losses(cx: &Context, edited: &[EditedFile]) -> Result<(), StepFailure> {
     let known = cx.lease.known();
     if known.is_empty() {

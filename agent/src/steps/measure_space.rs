@@ -15,8 +15,8 @@ use crate::protect::rules::Rules;
 
 const MIB: u64 = 1 << 20;
 
-/// How many copies of etcd's data kubeadm may make. It makes one in every run and never removes it,
-/// so this is enough for two attempts.
+/// The number of copies of etcd's data that kubeadm may make during an upgrade. kubeadm makes one
+/// copy in every run and never removes it. The value allows for two runs.
 const KUBEADMS_COPIES_OF_ETCD: u64 = 2;
 /// The number of copies of etcd's data that Liftlock makes. One is the snapshot. The other comes
 /// from a trial restore of this snapshot.
@@ -102,8 +102,8 @@ pub(super) async fn room_for_downloads(cx: &PrepareContext) -> HostResult<Vec<Ne
     Ok(vec![Need { path: into, bytes: DOWNLOADS }])
 }
 
-/// Fails if a file system has less free space than all entries of `needs` on it require together.
-/// The error says what the space is for, and what to do.
+/// Fails if a file system has too little free space for `needs`. Entries of `needs` that share a
+/// file system are added up. The error says what the space is for, and what to do.
 pub(super) async fn require_space(
     cx: &PrepareContext,
     needs: Vec<Need>,
@@ -121,8 +121,8 @@ pub(super) async fn require_space(
     )))
 }
 
-/// Describes each file system that has less free space than all entries of `needs` on it require
-/// together.
+/// Returns a message for each file system that has too little free space for `needs`. Entries of
+/// `needs` that share a file system are added up.
 async fn too_full(host: &Host, needs: Vec<Need>) -> HostResult<Vec<String>> {
     let mut systems: Vec<(u64, u64, Vec<Need>)> = Vec::new();
     for need in needs {

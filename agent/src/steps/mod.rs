@@ -62,7 +62,8 @@ pub(crate) use measure_space::missing_space;
 #[cfg(test)]
 mod tests;
 
-/// The code that runs a step under a lease. `None` for a preparation.
+/// Returns the code for a step that runs under a lease. `None` for a step that needs no lease, such
+/// as a download.
 pub fn runner(step: &Step, resources: &Resources) -> Option<Box<dyn StepRunner>> {
     let runner: Box<dyn StepRunner> = match step.clone() {
         Step::RefreshPackages {}
@@ -135,7 +136,8 @@ pub fn runner(step: &Step, resources: &Resources) -> Option<Box<dyn StepRunner>>
     Some(runner)
 }
 
-/// The code that runs a preparation. `None` for a step that needs a lease.
+/// Returns the code for a preparation: a step that needs no lease, such as a download. `None` for
+/// all other steps.
 pub fn preparation(step: &Step) -> Option<Box<dyn Preparation>> {
     let preparation: Box<dyn Preparation> = match *step {
         Step::RefreshPackages {} => Box::new(refresh_packages::RefreshPackages),

@@ -1,4 +1,5 @@
-//! Makes the kubelet start the new kube-controller-manager and the new kube-scheduler earlier.
+//! Speeds up the start of the new kube-controller-manager and kube-scheduler by deleting their old
+//! mirror pods.
 //!
 //! When kubeadm replaces the manifest of a static pod, the kubelet stops the old pod at once. But
 //! it checks only 10 to 15 s later whether it can start the new pod (`allowPodStart` in
@@ -20,8 +21,9 @@ use crate::host::{HostResult, PodState};
 /// The components whose mirror pods are deleted, in the order in which kubeadm upgrades them.
 const COMPONENTS: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
 
-/// How long the kubelet may need to clean up after the old container has stopped. If the mirror pod
-/// were deleted before that, the kubelet would wait again.
+/// How long the kubelet may need to clean up after the old container has stopped. The agent deletes
+/// the mirror pod only after this time, because an earlier deletion would not speed up the start of
+/// the new pod.
 const CLEANED_UP: Duration = Duration::from_secs(2);
 
 /// How often the agent asks the container runtime which containers run. The runtime has no call
@@ -55,8 +57,8 @@ pub(super) async fn delete_each(cx: &Context) -> Result<(), StepFailure> {
 }
 
 /// Finds the static pods that run now, and then reads their manifests. kubeadm may replace a
-/// manifest between these two actions. In that case the agent takes the new manifest for the old
-/// one, sees no change, and does not delete the mirror pod.
+/// manifest between these two actions. In that case the agent mistakes the new manifest for the old
+/// one, sees no change later, and does not delete the mirror pod.
 async fn find(cx: &Context) -> HostResult<Vec<Old>> {
     let mirrors = cx.host.kube.pods().await?;
     let running = cx.host.runtime.running().await?;

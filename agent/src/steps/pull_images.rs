@@ -31,8 +31,8 @@ const CONTAINERD: &str = "/var/lib/containerd";
 /// times as large.
 const UNPACKED: u64 = 4;
 
-/// The assumed size of an image if the node has no earlier version of it. It is a little more than
-/// the compressed size of etcd, the largest of Kubernetes' images.
+/// The assumed size of an image if the node has no earlier version of it. The value is a little
+/// more than the compressed size of etcd's image, which is the largest Kubernetes image.
 const LARGEST: u64 = 64 << 20;
 
 /// How many images are pulled at the same time. Three parallel pulls are enough to saturate a

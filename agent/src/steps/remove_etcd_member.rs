@@ -28,8 +28,9 @@ impl RemoveEtcdMember {
         members.iter().find(|member| member.name == self.member.as_str())
     }
 
-    /// Refuses to remove a member that answers, because its node has not left. The other members
-    /// must have a quorum, both to agree on the removal and to work afterwards.
+    /// Checks that the etcd member `leaver` may be removed. Fails if the member still answers,
+    /// because its node has then not left the cluster. Also fails if the other members have no
+    /// quorum, which they need to agree on the removal and to work afterwards.
     fn judge(&self, members: &[EtcdMember], leaver: &EtcdMember) -> Result<(), StepFailure> {
         if leaver.status.is_ok() {
             return Err(StepFailure::Refused(format!(
@@ -108,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn error_about_a_missing_etcd_quorum_does_not_count_learners_as_members() {
+    fn etcd_learners_are_not_counted_in_the_quorum_error() {
         let mut members = members(4);
         members[3].learner = true;
         for dead in &mut members[1..3] {

@@ -51,14 +51,14 @@ impl StepRunner for RestartKubelet {
         Ok(Mark { version: self.version, seen }.write(cx).await?)
     }
 
-    /// Removes only the [`Mark`]. The undo of install-kubelet installs the earlier kubelet and
-    /// restarts it.
+    /// Only removes the step's [`Mark`], and does not restart the kubelet. The undo of the step
+    /// `install-kubelet` reinstalls the earlier kubelet and restarts it.
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         Ok(Mark::remove(cx).await?)
     }
 
-    /// The engine retries this step, because `systemctl` may have been killed. A kubelet that fails
-    /// to start is reported by the next step.
+    /// The engine retries this step, because `systemctl` may have been killed. This step does not
+    /// check whether the kubelet starts. The next step does.
     fn policy(&self) -> StepPolicy {
         StepPolicy { attempts: 3, ..StepPolicy::default() }
     }

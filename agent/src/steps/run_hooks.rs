@@ -53,8 +53,8 @@ impl StepRunner for RunHooks {
         Ok(())
     }
 
-    /// Removes the mark, so that the hooks are called again in another upgrade. Only another hook
-    /// can undo what a hook did.
+    /// Removes the record of which hooks have succeeded, so that a later upgrade calls them again.
+    /// Liftlock cannot undo the effects of a hook; only another hook can.
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         Ok(Mark::remove(cx).await?)
     }

@@ -1,7 +1,7 @@
 //! Records the state of the protected paths before the first change, and copies their small files.
 //!
-//! The undo of this step compares the paths with this record and restores them. The rest of a
-//! rollback does not change protected paths.
+//! The undo of this step compares the paths with this record and restores them. The files of the
+//! control plane and of the kubelet are restored from the backup by other steps.
 
 use async_trait::async_trait;
 use std::time::Duration;
@@ -46,8 +46,8 @@ impl StepRunner for SealProtectedPaths {
         Ok(index.write(cx, &folder).await?)
     }
 
-    /// Compares the protected paths with their recorded state, and restores them. No other step of
-    /// a rollback changes them.
+    /// Compares the protected paths with their recorded state, and restores the files that the
+    /// upgrade has changed.
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         repair::restore(cx).await
     }

@@ -21,8 +21,8 @@ use crate::kubeadm_addons::KUBE_PROXY;
 /// between two attempts (tools/cache/reflector.go, `backoffManager`).
 const RECONNECTS_WITHIN: Duration = Duration::from_mins(1);
 
-/// The static pods that must run before the API server answers. A new kubelet restarts both, and
-/// etcd may start last.
+/// The static pods that must run before the API server answers. An upgraded kubelet restarts both
+/// pods, and etcd may start after the API server.
 const API: [&str; 2] = ["etcd", "kube-apiserver"];
 
 /// Waits until this node's API server has run for a minute, so that the program that forwards

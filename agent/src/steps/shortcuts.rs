@@ -12,16 +12,16 @@ use crate::engine::context::Context;
 use crate::engine::step::{PreState, StepFailure};
 use crate::host::Shortcuts;
 
-/// Returns the state that a step writes to the journal before it runs kubeadm. This state says
-/// which waits of the kubelet the agent's configuration allows it to shorten. It contains no files,
-/// because the backup contains everything that kubeadm changes.
+/// Returns the state that a step writes to the journal before it runs kubeadm. The state lists the
+/// shortcuts (ways to speed up kubeadm) that the agent's configuration allows. It contains no
+/// files, because the backup contains everything that kubeadm changes.
 pub(super) fn capture(cx: &Context) -> Result<PreState, StepFailure> {
     Ok(serde_json::to_value(cx.host.shortcuts)?)
 }
 
-/// Waits until kubeadm has ended. Meanwhile, shortens the kubelet's waits as far as the settings in
-/// the captured state allow. If a wait cannot be shortened, the agent only logs the error, and
-/// kubeadm takes its normal time.
+/// Waits until kubeadm has ended. Meanwhile, speeds kubeadm up with the shortcuts that the captured
+/// state `pre` allows, such as deleting outdated mirror pods. If a shortcut fails, the agent only
+/// logs the error, and kubeadm takes its normal time.
 pub(super) async fn taken_during<T>(
     cx: &Context,
     pre: &PreState,

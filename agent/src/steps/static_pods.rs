@@ -32,7 +32,7 @@ const KUBEADM_BACKUP: &str = "kubeadm-backup-manifests-";
 /// each one five minutes.
 pub(super) const LIMIT: Duration = Duration::from_mins(5);
 
-/// How long the agent waits when it checks static pods that should be healthy already.
+/// The short time limit for a check of static pods that should already be healthy.
 const AT_ONCE: Duration = Duration::from_secs(5);
 
 /// How often the agent asks the container runtime about static pods. The runtime has no call that
@@ -131,8 +131,8 @@ pub(super) async fn are_here(cx: &Context) -> HostResult<bool> {
     Ok(Manifest::read(cx, "kube-apiserver").await?.is_some())
 }
 
-/// Whether a component's manifest exists and differs from `before`, its earlier content. Always
-/// `false` if there is no earlier content.
+/// Whether a component's manifest exists and differs from its earlier content, `before`. Always
+/// `false` if `before` is `None`.
 pub(super) async fn has_changed(cx: &Context, component: &str, before: Option<&[u8]>) -> HostResult<bool> {
     let now = cx.host.files.read(&cx.host.layout.at(&path_of(component))).await?;
     Ok(before.is_some() && now.is_some() && now.as_deref() != before)
@@ -300,8 +300,8 @@ pub(super) async fn wait_until_like_manifests(
     Ok(wait(cx, expected, version, earlier, LIMIT).await?)
 }
 
-/// Whether these static pods run at this version and will keep running. This waits a moment,
-/// because the API server may be busy.
+/// Whether the static pods in `expected` run `version` and are not about to be restarted. The check
+/// is repeated for a few seconds before it returns false, because the API server may be busy.
 pub(super) async fn are_settled(
     cx: &Context,
     expected: &[&str],

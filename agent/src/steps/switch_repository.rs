@@ -1,9 +1,9 @@
 //! Switches the node's package repositories to another minor, if each minor has its own repository.
 //!
 //! The switch happens immediately before kubeadm's package is installed. Until then apt finds the
-//! new minor through changed copies of the sources in the agent's own folder. A rollback undoes the
-//! steps in reverse order, so the undo of the installation comes first. That undo needs the earlier
-//! packages, so it switches the repositories back itself.
+//! new minor through changed copies of the sources in the agent's own folder. A rollback reinstalls
+//! the earlier packages before it undoes this step. So the undo of the installation switches the
+//! repositories back itself.
 
 use async_trait::async_trait;
 use camino::Utf8PathBuf;
@@ -22,8 +22,8 @@ pub(super) struct SwitchRepository {
     pub(super) version: KubernetesVersion,
 }
 
-/// The state before this step: the files that list the node's package sources, and a version of
-/// Kubernetes. After a rollback, these sources must offer this version.
+/// The state before this step: the node's package source files, and the Kubernetes version that was
+/// installed. After a rollback, the package sources must offer this version again.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Before {

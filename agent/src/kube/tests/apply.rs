@@ -37,7 +37,7 @@ async fn api_path_is_found_by_api_version_and_kind() {
 }
 
 #[tokio::test]
-async fn apply_sends_its_field_manager_and_the_dry_run_flag() {
+async fn server_side_apply_sends_the_field_manager_and_the_dry_run_flag() {
     let conflict = refusal(409, "Apply failed with 1 conflict");
     let server = Server::of_admin([ok(json!({"a": 1})), conflict]).await;
     let kube = server.kube();

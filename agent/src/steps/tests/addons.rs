@@ -141,9 +141,10 @@ fn only_objects_that_liftlock_applied_are_deleted() {
     leased.reported("kept the Namespace shop");
 }
 
+/// The setting `take-over` allows Liftlock to overwrite the fields of another field manager.
 // Invariant: ADDON-3
 #[test]
-fn fields_owned_by_another_field_manager_are_changed_only_if_the_take_over_setting_is_on() {
+fn fields_of_another_field_manager_are_overwritten_only_if_configured() {
     let mut leased = ready();
     let theirs =
         json!({"kind": "Deployment", "metadata": {"name": "dns"}, "spec": {"replicas": 2, "image": "dns:1"}});
@@ -163,9 +164,11 @@ fn fields_owned_by_another_field_manager_are_changed_only_if_the_take_over_setti
     assert_eq!(get(&leased, DNS).unwrap()["spec"]["image"], "dns:2");
 }
 
+/// The step refuses add-on files that have changed since planning, or that users other than root
+/// can write to.
 // Invariant: ADDON-2
 #[test]
-fn addons_are_not_applied_if_their_files_changed_after_planning_or_are_writable_by_other_users() {
+fn addon_files_that_changed_after_planning_are_refused() {
     let mut leased = ready();
     let file = format!("{FOLDER}/all.yaml");
     leased.meddle(|machine| machine.disk.put(&file, format!("{MANIFESTS}# more\n"), 0o644));
@@ -190,7 +193,7 @@ fn custom_resource_definition_is_applied_before_its_objects() {
 }
 
 #[test]
-fn undo_of_addons_restores_changed_and_deleted_objects() {
+fn rolling_back_addons_restores_changed_and_deleted_objects() {
     let mut leased = ready();
     let before = leased.picture();
     assert_eq!(apply(&mut leased), End::Done);

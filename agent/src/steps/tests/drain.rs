@@ -58,7 +58,7 @@ fn daemon_set_pods_and_mirror_pods_are_not_evicted() {
 }
 
 #[test]
-fn pods_that_must_not_be_evicted_prevent_the_drain_and_are_named_in_the_error() {
+fn drain_fails_and_names_the_pods_that_must_not_be_evicted() {
     let mut leased = worker(&[
         ("app", |_| {}),
         ("bare", |pod| pod.controller = None),
@@ -76,7 +76,7 @@ fn pods_that_must_not_be_evicted_prevent_the_drain_and_are_named_in_the_error() 
 
 // Invariant: DRAIN-4
 #[test]
-fn no_pod_is_evicted_until_controller_manager_and_scheduler_have_leaders() {
+fn drain_waits_until_controller_manager_and_scheduler_have_leaders() {
     for component in ["kube-controller-manager", "kube-scheduler"] {
         let twin = Twin::new(shape(1, 1));
         twin.world().cluster.add_pod("app", "cp1", |_| {});
@@ -95,7 +95,7 @@ fn no_pod_is_evicted_until_controller_manager_and_scheduler_have_leaders() {
 
 // Invariant: DRAIN-4
 #[test]
-fn every_control_plane_waits_for_the_new_kube_proxy_pods_before_it_evicts_pods() {
+fn drain_of_a_control_plane_waits_for_updated_kube_proxy_pods() {
     for (node, role) in [("cp1", Role::FirstControlPlane), ("cp3", Role::ControlPlane)] {
         let twin = Twin::new(shape(3, 2));
         let replaced = twin.world().now() + Duration::from_secs(40);
@@ -131,17 +131,19 @@ fn steps_before_evictions() -> [Step; 2] {
     [drain_step(), Step::VerifyNode { version: FROM }]
 }
 
+/// Evictions start one minute after the restart at the earliest.
 // Invariant: DRAIN-4
 #[test]
-fn evictions_wait_a_minute_after_an_api_server_restart_if_the_cluster_has_no_kube_proxy() {
+fn api_server_restart_delays_evictions_in_a_cluster_without_kube_proxy() {
     for step in steps_before_evictions() {
         let ended = ended_after_restart(&step, 1, false);
         assert!(ended >= Duration::from_mins(1), "{}: {ended:?}", step.name());
     }
 }
 
+/// Evictions need no delay if the cluster uses kube-proxy, or if it has only one node.
 #[test]
-fn api_server_restart_delays_no_step_if_the_cluster_has_kube_proxy_or_only_one_node() {
+fn api_server_restart_does_not_delay_evictions_if_kube_proxy_runs() {
     for step in steps_before_evictions() {
         for (workers, has_kube_proxy) in [(1, true), (0, false)] {
             let ended = ended_after_restart(&step, workers, has_kube_proxy);
@@ -161,8 +163,9 @@ fn drain_does_not_wait_for_a_leader_if_leader_election_is_off() {
     assert_eq!(leased.carry(&drain_step()), End::Done);
 }
 
+/// A drain evicts a finished pod without extra options, even if the pod has an `emptyDir` volume.
 #[test]
-fn finished_pod_is_evicted_without_extra_options_even_if_it_is_unmanaged_and_has_an_empty_dir() {
+fn finished_pod_is_evicted_even_if_it_has_no_controller() {
     let mut leased = worker(&[("job", |pod| {
         pod.controller = None;
         pod.empty_dir = true;
@@ -174,7 +177,7 @@ fn finished_pod_is_evicted_without_extra_options_even_if_it_is_unmanaged_and_has
 
 // Invariant: DRAIN-1
 #[test]
-fn eviction_is_retried_as_soon_as_the_pod_disruption_budget_allows_it() {
+fn eviction_succeeds_soon_after_the_disruption_budget_allows_it() {
     let mut leased = worker(&[("app", |_| {}), ("app", |_| {})]);
     protect(&leased, "app", 1);
     let started = leased.twin.world().now();
@@ -189,7 +192,7 @@ fn eviction_is_retried_as_soon_as_the_pod_disruption_budget_allows_it() {
 
 // Invariant: DRAIN-1
 #[test]
-fn blocked_drain_ends_at_its_time_limit_and_names_the_pod_disruption_budget() {
+fn blocked_drain_times_out_and_names_the_disruption_budget() {
     let mut leased = worker(&[("app", |_| {}), ("other", |_| {})]);
     protect(&leased, "app", 1);
     let started = leased.twin.world().now();
@@ -203,9 +206,10 @@ fn blocked_drain_ends_at_its_time_limit_and_names_the_pod_disruption_budget() {
     assert_eq!(leased.log.spent(TimeSpent::Wait), took);
 }
 
+/// A forced drain deletes only the pods whose eviction is blocked.
 // Invariant: DRAIN-1
 #[test]
-fn forced_drain_deletes_only_blocked_pods_and_only_after_the_time_limit() {
+fn forced_drain_deletes_blocked_pods_after_the_time_limit() {
     let mut leased = worker(&[("app", |_| {}), ("other", |_| {})]);
     protect(&leased, "app", 1);
     let started = leased.twin.world().now();
@@ -248,7 +252,7 @@ fn drain_of_the_only_schedulable_node_must_be_accepted_by_an_operator() {
 }
 
 #[test]
-fn drain_is_refused_if_all_other_nodes_are_unready_cordoned_or_tainted() {
+fn drain_is_refused_if_no_other_node_can_take_pods() {
     let breaks: [fn(&mut NodeObject); 3] =
         [|node| node.ready = false, |node| node.unschedulable = true, |node| node.tainted = true];
     for break_it in breaks {
@@ -260,7 +264,7 @@ fn drain_is_refused_if_all_other_nodes_are_unready_cordoned_or_tainted() {
 
 // Invariant: NODE-4
 #[test]
-fn node_cordoned_by_an_operator_stays_cordoned_after_an_interrupted_upgrade() {
+fn manually_cordoned_node_stays_cordoned_after_an_interrupted_upgrade() {
     let before = worker(&[("app", |_| {})]);
     let raised = before.fork();
     let mut first = Leased::new(&raised.twin, "cp1", Role::FirstControlPlane);
@@ -299,7 +303,7 @@ fn drain_survives_a_short_api_outage() {
 }
 
 #[test]
-fn drained_node_no_longer_counts_as_drained_after_a_new_pod_arrives() {
+fn drain_counts_as_incomplete_again_after_a_new_pod_arrives() {
     let mut leased = worker(&[("app", |_| {})]);
     assert_eq!(leased.check(&drain_step()).unwrap(), Observed::Absent);
     assert_eq!(leased.carry(&drain_step()), End::Done);

@@ -44,7 +44,7 @@ fn granted(leased: &Leased, disk: &MemoryDisk) -> Outcome<Result<End, Stopped>> 
 
 // Invariant: CRASH-4
 #[test]
-fn lease_upgrades_the_node_even_if_a_crash_interrupts_one_of_its_changes() {
+fn node_upgrade_completes_after_a_crash_at_any_point() {
     for (kind, leased) in one_of_each() {
         let undisturbed = leased.fork();
         let end = granted(&undisturbed, &MemoryDisk::default()).done().unwrap().unwrap();

@@ -40,8 +40,9 @@ fn image(leased: &Leased, component: &str) -> String {
     leased.meddle(|machine| machine.containers[component].image.clone())
 }
 
+/// The step changes the `ConfigMap` `kubeadm-config` temporarily, and then restores it.
 #[test]
-fn etcd_upgrade_replaces_only_etcd_and_restores_kubeadm_config() {
+fn etcd_upgrade_leaves_the_api_server_and_kubeadm_config_as_they_were() {
     for mut leased in each() {
         "3.6.8-0".clone_into(&mut leased.twin.world().cluster.etcd_pin.image_tag);
         let pin = leased.twin.world().cluster.etcd_pin.clone();
@@ -57,7 +58,7 @@ fn etcd_upgrade_replaces_only_etcd_and_restores_kubeadm_config() {
 }
 
 #[test]
-fn etcd_release_newer_than_the_planned_one_is_left_unchanged() {
+fn etcd_newer_than_the_planned_release_is_not_downgraded() {
     let mut leased = leased(3, "cp2");
     leased.carry_all();
     let changes = leased.changes();
@@ -67,8 +68,9 @@ fn etcd_release_newer_than_the_planned_one_is_left_unchanged() {
     assert_eq!(leased.changes(), changes);
 }
 
+/// An interrupted etcd upgrade can leave its image tag in `kubeadm-config`.
 #[test]
-fn etcd_tag_that_an_interrupted_upgrade_left_in_kubeadm_config_is_removed() {
+fn leftover_etcd_image_tag_is_removed_from_kubeadm_config() {
     let mut leased = leased(3, "cp2");
     leased.carry_all();
     leased.twin.world().cluster.etcd_pin.replaced_by = Some(RELEASE.image_tag());
@@ -114,7 +116,7 @@ fn etcd_image_is_pulled_before_the_lease() {
 }
 
 #[test]
-fn etcd_upgrade_is_refused_if_kubeadm_and_the_cluster_have_different_minor_versions() {
+fn etcd_upgrade_is_refused_if_kubeadm_has_the_wrong_minor_version() {
     let mut leased = leased(3, "cp2");
     leased.carry_until("upgrade-etcd");
     leased.meddle(|machine| {

@@ -27,7 +27,7 @@ pub(super) fn same(leased: &Leased, picture: &Picture, when: &str) {
     assert!(differences.is_empty(), "{when}:\n{}", differences.join("\n"));
 }
 
-/// For each step, a copy of the lease in the state before this step.
+/// Runs the steps on a copy of the simulated node, and returns a snapshot from before each step.
 pub(super) fn before_each(leased: &Leased) -> Vec<Leased> {
     let mut leased = leased.fork();
     (0..leased.steps.len())
@@ -119,8 +119,9 @@ fn undo_of_every_step_can_run_twice() {
     }
 }
 
-/// Interrupts each step before each of its changes. After each interruption, calls `then` with the
-/// lease, the step's position and a description of the fault.
+/// For each change that a step makes to the node, injects each of the `faults` right before that
+/// change. After each fault, calls the closure `then` with the interrupted node, the step's index
+/// and a description of the fault.
 pub(super) fn struck_everywhere(
     leased: &Leased,
     faults: &[(Fault, Meanwhile)],
@@ -169,15 +170,15 @@ pub(super) fn continue_after_faults(kind: &str, leased: &Leased) -> usize {
 }
 
 #[test]
-fn node_is_upgraded_even_if_a_fault_interrupts_one_of_the_changes() {
+fn node_upgrade_completes_after_a_fault_at_any_point() {
     for (kind, leased) in one_of_each() {
         let strikes = continue_after_faults(kind, &leased);
         assert!(strikes > 100, "{kind}: only {strikes} faults struck");
     }
 }
 
-/// Interrupts the lease with each fault. After each interruption, grants a new lease that inherits
-/// no captured state, and checks that the new lease upgrades the node.
+/// Interrupts the lease with each of the `faults`. Then discards the state that the steps have
+/// captured, grants a new lease, and checks that the new lease upgrades the node.
 pub(super) fn retry_after_faults(kind: &str, leased: &Leased, faults: &[(Fault, Meanwhile)]) {
     let mut undisturbed = leased.fork();
     undisturbed.carry_all();
@@ -191,7 +192,7 @@ pub(super) fn retry_after_faults(kind: &str, leased: &Leased, faults: &[(Fault, 
 }
 
 #[test]
-fn new_lease_upgrades_the_node_even_without_the_journal_of_an_interrupted_lease() {
+fn new_lease_completes_an_interrupted_upgrade_without_the_old_journal() {
     for (kind, leased) in &one_of_each() {
         retry_after_faults(kind, leased, &FAULTS[2..]);
     }
@@ -240,7 +241,7 @@ pub(super) fn interrupt_undo(kind: &str, leased: &Leased) {
 }
 
 #[test]
-fn running_an_undo_again_completes_an_undo_that_was_interrupted() {
+fn interrupted_undo_completes_when_it_runs_again() {
     for (kind, leased) in &one_of_each() {
         interrupt_undo(kind, leased);
     }
@@ -248,7 +249,7 @@ fn running_an_undo_again_completes_an_undo_that_was_interrupted() {
 
 // Invariant: BACKUP-1
 #[test]
-fn nothing_outside_the_backup_folder_changes_before_the_backup_is_complete() {
+fn backup_is_complete_before_anything_else_on_the_node_changes() {
     for (kind, mut leased) in one_of_each() {
         leased.carry_all();
         let changes = leased.changes();

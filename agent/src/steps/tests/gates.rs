@@ -15,9 +15,10 @@ fn first_of(control_planes: usize) -> Leased {
     Leased::new(&Twin::new(shape(control_planes, 1)), "cp1", Role::FirstControlPlane)
 }
 
+/// etcd is too small if it has one or two members.
 // Invariant: ETCD-1
 #[test]
-fn quorum_gate_opens_for_one_or_two_etcd_members_only_if_the_operator_accepts_an_api_outage() {
+fn quorum_gate_requires_accepting_an_outage_if_etcd_is_too_small() {
     for (members, needed) in [(1, true), (2, true), (3, false), (5, false)] {
         let mut leased = first_of(members);
         match leased.carry(&Step::EtcdQuorumGate { allow_api_outage: false }) {
@@ -37,7 +38,7 @@ fn quorum_gate_waits_for_a_restarting_etcd_member() {
 }
 
 #[test]
-fn quorum_gate_fails_after_ten_minutes_and_names_the_unavailable_etcd_member() {
+fn quorum_gate_times_out_and_names_the_unavailable_etcd_member() {
     let mut leased = first_of(3);
     leased.twin.world().change("cp2", |machine| {
         machine.containers.remove("etcd");
@@ -61,7 +62,7 @@ fn etcd_alarm_closes_the_quorum_gate_at_once() {
 }
 
 #[test]
-fn other_nodes_cannot_be_upgraded_until_the_first_control_plane_is_upgraded() {
+fn first_control_plane_must_be_upgraded_before_other_nodes() {
     for role in [Role::ControlPlane, Role::Worker] {
         let node = if role == Role::Worker { "w1" } else { "cp2" };
         let mut leased = Leased::new(&Twin::new(shape(3, 2)), node, role);
@@ -89,7 +90,7 @@ fn no_step_changes_a_node_that_has_no_backup() {
 }
 
 #[test]
-fn kubeadm_does_not_run_without_space_for_its_copy_of_etcd() {
+fn kubeadm_is_not_started_if_its_etcd_backup_would_not_fit() {
     let mut leased = first_of(3);
     leased.carry_until("kubeadm-upgrade-apply");
     leased.mount("/etc", 10 << 20);
@@ -109,7 +110,7 @@ fn kubelet_is_restarted_only_after_its_new_version_is_installed() {
 }
 
 #[test]
-fn verification_of_a_control_plane_fails_while_its_old_api_server_runs() {
+fn control_plane_fails_verification_while_the_old_api_server_is_running() {
     let mut leased = first_of(3);
     leased.carry_until("verify-control-plane");
     leased.meddle(|machine| {
@@ -121,8 +122,9 @@ fn verification_of_a_control_plane_fails_while_its_old_api_server_runs() {
     assert!(why.contains("kube-apiserver still runs registry.k8s.io/kube-apiserver:v1.30.4"), "{why}");
 }
 
+/// The drain does not wait for the old API server to stop.
 #[test]
-fn api_server_that_stops_slowly_delays_the_end_of_the_lease_but_not_the_drain() {
+fn lease_does_not_end_until_the_old_api_server_has_stopped() {
     let mut leased = first_of(3);
     leased.carry_until("verify-control-plane");
     let (started, old) = (leased.twin.world().now(), format!("registry.k8s.io/kube-apiserver:{FROM}"));
@@ -146,8 +148,9 @@ fn error_message_contains_the_output_of_a_failed_kubeadm_command() {
     assert!(why.contains("kubeadm upgrade apply") && why.contains("did not change after 5m0s"), "{why}");
 }
 
+/// The error names the likely cause: `CoreDNS` has no ready pods.
 #[test]
-fn kubeadm_is_stopped_if_it_prints_nothing_for_too_long_and_the_error_names_the_cause() {
+fn kubeadm_is_stopped_after_a_long_time_without_output() {
     let mut leased = first_of(3);
     leased.carry_until("kubeadm-upgrade-apply");
     leased.twin.world().cluster.dns = Some(Replicas { wanted: 2, ready: 0 });
@@ -172,7 +175,7 @@ fn etcd_data_is_never_downgraded_to_an_earlier_minor() {
 }
 
 #[test]
-fn upgrade_does_not_install_a_package_that_was_missing_before() {
+fn upgrade_does_not_add_packages_that_were_not_installed() {
     let (_, mut leased) = one_of_each().remove(2);
     leased.meddle(|machine| machine.packages.remove("kubectl"));
     leased.carry_all();
@@ -183,7 +186,7 @@ fn upgrade_does_not_install_a_package_that_was_missing_before() {
 }
 
 #[test]
-fn error_about_missing_packages_says_how_to_continue_the_upgrade_or_rollback() {
+fn error_about_missing_packages_names_the_command_to_run_next() {
     let mut leased = Leased::switching(&Twin::new(shape(1, 1)), "w1", Role::Worker);
     leased.carry_until("switch-repository");
     leased.twin.world().offered = vec![FROM];
@@ -197,7 +200,7 @@ fn error_about_missing_packages_says_how_to_continue_the_upgrade_or_rollback() {
 
 // Invariant: PKG-10
 #[test]
-fn upgrade_does_not_put_a_package_on_hold_that_was_not_on_hold_before() {
+fn upgrade_puts_only_previously_held_packages_on_hold() {
     let (_, mut leased) = one_of_each().remove(2);
     leased.meddle(|machine| machine.packages.get_mut("kubelet").unwrap().held = false);
     leased.carry_all();
