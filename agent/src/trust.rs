@@ -46,8 +46,9 @@ mod tests {
     use crate::host::real::RealTrees;
 
     // Invariant: PKG-3
+    /// Also checks that a file is not trusted if its path contains a symbolic link.
     #[tokio::test]
-    async fn file_is_not_trusted_if_it_is_behind_a_symbolic_link_or_other_users_can_write_to_it() {
+    async fn file_that_other_users_can_change_is_not_trusted() {
         let folder = TempDir::new().unwrap();
         let root = Utf8PathBuf::from_path_buf(folder.path().canonicalize().unwrap()).unwrap();
         fs::create_dir_all(root.join("srv/offline/v1.31.2")).unwrap();

@@ -6,8 +6,8 @@ use serde_saphyr::{DuplicateKeyPolicy, Error};
 
 use crate::host::{HostError, HostResult};
 
-/// Parses a file, or an object of the cluster. `what` names it in errors: the file's absolute path
-/// on the node, or `the ConfigMap kubelet-config`.
+/// Parses YAML from a file or from an object of the cluster. Error messages name the source as
+/// `what`, such as an absolute path or `the ConfigMap kubelet-config`.
 ///
 /// # Errors
 /// If the content is not text in UTF-8, is not valid YAML, or does not have the form of `T`.
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn last_value_of_a_repeated_yaml_key_counts() {
+    fn repeated_yaml_key_gets_its_last_value() {
         #[derive(serde::Deserialize)]
         #[serde(rename_all = "camelCase")]
         struct Settings {

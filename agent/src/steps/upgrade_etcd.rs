@@ -42,10 +42,9 @@ impl UpgradeEtcd {
         patiently(cx, || async { cx.host.kube.pin_etcd(&cx.permit()?, tag).await }).await
     }
 
-    /// Fails unless both kubeadm and kubeadm-config have the cluster's current version. kubeadm
-    /// reads the version from kubeadm-config, and the manifests that it writes depend on its own
-    /// minor version. If either version differed, kubeadm would replace other static pods besides
-    /// etcd.
+    /// Fails unless kubeadm-config has the planned Kubernetes version and the installed kubeadm has
+    /// the same minor version. kubeadm generates the manifests from both versions. If either
+    /// differed, kubeadm would replace not only etcd but other static pods too.
     async fn require_same_version(&self, cx: &Context) -> Result<(), StepFailure> {
         let cluster = patiently(cx, || cx.host.kube.kubeadm_config_version()).await?;
         let kubeadm = cx.host.packages.binary_version("kubeadm").await?;
@@ -76,8 +75,8 @@ impl StepRunner for UpgradeEtcd {
         })
     }
 
-    /// Captures no files: the backup contains the manifests, and kubeadm-config still contains the
-    /// earlier tag of etcd's image.
+    /// Saves no files for a rollback, because none are needed. The manifests are in the node's
+    /// backup, and the earlier tag of etcd's image is in kubeadm-config.
     async fn capture(&self, cx: &Context) -> Result<PreState, StepFailure> {
         shortcuts::capture(cx)
     }

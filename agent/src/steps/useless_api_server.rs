@@ -37,8 +37,9 @@ const GRACE: Duration = Duration::from_secs(3);
 /// before that, the kubelet would start the old one again.
 const NOTICED: Duration = Duration::from_secs(3);
 
-/// The shortest and the longest interval between two checks by the kubelet of whether an old static
-/// pod has stopped (`backOffPeriod` and its jitter in `pkg/kubelet/pod_workers.go`).
+/// The kubelet checks repeatedly whether an old static pod has stopped. These are the shortest and
+/// the longest interval between its checks (`backOffPeriod` and its jitter in
+/// `pkg/kubelet/pod_workers.go`).
 const LOOKS_AGAIN: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(15));
 
 /// How often the agent asks the container runtime which containers run. The runtime has no call
@@ -56,9 +57,12 @@ enum Useless {
 }
 
 /// Finds a running API server that can no longer serve any client, and returns it with the reason.
-/// Returns `None` if two API servers run, because the second one may still use the port, or may be
-/// the new one. `new_image` is the image in the API server's manifest. It is `None` if the manifest
-/// has not changed since the start of the upgrade.
+///
+/// Returns `None` if two API server containers run, because one of them may still use the port or
+/// may be the new API server.
+///
+/// `new_image` is the image in the API server's manifest, or `None` if the manifest has not changed
+/// during the upgrade.
 fn useless<'a>(
     etcd_replaced: bool,
     new_image: Option<&str>,
@@ -181,8 +185,9 @@ mod tests {
         useless(etcd_replaced, new_image, running).map(|(why, _)| why)
     }
 
+    /// The agent must not stop the API server before the kubelet has requested this deletion.
     #[test]
-    fn api_server_is_not_stopped_until_the_kubelet_has_requested_the_deletion_of_the_etcd_mirror_pod() {
+    fn kubelet_deletes_the_etcd_mirror_pod_within_one_check_interval() {
         let at = Duration::from_secs;
         assert_eq!(asked_by(at(100), at(108)), at(115));
         assert_eq!(asked_by(at(100), at(112)), at(127), "the kubelet may have checked at 110");
@@ -203,7 +208,7 @@ mod tests {
 
     // Invariant: NODE-3
     #[test]
-    fn api_server_may_be_stopped_early_once_its_manifest_names_another_image() {
+    fn api_server_with_an_outdated_image_may_be_stopped_early() {
         let old = container("kube-apiserver", "kube-apiserver:v1.35.3");
         let new = container("kube-apiserver", "kube-apiserver:v1.36.2");
         assert_eq!(found(true, NEW, std::slice::from_ref(&old)), Some(Useless::Replaced));

@@ -30,9 +30,9 @@ async fn expected(cx: &Context) -> HostResult<Vec<&'static str>> {
 
 #[async_trait]
 impl StepRunner for VerifyNode {
-    /// Checks the version that the kubelet reports, in addition to the health of the node. A Node
-    /// stays Ready for some time after its kubelet has stopped, but only the new kubelet reports
-    /// the new version.
+    /// Checks that the node is healthy and that its kubelet reports the new version. The Ready
+    /// condition alone is not enough, because a Node stays Ready for some time after its kubelet
+    /// has stopped.
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         if !patiently(cx, || cx.host.kube.has_node()).await? {
             return Ok(Observed::Absent);
@@ -46,10 +46,10 @@ impl StepRunner for VerifyNode {
         Ok(if raised { Observed::Done } else { Observed::Absent })
     }
 
-    /// Waits twice for the node to be Ready, because a new kubelet restarts the API server.
-    /// Meanwhile kube-controller-manager and kube-scheduler have no leaders, and no Node is
-    /// updated. So after the static pods have settled, the step waits for the leaders, and then
-    /// again for the node to be Ready.
+    /// Waits until the node is Ready. On a control plane, the new kubelet also restarts the API
+    /// server. During this restart the controller manager and the scheduler have no leaders, so the
+    /// Ready condition may be out of date. The step therefore waits for the leaders, and then waits
+    /// for Ready a second time.
     async fn run(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         let expected = expected(cx).await?;
         let version = Some(self.version);

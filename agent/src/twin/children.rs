@@ -112,7 +112,7 @@ impl Op {
         }
     }
 
-    /// Returns true if the action cannot be carried out yet.
+    /// Returns true if this action must still wait, for example for a static pod to start.
     fn waits_for(&self, world: &World, node: &str) -> bool {
         match self {
             // kubeadm reads the pod's hash through the API.
@@ -126,8 +126,8 @@ impl Op {
 }
 
 impl NodeTwin {
-    /// Runs a command in the systemd unit `name`. If the unit already exists with the same command,
-    /// this function waits for that command and does not start it again.
+    /// Simulates a command in the systemd unit `name`. If the unit already runs the same command,
+    /// waits for its end instead of starting it again.
     pub(super) async fn child(
         &self,
         name: &str,

@@ -48,7 +48,7 @@ pub struct Pod {
     pub state: PodState,
     /// The node that the pod is bound to.
     pub node: Option<String>,
-    /// The value of the label by which budgets select the pod.
+    /// The value of the label by which disruption budgets select the pod.
     pub app: String,
     /// Whether the pod is Ready.
     pub ready: bool,
@@ -177,7 +177,8 @@ impl Cluster {
         self.pods.insert(name, pod);
     }
 
-    /// The message of the API server if a budget blocks the eviction of this pod.
+    /// Returns the API server's error message if a disruption budget blocks the eviction of the pod
+    /// `uid`.
     pub(super) fn blocked(&self, uid: &str) -> Option<String> {
         let pod = self.pods.get(uid)?;
         let budget = self.budgets.get(&pod.app)?;

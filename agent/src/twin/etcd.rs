@@ -34,7 +34,8 @@ impl NodeTwin {
         refusal(what, &format!("https://{}:2379", self.name), why, true)
     }
 
-    /// Fails if this node's own member does not run, because every request goes to it.
+    /// Fails if the etcd member on this node does not run. The agent sends all its etcd requests to
+    /// this member.
     fn require_local_member(&self, what: &str) -> HostResult<()> {
         match self.etcd_version(&self.name) {
             Some(_) => Ok(()),

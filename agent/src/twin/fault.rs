@@ -38,8 +38,8 @@ pub enum SnapshotFault {
     Behind,
 }
 
-/// The state of fault injection. It contains the planned fault, the change that this fault has
-/// prevented, and all changes on the nodes so far.
+/// The state of fault injection: the planned fault, the change at which a fault has happened, and a
+/// log of all changes on the nodes.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Faults {
     armed: Option<Armed>,
@@ -50,8 +50,7 @@ pub(super) struct Faults {
 #[derive(Debug, Clone)]
 struct Armed {
     node: String,
-    /// The number of the change at which the fault happens. The next change of the node has the
-    /// number 1.
+    /// The fault happens at the `nth` change on the node from now on, counted from 1.
     nth: usize,
     fault: Fault,
 }

@@ -260,7 +260,8 @@ mod tests {
         }
     }
 
-    /// Removes the time or number from the name of a temporary folder in this line.
+    /// Removes the timestamp or random number from the name of kubeadm's temporary folder in an
+    /// output line.
     fn timeless(line: &str) -> String {
         let is_time = |c: char| c.is_ascii_digit() || c == '-';
         match line.split_once("-manifests") {
@@ -307,8 +308,9 @@ mod tests {
         };
     }
 
+    /// Every simulated line must appear in the real output, in the same order.
     #[test]
-    fn output_of_simulated_kubeadm_upgrade_appears_in_the_real_output_in_the_same_order() {
+    fn simulated_kubeadm_upgrade_matches_the_real_output() {
         let twin = cluster();
         let apply = argv::kubeadm_upgrade_apply(TO, &[]);
         as_recorded(&twin, "cp1", &apply, transcript!("upgrade/cp1-apply"));
@@ -323,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn every_backup_file_of_the_simulated_kubeadm_upgrade_also_exists_after_a_real_upgrade() {
+    fn simulated_kubeadm_makes_only_backups_that_real_kubeadm_makes() {
         const TMP: &str = "/etc/kubernetes/tmp";
         let twin = cluster();
         let apply = argv::kubeadm_upgrade_apply(TO, &[]);
@@ -342,8 +344,9 @@ mod tests {
         }
     }
 
+    /// Every simulated line must appear in the real output, in the same order.
     #[test]
-    fn output_of_simulated_kubeadm_join_and_reset_appears_in_the_real_output_in_the_same_order() {
+    fn simulated_kubeadm_join_and_reset_match_the_real_output() {
         let twin = Twin::new(Shape { control_planes: 3, workers: 1, version: FROM, offered: FROM });
         for (machine, control_plane) in [("n1", true), ("n2", false)] {
             let token = "abcdef.0123456789abcdef";

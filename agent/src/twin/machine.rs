@@ -45,7 +45,7 @@ pub struct Kubelet {
     pub started: Duration,
     /// The version that the kubelet's binary had when the process started.
     pub version: KubernetesVersion,
-    /// Whether the kubelet has checked for containers that belong to none of its pods.
+    /// True after the kubelet has searched for containers that belong to none of its pods.
     pub has_looked: bool,
 }
 
@@ -121,11 +121,12 @@ pub struct Machine {
     pub images: BTreeSet<String>,
     /// Images that no registry has.
     pub unpullable: BTreeSet<String>,
-    /// The free space on other file systems than that of `/`, by mount point.
+    /// The free space on each file system except the root file system, by mount point.
     pub mounts: BTreeMap<Utf8PathBuf, Space>,
     /// Folders that are symbolic links, with their targets.
     pub links: BTreeMap<Utf8PathBuf, Utf8PathBuf>,
-    /// If this is set, the next download fails and leaves this much free space below `/var`.
+    /// Simulates a disk that fills up: if this is set, the next download fails, and `/var` then has
+    /// this much free space.
     pub left_by_download: Option<Space>,
     pub(super) units: BTreeMap<String, Unit>,
     pub(super) agent_is_dead: bool,
@@ -155,8 +156,9 @@ impl Machine {
         }
     }
 
-    /// Whether the package manager finds the packages of a version. If each minor has its own
-    /// repository, the version's minor must be configured, and its package lists must be known.
+    /// Returns true if the package manager can find the packages of `version`. With one repository
+    /// for each minor version, this requires that the right repository is configured and that its
+    /// package lists are downloaded.
     pub(super) fn leads_to(&self, version: KubernetesVersion) -> bool {
         self.minor_of_sources().is_none_or(|minor| minor == version.minor && self.listed.contains(&minor))
     }
@@ -232,8 +234,9 @@ impl Machine {
         STATIC_PODS.into_iter().filter(is_removed).filter_map(created).collect()
     }
 
-    /// Whether this machine's controller-manager or scheduler works at the time `at`. Both exit
-    /// when the machine's API server restarts, and the kubelet waits before it restarts them.
+    /// Returns true if `component` (the controller manager or the scheduler) is working on this
+    /// machine at the time `at`. Both components exit when the machine's API server restarts, and
+    /// the kubelet restarts them only after a delay.
     pub(super) fn works_at(&self, component: &str, at: Duration) -> bool {
         let created = |name: &str| self.containers.get(name).map(|container| container.created);
         created(component)

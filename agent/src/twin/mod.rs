@@ -66,7 +66,8 @@ pub struct Shape {
     pub workers: usize,
     /// The version of all nodes.
     pub version: KubernetesVersion,
-    /// A Kubernetes version that the package repositories offer besides the installed version.
+    /// A second Kubernetes version in the package repositories, in addition to the installed
+    /// version.
     pub offered: KubernetesVersion,
 }
 
@@ -138,7 +139,8 @@ impl Twin {
         }
     }
 
-    /// The settings of a node and other values that only some steps need.
+    /// Returns the resources that only some steps need: the settings for redeploys, add-ons and
+    /// hooks, and the source of join credentials.
     pub fn resources(&self, node: &str) -> Resources {
         let world = self.world();
         Resources {

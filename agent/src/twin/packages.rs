@@ -19,9 +19,8 @@ use crate::host::{HostError, HostResult, Lines, Packages};
 const SILENCE: Duration = Duration::from_mins(10);
 
 impl NodeTwin {
-    /// Runs the package manager. A package manager that the agent started before its restart may
-    /// still run and hold dpkg's lock. In that case this function first waits for that process to
-    /// end.
+    /// Runs the simulated package manager. After a restart of the agent, an earlier run may still
+    /// hold dpkg's lock. In that case the earlier run is finished first.
     async fn apt(&self, what: &str, ops: Vec<Op>, lines: &dyn Lines) -> HostResult<()> {
         let is_apt = |unit: &String| unit.starts_with("apt");
         if self.machine(|machine| machine.units.keys().any(is_apt))? {

@@ -431,8 +431,8 @@ impl World {
         }
     }
 
-    /// Makes the kubelet check now whether it can start a static pod, because somebody has deleted
-    /// its mirror pod.
+    /// Simulates the kubelet's reaction to a deleted mirror pod: the kubelet checks at once whether
+    /// it can start the static pod.
     pub(super) fn look_at_static_pod(&mut self, node: &str, pod: &str) {
         if let Some(component) = pod.strip_suffix(&format!("-{node}")) {
             self.schedule(STATIC_POD_DELAY, Event::StartContainer(node.to_owned(), component.to_owned()));

@@ -176,8 +176,9 @@ mod tests {
         assert_fails(Backup::read(Path::new("/dev/zero")), &["/dev/zero is not a backup"]);
     }
 
+    /// The error names the version of Liftlock that made the backup.
     #[test]
-    fn backup_from_a_newer_liftlock_is_refused_and_the_error_names_the_newer_version() {
+    fn backup_in_a_newer_format_is_refused() {
         let newer = "{\"liftlockBackup\":2,\"version\":\"9.1.0\",\"parts\":[]}";
         let text = format!("{newer}{}", checksum(newer.as_bytes()));
         assert_fails(parse(text.as_bytes()), &["Liftlock 9.1.0 has made the backup /backup"]);

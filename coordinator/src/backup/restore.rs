@@ -26,8 +26,8 @@ const RECORDS_A_BATCH: usize = 500;
 pub struct Restored {
     /// The folder with the state that was replaced; `None` if there was none.
     pub earlier: Option<PathBuf>,
-    /// The action that the restore has taken on a rollout that had not ended when the backup was
-    /// made.
+    /// The way in which the restore has stopped the unfinished rollout in the backup. `None` if the
+    /// restore changed no rollout.
     pub stopped: Option<Stopped>,
 }
 
@@ -68,8 +68,8 @@ pub fn restore(
     Ok(Restored { earlier: exchange.finish()?, stopped })
 }
 
-/// The name of the folder in which the new store is made. After a restore, this folder contains the
-/// earlier store.
+/// Returns the name of the folder in which a restore builds the new store. The restore then swaps
+/// the two stores, so this folder finally contains the old store.
 fn name(clock: &dyn Clock) -> String {
     format!("before-restore-{}", clock.now().strftime("%Y%m%dT%H%M%SZ"))
 }
@@ -145,8 +145,9 @@ mod tests {
     }
 
     // Invariant: BACKUP-6
+    /// The restore keeps the replaced state in another folder.
     #[test]
-    fn restore_replaces_an_existing_state_only_on_request_and_keeps_the_old_state() {
+    fn existing_state_is_replaced_only_on_request() {
         let (old, new) = (coordinator(7), coordinator(3));
         let before = started(new.path());
         let backup = backup_of(old.path());
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn second_restore_keeps_the_old_state_together_with_its_ca() {
+    fn second_restore_keeps_a_copy_of_the_previous_state_and_ca() {
         let (first, second, state) = (coordinator(1), coordinator(2), coordinator(3));
         restore(&backup_of(first.path()), state.path(), true, &At(1_000)).unwrap();
         let restored = restore(&backup_of(second.path()), state.path(), true, &At(9_000)).unwrap();

@@ -17,8 +17,8 @@ use crate::store::{Store, StoreError};
 /// coordinator grants that many leases between a backup and its restore.
 const SKIPPED_TOKENS: u64 = 1_000_000;
 
-/// The action that a restore has taken on a rollout that had not ended when the backup was made.
-/// Each variant contains the target version of the rollout.
+/// The way in which a restore has stopped the unfinished rollout in the backup. Each variant
+/// contains the rollout's target version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stopped {
     /// The rollout is paused.
@@ -32,9 +32,9 @@ pub enum Stopped {
     Ended(KubernetesVersion),
 }
 
-/// Changes a store that was filled from a backup: pauses the rollout or ends its rollback, skips
-/// fencing tokens, and revokes unused join tokens. `now_ms` is in milliseconds since the Unix
-/// epoch. Returns what happened to a rollout that had not ended.
+/// Makes a restored store safe to use: pauses its rollout or ends its rollback, skips fencing
+/// tokens, and revokes unused join tokens. Returns how the rollout was stopped, if it was. `now_ms`
+/// is in milliseconds since the Unix epoch.
 pub(super) fn settle(store: &dyn Store, now_ms: u64) -> Result<Option<Stopped>, StoreError> {
     let mut saved = Saved::load(store)?;
     let record = |kind, text: &str| HistoryRecord {
@@ -72,9 +72,9 @@ pub(super) fn settle(store: &dyn Store, now_ms: u64) -> Result<Option<Stopped>, 
     Ok(stopped)
 }
 
-/// Pauses a rollout that was restored from a backup. If the rollout is rolling back nodes, ends it
-/// instead, because a rollback cannot be paused. Returns `None` if the rollout has ended or is
-/// ending.
+/// Pauses a rollout that was restored from a backup. A rollback cannot be paused, so a rollout that
+/// is rolling back is ended instead. Returns `None` if the rollout has already ended or is being
+/// aborted.
 fn stop(rollout: &Rollout, now_ms: u64) -> Option<(Stopped, Rollout)> {
     let version = rollout.plan.to_version;
     if rollout.intent == Intent::Abort {

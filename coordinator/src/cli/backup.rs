@@ -76,8 +76,8 @@ fn own_ca(state_dir: &Path) -> Result<KeyAndCertificate, CliError> {
     }
 }
 
-/// Asks the running coordinator for all records of its store. Fails if this coordinator's CA
-/// differs from `ca`, because it is then not the coordinator that owns `state_dir`.
+/// Asks the running coordinator for all records of its store. `ca` is the CA in `state_dir`. Fails
+/// if the coordinator has a different CA, because `state_dir` then belongs to another coordinator.
 async fn records(
     desk: &Desk,
     state_dir: &Path,

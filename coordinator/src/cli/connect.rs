@@ -42,8 +42,9 @@ pub struct Found {
 }
 
 impl Whereabouts {
-    /// Lists the folders in which to look for an identity. If the user has named a folder, this is
-    /// the only one. Otherwise the list has the user's own folder and then [`LOCAL_OPERATOR`].
+    /// Lists the folders in which to look for the user's identity (key and certificate). If the
+    /// user has named a folder, returns only that folder. Otherwise returns `~/.config/liftlock`
+    /// and [`LOCAL_OPERATOR`].
     fn candidates(&self) -> Vec<PathBuf> {
         match &self.identity {
             Some(named) => vec![named.clone()],
@@ -187,8 +188,9 @@ mod tests {
         authority.local_operator(&folder.join("operator"), &At(now)).unwrap();
     }
 
+    /// The error also names the folder that was searched.
     #[test]
-    fn error_for_a_missing_identity_names_its_folder_and_the_command_to_create_it() {
+    fn missing_identity_causes_an_error_that_suggests_liftlock_login() {
         let folder = tempfile::tempdir().unwrap();
         let error = whereabouts(folder.path()).find().unwrap_err();
         let text = error.to_string();
@@ -197,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn identity_that_was_stored_in_a_folder_can_be_loaded_from_it() {
+    fn stored_identity_can_be_loaded_again() {
         let folder = tempfile::tempdir().unwrap();
         let identity = Identity {
             key_pem: "key".to_owned(),
@@ -223,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn error_about_an_invalid_coordinator_address_in_an_identity_names_the_file() {
+    fn error_names_the_file_with_an_invalid_coordinator_address() {
         let folder = tempfile::tempdir().unwrap();
         for part in [KEY, CERTIFICATE, CA, COORDINATOR] {
             files::write(&folder.path().join(part), "lift.example\n").unwrap();

@@ -38,8 +38,8 @@ pub fn read(path: &Path) -> Result<UpgradePlan, CliError> {
     document::parse_file(&content).map_err(|error| CliError::Document { name: name(path), error })
 }
 
-/// Reads a file or standard input. Fails if there are more than `longest` bytes. `what` names the
-/// expected content in this error, such as `an upgrade plan`.
+/// Reads a file, or standard input if `path` is `-`. Fails if the content is longer than `longest`
+/// bytes. `what` describes the expected content for the error message, such as `an upgrade plan`.
 pub fn content(path: &Path, longest: u64, what: &str) -> Result<Vec<u8>, CliError> {
     let most = longest.saturating_add(1);
     let content = if path == Path::new(STDIN) {

@@ -57,8 +57,9 @@ pub(super) fn conclude(last: &RolloutView, format: Format, paint: Paint) -> Resu
     Ok(exit(last))
 }
 
-/// Shows every change until the rollout ends or halts, or until Ctrl-C. On a path it follows every
-/// stop. At the end it prints the whole state to standard output.
+/// Shows every change of a rollout until the rollout ends or halts, and then prints its final state
+/// to standard output. Follows all stops of an upgrade over several minor versions. Ctrl-C makes
+/// this function return early.
 pub(crate) async fn to_the_end(
     desk: &Desk,
     client: Client,

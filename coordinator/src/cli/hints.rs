@@ -14,9 +14,8 @@ use clap::{Command, CommandFactory as _, FromArgMatches as _};
 use crate::cli::{Cli, output, wanted};
 use crate::view::wrap::wrapped;
 
-/// Subcommands of other tools that could correspond to several subcommands of `liftlock`. A user
-/// who types such a subcommand gets its hint. A subcommand with exactly one counterpart in
-/// `liftlock` is an alias and is not listed here.
+/// Subcommand names that users know from other tools, each with the hint that `liftlock` prints for
+/// it. Names with exactly one counterpart in `liftlock` are aliases and are not listed here.
 const VAGUE: [(&str, &str); 5] = [
     ("stop", "`liftlock pause` stops the rollout until `liftlock resume`, and `liftlock abort` ends it"),
     (
@@ -28,8 +27,8 @@ const VAGUE: [(&str, &str); 5] = [
     ("rollout", "`liftlock status` shows the rollout, and `liftlock rollback` undoes it"),
 ];
 
-/// Options that users know from other tools. If a subcommand does not have such an option, a user
-/// who types the option gets its hint.
+/// Options that users know from other tools, each with a hint. `liftlock` prints the hint if the
+/// subcommand does not have the option.
 const OPTIONS: [(&str, &str); 2] = [("--wait", FOLLOWS), ("--watch", FOLLOWS)];
 
 const FOLLOWS: &str =
@@ -80,9 +79,8 @@ fn end(error: &Error) -> ! {
     process::exit(error.exit_code())
 }
 
-/// Adds a hint to a usage error. The hint replaces clap's suggestion, which is only a similar word.
-/// There are hints for common mistakes, such as a subcommand of another tool, or an option that
-/// cannot be combined with `--file`.
+/// Adds a hint to the usage error for a common mistake, such as typing a subcommand of another
+/// tool. The hint replaces clap's own suggestion, which only names a similar word.
 fn with_hint(mut error: Error, arguments: &[OsString]) -> Error {
     let hint = match (error.get(ContextKind::InvalidSubcommand), error.get(ContextKind::InvalidArg)) {
         (Some(ContextValue::String(verb)), _) => hint_for(&VAGUE, verb),
@@ -144,14 +142,14 @@ mod tests {
     }
 
     #[test]
-    fn usage_text_says_kubectl_liftlock_if_the_program_runs_as_a_kubectl_plug_in() {
+    fn usage_text_says_kubectl_liftlock_when_run_as_a_plugin() {
         let usage = |program| called(program, &["retry"]).unwrap_err();
         assert!(usage("/usr/bin/kubectl-liftlock").contains("Usage: kubectl liftlock retry"));
         assert!(usage("/usr/bin/liftlock").contains("Usage: liftlock retry"));
     }
 
     #[test]
-    fn usage_text_of_plan_and_apply_asks_for_either_a_version_or_a_file() {
+    fn usage_text_asks_for_a_version_or_a_file() {
         for verb in ["plan", "apply"] {
             for arguments in [&[verb][..], &[verb, "--help"], &[verb, "v1.31.2", "-f", "upgrade.yaml"]] {
                 let shown = parsed(arguments).unwrap_err();
@@ -162,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn subcommands_of_other_tools_work_as_aliases_or_get_a_hint() {
+    fn subcommand_from_another_tool_works_or_gets_a_hint() {
         assert!(matches!(parsed(&["upgrade", "v1.31.2"]), Ok(Some(Verb::Operator(OperatorVerb::Apply(_))))));
         assert!(matches!(parsed(&["cancel"]), Ok(Some(Verb::Operator(OperatorVerb::Abort(_))))));
         assert!(matches!(parsed(&["undo", "w1"]), Ok(Some(Verb::Operator(OperatorVerb::Rollback(_))))));
@@ -181,8 +179,9 @@ mod tests {
         }
     }
 
+    /// Options such as `--canary` cannot be combined with `--file`.
     #[test]
-    fn if_an_option_is_combined_with_a_document_the_error_names_the_field_to_set_instead() {
+    fn error_names_the_document_field_that_replaces_an_option() {
         for (given, field) in [
             (&["--canary", "1"][..], "spec.workers.canary.nodes"),
             (&["--on-failure", "halt"], "spec.policy.onFailure"),

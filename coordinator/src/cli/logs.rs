@@ -61,7 +61,7 @@ pub(crate) async fn run(desk: &Desk, args: LogsArgs) -> Result<Exit, CliError> {
     desk.show(&source.read().await?, args.output)
 }
 
-/// Asks a node's agent for the commands that steps ran on the node, and for their output.
+/// Reads a node's command log from its agent: the commands that the steps ran, and their output.
 pub(crate) struct Source {
     pub(super) client: Client,
     pub(super) node: NodeName,
@@ -70,15 +70,14 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    /// Prepares to read the output of the newest command on this node. If `step` is not empty, the
-    /// output of all commands of this step is read instead.
+    /// Creates a reader for the command output of `node`. It reads all commands of the step `step`,
+    /// or only the node's newest command if `step` is empty.
     pub(crate) fn new(client: Client, node: NodeName, step: String) -> Self {
         Self { client, node, step }
     }
 
-    /// Lists the commands that steps ran on the node. The list includes what the newest command has
-    /// printed so far. If `step` is not empty, the list has only the commands of this step, and
-    /// includes what each of them has printed.
+    /// Lists the commands that steps ran on the node, and reads the output of the newest command.
+    /// If `step` is set, lists only the commands of that step and reads the output of each.
     pub(crate) async fn read(&mut self) -> Result<LogsView, CliError> {
         let mut view = self.commands().await?;
         outputs::read(&mut view, 0, |wanted| output_of(self.client.clone(), &self.node, wanted)).await?;
@@ -92,8 +91,8 @@ impl Source {
         Ok(LogsView::new(&self.node, commands, !self.step.is_empty()))
     }
 
-    /// Reads the output of a command from `offset` and advances `offset`; `None` if there is no new
-    /// output yet.
+    /// Reads the next part of a command's output, starting at `offset`, and advances `offset`.
+    /// Returns `None` if there is no new output yet.
     pub(super) async fn page(&mut self, command: &str, offset: &mut u64) -> Result<Option<String>, CliError> {
         let wanted = ReadOutput { command: command.to_owned(), offset: *offset, last: 0 };
         let OutputText { text, next } = output_of(self.client.clone(), &self.node, wanted).await?;
@@ -204,10 +203,12 @@ impl Following<'_> {
         output::write(&output::render_one_of_many(command, self.format, self.desk.paint)?)
     }
 
-    /// Decides whether to keep following the log after `error`. If the agent or the coordinator
-    /// does not answer, tries to reconnect and returns `Ok`, because the node's lease continues.
-    /// Returns `error` if it has another cause, if the agent has never answered, or if there has
-    /// been no answer for [`PATIENCE`].
+    /// Decides whether to keep following the log after `error`. If the agent or the coordinator has
+    /// stopped answering, tries to reconnect and returns `Ok`. Gives up and returns `error` in
+    /// these cases:
+    /// - The error has another cause.
+    /// - The agent has never answered.
+    /// - There has been no answer for [`PATIENCE`].
     async fn wait_or(&mut self, error: CliError) -> Result<(), CliError> {
         let away = matches!(
             error,

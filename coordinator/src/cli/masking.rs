@@ -70,7 +70,7 @@ mod tests {
     const SECRET: &str = "opensesame";
 
     #[test]
-    fn rollout_and_logs_contain_no_secrets_after_they_are_masked() {
+    fn masking_removes_secrets_from_rollouts_and_logs() {
         let node = v1::RolloutNode {
             last_output: SECRET.to_owned(),
             failure: format!("`kubeadm upgrade node` failed: exit status 1; its last output: PIN={SECRET}"),

@@ -125,9 +125,9 @@ fn show(desk: &Desk, answer: Response<Rollout>, args: OutputArgs) -> Result<Exit
 }
 
 impl OrderArgs {
-    /// Shows on standard error what `order` will do, and asks for confirmation on a terminal. Then
-    /// sends `order` to the coordinator and prints the rollout. Fails if the coordinator refuses
-    /// `order`.
+    /// Runs a command such as `abort` or `retry`. First prints a preview of `order` to standard
+    /// error, and asks for confirmation if there is a terminal. Then sends `order` to the
+    /// coordinator and prints the rollout. Fails if the coordinator refuses.
     async fn carry_out(self, desk: &Desk, order: Order) -> Result<Exit, CliError> {
         let mut client = desk.whereabouts.connect().await?;
         output::note(preview(&mut client, &order, desk.error_paint).await?.trim_end());

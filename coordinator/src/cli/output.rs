@@ -54,8 +54,8 @@ pub fn render_one_of_many(view: &impl View, format: Format, paint: Paint) -> Res
     }
 }
 
-/// Writes to standard output and flushes it. If the reader has closed it (`| head`), the command
-/// ends without an error message.
+/// Writes `text` to standard output and flushes the stream. If the pipe is closed, as with
+/// `| head`, the command ends without an error message.
 pub fn write(text: &str) -> Result<(), CliError> {
     let mut stdout = io::stdout().lock();
     stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()).map_err(|error| match error.kind() {

@@ -103,8 +103,9 @@ fn text(nodes: &[NodeView], rollout: Option<&RolloutView>, now: Timestamp, paint
     text
 }
 
-/// Lists the names of nodes, such as `w1, w2`. If there are more than [`NAMED`], returns only their
-/// number, such as `7 nodes`; `what` is `node` or `machine`. `None` if there are none.
+/// Lists the names of nodes, such as `w1, w2`. If there are more than [`NAMED`] nodes, returns
+/// their number and the noun `what` instead, such as `7 nodes`. Returns `None` if there are no
+/// nodes.
 fn named<'a>(nodes: impl Iterator<Item = &'a NodeView>, what: &str) -> Option<String> {
     let names: Vec<&str> = nodes.map(|node| node.name.as_str()).collect();
     match names.len() {
@@ -165,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn overview_shows_versions_and_disconnected_agents_and_the_next_command() {
+    fn overview_shows_the_cluster_state_and_suggests_a_command() {
         let nodes =
             || vec![node("cp1", "v1.31.2", true), node("w1", "v1.9.4", true), node("w2", "v1.9.4", true)];
         assert_eq!(

@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn liftlock_page_shows_the_sign_in_code_and_the_certificate_fingerprint() {
+    fn output_contains_the_login_code_and_the_certificate_fingerprint() {
         let notes = notes(&page("https://lift.example:7444", "0a1b"), "lift.example");
         assert_has(
             &notes,
@@ -87,8 +87,9 @@ mod tests {
         assert!(!notes.contains("ssh"), "{notes}");
     }
 
+    /// The tunnel is suggested only if the coordinator runs on another machine.
     #[test]
-    fn ssh_tunnel_command_is_shown_if_a_remote_coordinator_serves_the_page_only_on_loopback() {
+    fn ssh_tunnel_is_suggested_if_the_page_is_served_on_loopback() {
         let notes = |host| notes(&page("http://127.0.0.1:7444", ""), host);
         assert_has(&notes("lift.example"), &["`ssh -L 7444:127.0.0.1:7444 lift.example`"]);
         for local in ["127.0.0.1", "[::1]", "localhost"] {

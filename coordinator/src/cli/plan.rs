@@ -47,8 +47,8 @@ pub(crate) fn show(desk: &Desk, view: &PlanAnswerView, args: OutputArgs) -> Resu
     Ok(Exit::Done)
 }
 
-/// Converts the coordinator's answer to a request for a plan, so that it can be printed. The result
-/// has either the plan of each stop or the reasons against the upgrade, never both.
+/// Converts the coordinator's answer to a plan request into a printable form. The result contains
+/// either the plans of all stops or the reasons why the upgrade is refused.
 pub(crate) fn view(
     answer: MakePlanResponse,
     conduct: Option<v1::Conduct>,

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn error_about_an_invalid_plan_id_names_the_commands_that_list_plans_and_nodes() {
+    fn invalid_plan_id_causes_an_error_that_suggests_other_commands() {
         assert_eq!(plan(""), Ok(String::new()));
         assert_eq!(plan("p-0123456789ab").as_deref(), Ok("p-0123456789ab"));
         let refused = plan("nodes").unwrap_err();
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn argument_of_status_and_history_is_a_plan_id_or_a_node_name() {
+    fn argument_is_parsed_as_a_plan_id_or_a_node_name() {
         let about = |text: &str| text.parse::<PlanOrNode>().unwrap();
         assert_eq!(about(""), PlanOrNode::Neither);
         assert_eq!(

@@ -23,7 +23,7 @@ pub(crate) trait Display {
     }
     /// Shows a message about the connection to the coordinator.
     fn note(&mut self, text: &str) -> Result<(), CliError>;
-    /// Whether the display ends after it has shown this state of the rollout.
+    /// Returns true if `rollout` is in a state in which the display stops following it.
     fn ends_with(&self, rollout: &RolloutView) -> bool {
         rollout.is_at_rest()
     }
@@ -64,14 +64,14 @@ impl Display for Documents {
 /// Reports that a rollout is stuck, and does not repeat this report.
 #[derive(Default)]
 struct Alarm {
-    /// The result of the last check: the node at which the rollout was stuck, and the time since
-    /// which it was stuck. `None` if it was not stuck.
+    /// The node at which the rollout was stuck at the last check, and the time at which it got
+    /// stuck. `None` if the rollout was not stuck.
     reported: Option<(Option<String>, Option<Timestamp>)>,
 }
 
 impl Alarm {
-    /// Returns a warning line if the rollout is stuck and no earlier call has reported this.
-    /// Returns `None` for a halted rollout, because the display already shows its failure.
+    /// Returns a warning if the rollout has become stuck since the last call. A halted rollout
+    /// causes no warning, because the display already shows its failure.
     fn check(&mut self, rollout: &RolloutView, now: Timestamp) -> Option<String> {
         let standstill = rollout.standstill(now).filter(|standstill| standstill.stuck);
         let standstill = standstill.filter(|_| rollout.phase != RolloutPhase::Halted);

@@ -1,8 +1,8 @@
 //! `liftlock replace OLD --with NEW`
 //!
-//! An `UpgradePlan` document cannot replace a single node: a coordinator that follows the document
-//! would replace the node again and again. A document can have the strategies `surge` and
-//! `blue-green`, because these end when the cluster has reached the version.
+//! This command has no equivalent in an `UpgradePlan` document, because a coordinator that watches
+//! the document would replace the node again and again. Documents can use the strategies `surge`
+//! and `blue-green`, which stop replacing nodes when the cluster has reached the target version.
 
 use clap::Args;
 use liftlock_proto::name::NodeName;

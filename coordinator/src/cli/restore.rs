@@ -80,8 +80,9 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<Exit, CliError> {
     Ok(Exit::Done)
 }
 
-/// Says what was restored, what is lost, and what to do next. `use_saved` is the command that
-/// restores the configuration; it is `None` if the configuration needs no restore.
+/// Returns the message that `liftlock restore` prints: what was restored, what is lost, and what to
+/// do next. `use_saved` is the command that restores the configuration file, or `None` if that is
+/// not needed.
 fn report(taken_at_ms: u64, state_dir: &Path, restored: &Restored, use_saved: Option<&str>) -> String {
     let taken = clock(moment(taken_at_ms));
     let mut text = format!("Restored the coordinator's state of {taken} to {}.", state_dir.display());
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn report_after_a_restore_names_the_paused_upgrade_and_the_commands_to_run_next() {
+    fn restore_prints_what_was_paused_and_what_to_do_next() {
         let version = KubernetesVersion::new(1, 36, 2);
         let restored =
             Restored { earlier: Some("/state/before".into()), stopped: Some(Stopped::Paused(version)) };

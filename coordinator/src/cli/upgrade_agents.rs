@@ -124,8 +124,8 @@ fn same_reason(agents: &[Agent]) -> Option<&str> {
     agents.iter().all(is_same).then_some(first.as_str())
 }
 
-/// Asks each agent whether the node's package manager offers a newer package of the agent. `wanted`
-/// is the version to look for; empty for any newer version.
+/// Asks the agents of `nodes` whether their package managers offer a newer package of the agent.
+/// Looks for the version `wanted`, or for any newer version if `wanted` is empty.
 async fn look(client: &Client, mut nodes: Vec<NodeName>, wanted: &str) -> Result<Vec<Agent>, CliError> {
     let mut seen = BTreeSet::new();
     nodes.retain(|node| seen.insert(node.clone()));

@@ -240,7 +240,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_policy_option_on_the_command_line_has_a_matching_field_in_an_upgradeplan() {
+    fn every_policy_option_has_a_matching_document_field() {
         let command = PolicyArgs::augment_args(Command::new(""));
         for option in command.get_arguments().filter_map(clap::Arg::get_long) {
             assert!(field_for(&format!("--{option}")).is_some(), "--{option} has no entry in FIELDS");

@@ -9,8 +9,8 @@ use crate::core::rollout::{NodeState, Phase, Rollout};
 pub struct Agent {
     /// The agent's node.
     pub node: NodeName,
-    /// The version of the installed package, or else of the running agent; empty if both are
-    /// unknown.
+    /// The version of the agent's installed package. If that is unknown, the version of the running
+    /// agent. Empty if both are unknown.
     pub version: String,
     /// The state of the upgrade.
     pub state: AgentState,
@@ -44,9 +44,10 @@ pub fn next(agents: &mut [Agent]) -> Option<(&mut Agent, String)> {
     })
 }
 
-/// The reason why the agent of this node may not be upgraded now; `None` if it may be upgraded.
-/// Agents may be upgraded after the rollout has ended. They may also be upgraded while the rollout
-/// is paused or halted, if no node holds a lease and this node has finished its preparation.
+/// Returns the reason why the agent of `node` may not be upgraded now, if any. An agent may be
+/// upgraded in two cases:
+/// - The rollout has ended.
+/// - The rollout is paused or halted, no node holds a lease, and `node` is prepared.
 pub fn obstacle(rollout: &Rollout, node: &NodeName) -> Option<String> {
     let plan = &rollout.plan.id;
     match rollout.phase() {
@@ -109,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn no_agent_is_upgraded_while_a_rollout_runs_or_a_node_holds_a_lease() {
+    fn running_rollout_or_active_lease_prevents_agent_upgrades() {
         let nodes = ["w1", "w2"].map(|node| planned(node, Role::Worker, Vec::new()));
         let ready = ready(plan(nodes.into()));
         let obstacle = |events: &[Event]| obstacle(&after(&ready, events), &name("w1")).unwrap_or_default();
@@ -122,8 +123,9 @@ mod tests {
         assert_eq!(obstacle(&[Event::Aborted { at_ms: 1 }]), "");
     }
 
+    /// The agent's upgrade does not wait for the preparation of other nodes.
     #[test]
-    fn upgrade_of_an_agent_waits_for_the_preparation_of_its_own_node_but_not_of_other_nodes() {
+    fn agent_is_not_upgraded_until_its_own_node_is_prepared() {
         let nodes = ["w1", "w2"].map(|node| planned(node, Role::Worker, Vec::new()));
         let started = Rollout::start(plan(nodes.into()), "alice".to_owned(), 0);
         let paused = after(&started, &[prepared("w1"), Event::Paused]);

@@ -72,8 +72,8 @@ pub struct ClusterFindings {
     pub extra_arguments: Fact<Vec<ExtraArgument>>,
     /// The etcd release that kubeadm-config sets.
     pub etcd_pin: Fact<EtcdPin>,
-    /// The resource kinds that some Kubernetes minor removes permanently, such as
-    /// `podsecuritypolicies.policy`. Each kind has the number of its stored objects.
+    /// The resource kinds that a Kubernetes release removes permanently, such as
+    /// `podsecuritypolicies.policy`, each with the number of such objects in the cluster.
     pub stored: Fact<Vec<StoredKind>>,
     /// Whether the API server admits new pods; `None` if the agent does not check this.
     pub admission: Option<Fact<Admission>>,
@@ -85,15 +85,16 @@ pub struct Admission {
     /// Why the API server refuses the Job with which kubeadm checks the cluster; empty if it
     /// accepts the Job.
     pub job_refused: String,
-    /// Whether the pod of kubeadm's preflight Job can run on no node, although some nodes are
-    /// schedulable.
+    /// True if no node could run the Job with which kubeadm checks the cluster's health. False if
+    /// every node is cordoned, because kubeadm then creates no Job.
     pub job_without_node: bool,
-    /// The admission webhooks whose pods all run on one node. Only includes webhooks that must
-    /// admit every new pod, even their own pods.
+    /// The admission webhooks whose pods all run on one node. Includes only webhooks without which
+    /// no new pod can be created, not even a pod of the webhook itself.
     pub lone_webhooks: Vec<LoneWebhook>,
 }
 
-/// A webhook that must admit every new pod and whose pods all run on one node.
+/// An admission webhook whose pods all run on one node. While the webhook is unavailable, no new
+/// pod can be created.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoneWebhook {
     /// The name of the webhook: `validate.kyverno.svc-fail`
@@ -219,8 +220,9 @@ impl ClusterReport {
         self.nodes.get(name)?.object.as_ref()
     }
 
-    /// Why no control plane has reported the state of the cluster, and what to do. An agent can be
-    /// connected and still be unable to read this state, for example because the API server hangs.
+    /// Returns the message for the case that no control plane has reported the state of the
+    /// cluster. The message gives the cause and says what to do. Even a connected agent may be
+    /// unable to report, for example because the API server hangs.
     pub fn unreported(&self) -> String {
         let control_plane = |(name, node): (&NodeName, &NodeReport)| {
             let agent = node.agent.as_ref().filter(|agent| agent.connected && agent.control_plane)?;

@@ -289,7 +289,8 @@ pub(super) fn ended_at(node: &str, token: u64, failure: Option<&str>, at_ms: u64
     Event::LeaseEnded { node: name(node), token, failure, timings: Timings::default(), at_ms }
 }
 
-/// The event that the drain of this node was blocked, with the reason "a budget".
+/// Creates the event for a blocked drain of `node`, with the placeholder `a budget` as its failure
+/// message.
 pub(super) fn blocked(node: &str, token: u64) -> Event {
     let (token, failure) = (FencingToken(token), "a budget".to_owned());
     Event::DrainBlocked { node: name(node), token, failure, timings: Timings::default(), at_ms: 9 }

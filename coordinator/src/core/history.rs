@@ -23,7 +23,8 @@ pub struct HistoryRecord {
     pub text: String,
 }
 
-/// Defines the kinds of events, each with its name in the store, in messages and in tables.
+/// Defines [`HistoryKind`]. Each kind of event gets one name, which the store, the messages and the
+/// tables all use.
 macro_rules! history_kinds {
     ($($kind:ident = $name:tt,)*) => {
         /// The kind of a recorded event.
@@ -84,8 +85,9 @@ history_kinds! {
 }
 
 impl HistoryKind {
-    /// Whether the event shows progress: a rollout has advanced, or an operator has done something.
-    /// A reconnected agent, a repeated hook or a warning is no progress.
+    /// Returns true if the event counts as progress: the rollout has advanced, or an operator has
+    /// acted. These events do not count: a resumed lease, a message from a step, the start or
+    /// failure of a hook, and a warning.
     pub fn is_progress(self) -> bool {
         !matches!(
             self,

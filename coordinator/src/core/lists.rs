@@ -41,8 +41,8 @@ pub(super) struct Joined<T> {
 }
 
 impl<T> Joined<T> {
-    /// The end of the message, which names all nodes except the first: `; the same on w2, w3`.
-    /// Empty if the message is about at most one node.
+    /// Returns the suffix that names the other nodes with the same message, such as
+    /// `; the same on w2, w3`. The suffix is empty if there are no other nodes.
     pub(super) fn others(&self) -> String {
         let others = listed_if_any(self.nodes.iter().skip(1));
         others.map(|others| format!("; the same on {others}")).unwrap_or_default()

@@ -25,8 +25,8 @@ named! {
         Halt = "halt",
         /// A rollout has made no progress for some time.
         Blocked = "blocked",
-        /// A rollout waits for an operator's decision, either because its plan asks for a decision
-        /// or because settings were changed.
+        /// A rollout waits for an operator's decision. Either the plan asks for this decision, or
+        /// somebody has changed settings that the upgrade would overwrite.
         Decision = "decision",
         /// A rollout has ended.
         End = "end",
@@ -67,8 +67,8 @@ pub enum State {
     },
 }
 
-/// What a destination of notifications already knows. The coordinator stores this, so that it
-/// repeats no notification after a restart.
+/// The record of the notifications that one destination has already received. The coordinator
+/// stores this record, so that no notification is repeated after a restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Known {
@@ -81,7 +81,8 @@ pub struct Known {
 }
 
 impl Known {
-    /// Creates the state of a new destination. It gets no notification about earlier changes.
+    /// Creates the record for a new notification destination. The destination will not be notified
+    /// of earlier changes.
     pub fn from_now_on(situation: Option<&Situation>, patience_ms: u64, now_ms: u64) -> Self {
         let mut known = Self::default();
         if let Some(situation) = situation {
@@ -90,8 +91,8 @@ impl Known {
         known
     }
 
-    /// Returns the topics that need a notification now, and treats them as known from then on.
-    /// `patience_ms` is how long a rollout may be blocked before a notification is sent.
+    /// Returns the topics for which a notification is due now, and records them so that they are
+    /// not returned again. A blocked rollout is reported only after `patience_ms`.
     pub fn news(&mut self, situation: &Situation, patience_ms: u64, now_ms: u64) -> Vec<Topic> {
         let Situation { started_at_ms, first_stop, state } = *situation;
         let is_new = started_at_ms > self.started_at_ms;
@@ -133,7 +134,8 @@ mod tests {
         Situation { started_at_ms, first_stop: true, state }
     }
 
-    /// The topics that need a notification at each of these moments. The moments are in minutes.
+    /// Passes a sequence of rollout states to `known`, each with its time in minutes. Returns the
+    /// notification topics that each state causes.
     fn told(known: &mut Known, moments: &[(u64, State)]) -> Vec<Vec<Topic>> {
         let news =
             |(minute, state): &(u64, State)| known.news(&rollout(1, *state), PATIENCE, minute * MINUTE);
@@ -164,8 +166,9 @@ mod tests {
         assert_eq!(told, expected);
     }
 
+    /// The rollout starts and ends between two checks for new notifications.
     #[test]
-    fn start_and_end_notifications_are_both_sent_if_a_rollout_starts_and_ends_between_two_checks() {
+    fn very_short_rollout_causes_both_start_and_end_notifications() {
         let ended = rollout(5, State::Ended { at_ms: 6 });
         let mut known = Known::from_now_on(None, PATIENCE, 1);
         assert_eq!(known.news(&ended, PATIENCE, 7), [Topic::Start, Topic::End]);
@@ -180,8 +183,10 @@ mod tests {
         assert_eq!(known.news(&rollout(5, State::Ended { at_ms: 8 }), PATIENCE, 8), [Topic::End]);
     }
 
+    /// Also checks that the second stop of an upgrade over several minor versions causes no start
+    /// notification.
     #[test]
-    fn no_notification_is_sent_when_a_later_stop_starts_or_if_the_rollout_ended_long_ago() {
+    fn no_notification_is_sent_for_a_rollout_that_ended_long_ago() {
         let ended = rollout(5, State::Ended { at_ms: 6 });
         assert_eq!(Known::default().news(&ended, PATIENCE, 7 + OLD_MS), []);
         let second = Situation { first_stop: false, ..rollout(5, State::Runs) };
@@ -189,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn pause_between_notification_attempts_grows_to_an_hour() {
+    fn delay_between_notification_attempts_grows_to_an_hour() {
         let pauses: Vec<u64> = (1..=9).map(|attempts| pause_ms(attempts) / 1000).collect();
         assert_eq!(pauses, [30, 60, 120, 240, 480, 960, 1920, 3600, 3600]);
         assert_eq!((pause_ms(0), pause_ms(u32::MAX)), (FIRST_PAUSE_MS, LONGEST_PAUSE_MS));

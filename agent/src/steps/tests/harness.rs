@@ -26,8 +26,8 @@ use crate::twin::{Machine, Meanwhile, Outcome, Picture, Shape, Twin, redeploy};
 pub(super) const FROM: KubernetesVersion = KubernetesVersion::new(1, 30, 4);
 pub(super) const TO: KubernetesVersion = KubernetesVersion::new(1, 31, 2);
 
-/// The agent's file with the highest fencing token. If it is missing, the host has a new system and
-/// its files are not restored yet.
+/// The file in which the agent stores the highest fencing token. The file is missing after the
+/// host's operating system was replaced, until the agent's files are restored.
 const FENCE: &str = "/var/lib/liftlock/fence";
 
 /// A node under a lease.
@@ -162,7 +162,8 @@ pub(super) fn one_of_each() -> Vec<(&'static str, Leased)> {
 }
 
 impl Leased {
-    /// A node whose package repositories are split by minor, and its lease.
+    /// Creates a lease on a node that has a separate package repository for each Kubernetes minor
+    /// version. The lease includes the step that switches the repository.
     pub(super) fn switching(twin: &Twin, node: &'static str, role: Role) -> Self {
         let mut leased = Self::new(twin, node, role);
         leased.meddle(Machine::split_repositories);
@@ -208,7 +209,7 @@ impl Leased {
         self.twin.world().changes(self.node).map(str::to_owned).collect()
     }
 
-    /// The number of changes on the node whose names contain this text.
+    /// Counts the changes that were made on the node and have `part` in their name.
     pub(super) fn count(&self, part: &str) -> usize {
         self.changes().iter().filter(|change| change.contains(part)).count()
     }
@@ -320,7 +321,8 @@ impl Leased {
         })
     }
 
-    /// Runs all steps from this position on. Returns the step that did not succeed, if any.
+    /// Runs the lease's steps from the index `first` to the end. Stops at the first step that does
+    /// not succeed, and returns its index and its result.
     pub(super) fn carry_from(&mut self, first: usize) -> Result<(), (usize, End)> {
         for (index, step) in self.steps.clone().iter().enumerate().skip(first) {
             match self.carry(step) {
@@ -386,8 +388,8 @@ impl Leased {
         }
     }
 
-    /// Undoes the steps from this position back to the first. Returns the step whose undo failed,
-    /// if any.
+    /// Undoes the lease's steps in reverse order, starting at the index `last`. Stops at the first
+    /// undo that does not succeed, and returns its index and its result.
     pub(super) fn unwind_from(&self, last: usize) -> Result<(), (usize, End)> {
         for (index, step) in self.steps.iter().enumerate().take(last + 1).rev() {
             match self.undo(step) {
@@ -414,8 +416,8 @@ impl Leased {
         }
     }
 
-    /// Whether the host has a new operating system, on which the exported files are not restored
-    /// yet.
+    /// Returns true if the host's operating system was replaced and the files that were saved from
+    /// the old system are not restored yet.
     pub(super) fn is_bare(&self) -> bool {
         self.twin.world().redeploy.is_some() && self.meddle(|machine| !machine.disk.exists(FENCE.into()))
     }

@@ -56,8 +56,9 @@ fn hook_gets_the_node_and_versions_in_a_clean_environment() {
 }
 
 // Invariant: HOOK-1
+/// If only the agent crashes, the hook's process continues and is not started again.
 #[test]
-fn running_hook_is_not_started_again_after_an_agent_crash_but_is_started_again_after_a_power_cut() {
+fn interrupted_hook_is_restarted_only_after_a_power_cut() {
     for (fault, meanwhile, calls) in [
         (Fault::AgentDies, Meanwhile::StillRunning, 1),
         (Fault::AgentDies, Meanwhile::Ended, 1),
@@ -87,8 +88,9 @@ fn successful_hook_is_not_called_again_if_another_hook_fails() {
 }
 
 // Invariant: HOOK-4
+/// A hook is unsafe if users other than root can write to its program.
 #[test]
-fn hook_is_refused_if_it_is_not_configured_or_if_its_program_is_writable_by_other_users() {
+fn unconfigured_or_unsafe_hook_is_refused() {
     let mut leased = worker(&[OUT]);
     leased.meddle(|machine| machine.disk.put(PROGRAM, "#!", 0o777));
     let why = leased.fail("run-hooks-before");

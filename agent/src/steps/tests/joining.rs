@@ -49,8 +49,9 @@ fn with_machine() -> Twin {
     twin
 }
 
-/// Returns the leases that the tests use: one for each way in which a machine joins the cluster, a
-/// node leaves it, or a control plane removes a node. No step of these leases has run yet.
+/// Returns one test lease for each of these cases: a machine joins the cluster, a node leaves it,
+/// and a control plane removes a node. Each case exists for a worker and for a control plane. No
+/// step has run yet.
 fn one_of_each() -> Vec<(&'static str, Leased)> {
     let mut worker = lease(&with_machine(), "n1", joining(Role::Worker));
     let mut control_plane = lease(&with_machine(), "n1", joining(Role::ControlPlane));
@@ -77,8 +78,9 @@ fn one_of_each() -> Vec<(&'static str, Leased)> {
         .collect()
 }
 
+/// The new machine joins the cluster first. Then the old node is removed completely.
 #[test]
-fn new_machine_joins_the_cluster_and_an_old_node_is_removed_completely() {
+fn new_machine_can_replace_an_old_node() {
     for role in [Role::Worker, Role::ControlPlane] {
         let (old, count) = (if role.is_control_plane() { "cp3" } else { "w1" }, 3);
         let mut new = lease(&with_machine(), "n1", joining(role));
@@ -101,7 +103,7 @@ fn new_machine_joins_the_cluster_and_an_old_node_is_removed_completely() {
 }
 
 #[test]
-fn verify_node_step_is_not_done_until_the_kubelet_has_created_its_node() {
+fn node_is_not_verified_until_its_node_object_exists() {
     let mut new = lease(&with_machine(), "n1", joining(Role::Worker));
     new.carry_until("verify-node");
     let node = new.twin.world().cluster.nodes.remove("n1").unwrap();
@@ -120,8 +122,9 @@ fn steps_that_replace_a_node_can_run_twice() {
 }
 
 // Invariant: REPLACE-6
+/// The test injects faults before each change that the lease makes.
 #[test]
-fn lease_that_adds_or_removes_a_node_continues_after_a_fault_before_any_of_its_changes() {
+fn node_can_be_added_or_removed_despite_faults() {
     for (kind, leased) in one_of_each() {
         assert!(continue_after_faults(kind, &leased) > 0, "{kind}");
     }
@@ -153,8 +156,9 @@ fn join_credentials_are_neither_logged_nor_kept() {
 }
 
 // Invariant: REPLACE-8
+/// The refused join does not reset the node.
 #[test]
-fn machine_that_belongs_to_a_cluster_cannot_join_and_is_not_reset() {
+fn existing_node_cannot_join_a_cluster_again() {
     let twin = with_machine();
     let mut leased = lease(&twin, "w1", joining(Role::Worker));
     leased.carry_until("kubeadm-join");
@@ -172,8 +176,9 @@ fn install_another_etcd(twin: &Twin) -> &'static str {
     data
 }
 
+/// The machine is a worker and has an etcd that kubeadm did not install.
 #[test]
-fn worker_keeps_data_of_an_unrelated_etcd_when_it_joins_and_leaves_a_cluster() {
+fn data_of_an_unrelated_etcd_survives_kubeadm_join_and_reset() {
     let twin = with_machine();
     let data = install_another_etcd(&twin);
     let mut joins = lease(&twin, "n1", joining(Role::Worker));
@@ -235,7 +240,7 @@ fn machine_with_two_container_runtimes_can_join_and_leave_a_cluster() {
 }
 
 #[test]
-fn joining_worker_stores_the_ca_in_the_certificate_folder_of_the_cluster() {
+fn joining_worker_stores_the_ca_in_the_configured_folder() {
     let twin = with_machine();
     let folder = "/etc/kubernetes/ssl";
     for node in ["cp1", "cp2", "cp3"] {

@@ -35,7 +35,7 @@ fn lease_knowing_the_manifest(leased: &mut Leased, token: u64) {
 
 // Invariant: NODE-6
 #[test]
-fn upgrade_keeps_a_flag_that_an_operator_adds_to_a_manifest_after_the_backup() {
+fn upgrade_keeps_a_manifest_edit_made_after_the_backup() {
     let mut leased = before_kubeadm();
     lease_knowing_the_manifest(&mut leased, 8);
     leased.edit_manifest("kube-scheduler", COMMAND, &format!("{COMMAND}    - --profiling=false\n"));
@@ -45,7 +45,7 @@ fn upgrade_keeps_a_flag_that_an_operator_adds_to_a_manifest_after_the_backup() {
 }
 
 #[test]
-fn upgrade_keeps_a_manifest_edit_even_if_the_agent_crashes_while_kubeadm_runs() {
+fn manifest_edit_survives_an_agent_crash_during_kubeadm() {
     let mut leased = before_kubeadm();
     leased.edit_manifest("kube-scheduler", COMMAND, &format!("{COMMAND}    - --profiling=false\n"));
     leased.steps = vec![leased.step("kubeadm-upgrade-apply")];
@@ -53,7 +53,7 @@ fn upgrade_keeps_a_manifest_edit_even_if_the_agent_crashes_while_kubeadm_runs() 
 }
 
 #[test]
-fn kubeadm_patch_for_an_edited_manifest_is_removed_if_the_edit_is_undone() {
+fn reverted_manifest_edit_needs_no_kubeadm_patch() {
     let leased = before_kubeadm();
     let patches = || {
         let cx = leased.context(&leased.step("kubeadm-upgrade-apply"));
@@ -70,8 +70,9 @@ fn kubeadm_patch_for_an_edited_manifest_is_removed_if_the_edit_is_undone() {
 }
 
 // Invariant: HOLD-7
+/// The edit is overwritten only if the operator then runs `liftlock retry`.
 #[test]
-fn edit_made_during_the_lease_stops_the_upgrade_and_is_overwritten_only_if_the_operator_retries() {
+fn upgrade_stops_before_overwriting_an_edit_made_during_the_lease() {
     let mut leased = before_kubeadm();
     lease_knowing_the_manifest(&mut leased, 8);
     leased.edit_manifest("kube-scheduler", "    - --leader-elect=true\n", "");

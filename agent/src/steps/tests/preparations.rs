@@ -76,7 +76,7 @@ fn etcd_at(leased: &Leased, named: &str, folder: &str, bytes: usize) {
 }
 
 #[test]
-fn space_needed_for_backups_includes_the_data_of_etcd_wherever_its_folder_is() {
+fn disk_space_estimate_includes_etcd_data_in_any_folder() {
     let database = 8 * usize::try_from(MIB).unwrap();
     let step = Step::MeasureSpace { role: Role::ControlPlane };
     // kubeadm copies the folder twice. If the folder is a symbolic link, kubeadm copies only the
@@ -108,8 +108,9 @@ fn external_etcd_on_the_same_machine_needs_no_space_for_backups() {
     says(&why, &["96 MiB for /etc/kubernetes/tmp"]);
 }
 
+/// Only control planes have manifests, so workers are not checked.
 #[test]
-fn control_plane_is_refused_if_its_backups_and_manifests_are_on_different_file_systems() {
+fn backups_and_manifests_must_be_on_the_same_file_system() {
     let leased = control_plane();
     leased.mount("/etc/kubernetes/tmp", 1 << 40);
     says(&refused(&leased, &Step::MeasureSpace { role: Role::ControlPlane }), &["EXDEV"]);
@@ -124,8 +125,9 @@ fn package_lists_and_packages_are_downloaded_without_a_lease() {
 }
 
 // Invariant: PKG-6
+/// The archive is too large for the free disk space.
 #[test]
-fn image_archive_is_refused_if_the_disk_is_too_full_for_it() {
+fn oversized_image_archive_is_refused() {
     let leased = control_plane();
     leased.meddle(|machine| {
         machine.offline = Some("/srv/offline".into());
@@ -164,7 +166,7 @@ fn images_are_pulled_only_if_they_fit_on_the_disk() {
 
 // Invariant: PKG-6
 #[test]
-fn full_disk_is_reported_even_if_it_fills_up_during_the_download_of_packages() {
+fn full_disk_is_reported_before_and_during_the_package_download() {
     let leased = control_plane();
     let fetch = Step::FetchPackages { version: TO };
     leased.mount("/var", 255 * MIB);

@@ -51,8 +51,9 @@ fn remove(leased: &Leased, path: &str) {
 }
 
 // Invariant: PROTECT-1
+/// The changed content is not lost: it is saved in the node's backup.
 #[test]
-fn changed_protected_file_is_restored_and_its_new_content_is_saved_in_the_backup() {
+fn changed_protected_file_is_restored() {
     let mut leased = sealed();
     let before = leased.picture();
     put(&leased, CNI, "{\"name\": \"other\"}", 0o666);
@@ -74,7 +75,7 @@ fn changed_protected_file_is_restored_and_its_new_content_is_saved_in_the_backup
 
 // Invariant: PROTECT-1
 #[test]
-fn changes_that_the_upgrade_cannot_have_made_are_reported_but_not_undone() {
+fn changes_unrelated_to_the_upgrade_are_reported_but_not_undone() {
     let mut leased = sealed();
     put(&leased, "/root/.ssh/authorized_keys", "ssh-ed25519 BBBB", 0o600);
     put(&leased, "/data/queue/offset", "2", 0o600);
@@ -90,8 +91,9 @@ fn changes_that_the_upgrade_cannot_have_made_are_reported_but_not_undone() {
 }
 
 // Invariant: PROTECT-1
+/// The verification succeeds after the operator adds a rule that allows the file to change.
 #[test]
-fn verification_fails_if_a_changed_protected_file_cannot_be_restored_and_no_rule_allows_the_change() {
+fn verification_fails_if_a_protected_file_cannot_be_restored() {
     let mut leased = sealed();
     put(&leased, "/etc/default/shop/small", "of another shop", 0o640);
     put(&leased, "/etc/default/shop/new", "", 0o640);
@@ -175,8 +177,9 @@ fn missing_or_damaged_record_of_protected_paths_is_reported() {
     says(&leased.fail("verify-protected-paths"), &[manifest.as_str()]);
 }
 
+/// The copies have mode 0600, and the backup's index.json lists them.
 #[test]
-fn copies_of_protected_files_are_private_and_listed_in_the_index_of_the_backup() {
+fn backup_of_protected_files_is_private_and_indexed() {
     let leased = sealed();
     let backup = leased.backups().remove(0);
     let index = leased.read(backup.join("index.json")).unwrap();

@@ -64,8 +64,9 @@ fn kubeadm_starts_only_after_a_rebooting_control_plane_is_ready() {
     assert!(!leased.log.lines().iter().any(|line| line.contains("ControlPlaneNodesReady")));
 }
 
+/// The error names the control plane that is not Ready.
 #[test]
-fn control_plane_that_is_not_ready_prevents_the_kubeadm_upgrade_and_is_named_in_the_error() {
+fn unready_control_plane_blocks_the_kubeadm_upgrade() {
     let mut leased = first();
     leased.carry_until("kubeadm-upgrade-apply");
     leased.twin.world().cluster.nodes.get_mut("cp3").unwrap().ready = false;
@@ -101,8 +102,9 @@ fn missing_manifest_is_restored_only_from_a_backup_of_the_same_plan() {
 }
 
 // Invariant: NODE-1
-/// The kubelet stops a static pod whose manifest disappears, even if the manifest is soon there
-/// again. If kubeadm started before the pod has stopped, kubeadm would lose its API server.
+/// The kubelet stops a static pod whose manifest disappears, even if the manifest is restored soon
+/// afterwards. So the agent must wait for the pod's restart before it runs kubeadm. Otherwise
+/// kubeadm could lose its API server.
 #[test]
 fn static_pods_keep_running_after_their_manifests_were_restored() {
     let mut leased = first();
@@ -161,7 +163,7 @@ fn error_names_a_missing_manifest_that_has_no_copy() {
 
 // Invariant: CRASH-5
 #[test]
-fn kubeadm_that_still_runs_after_an_agent_crash_is_not_started_again() {
+fn kubeadm_is_not_started_twice_after_an_agent_crash() {
     let mut leased = first();
     leased.carry_until("kubeadm-upgrade-apply");
     let apply = leased.step("kubeadm-upgrade-apply");
@@ -178,8 +180,8 @@ fn kubeadm_that_still_runs_after_an_agent_crash_is_not_started_again() {
 }
 
 // Invariant: NODE-1
-/// The last lease started kubeadm. The next lease starts while kubeadm is replacing a manifest,
-/// between its two renames.
+/// kubeadm replaces a manifest with two renames, and the manifest is missing between them. In this
+/// test, a new lease starts at that moment, while the kubeadm of the previous lease still runs.
 #[test]
 fn missing_manifest_is_not_restored_while_kubeadm_runs() {
     let mut leased = first();
@@ -331,7 +333,7 @@ fn certificates_outside_the_default_folder_are_backed_up_and_restored() {
 }
 
 #[test]
-fn damaged_backup_stops_the_lease_and_the_error_names_the_file() {
+fn damaged_backup_causes_an_error_that_names_the_damaged_file() {
     let mut leased = first();
     leased.carry_until("install-kubeadm");
     for file in ["files/etc/kubernetes/manifests/etcd.yaml", "index.json", "packages.json"] {
@@ -345,7 +347,7 @@ fn damaged_backup_stops_the_lease_and_the_error_names_the_file() {
 }
 
 #[test]
-fn retry_reuses_the_backup_but_an_upgrade_after_a_rollback_makes_a_new_one() {
+fn backup_is_reused_after_a_retry_but_not_after_a_rollback() {
     let mut leased = first();
     leased.carry_until("verify-control-plane");
     let taken = leased.backups();
@@ -400,7 +402,7 @@ fn unchanged_node_is_rolled_back_even_if_its_backup_is_missing() {
 
 // Invariant: BACK-2
 #[test]
-fn backup_made_after_the_first_change_of_a_node_is_not_used_for_its_rollback() {
+fn rollback_refuses_a_backup_of_an_already_changed_node() {
     let (_, mut leased) = one_of_each().remove(2);
     leased.carry_until("drain");
     lose_backup(&leased);
@@ -411,7 +413,7 @@ fn backup_made_after_the_first_change_of_a_node_is_not_used_for_its_rollback() {
 }
 
 #[test]
-fn kubeadm_runs_on_a_worker_even_if_the_kubelet_configuration_is_already_up_to_date() {
+fn kubeadm_is_not_skipped_if_the_kubelet_configuration_is_current() {
     let (_, mut leased) = one_of_each().remove(2);
     let unchanged = "kind: KubeletConfiguration\n# written by kubeadm v1.31.2\n";
     leased.meddle(|machine| machine.disk.put("/var/lib/kubelet/config.yaml", unchanged, 0o644));
@@ -419,8 +421,9 @@ fn kubeadm_runs_on_a_worker_even_if_the_kubelet_configuration_is_already_up_to_d
     assert!(leased.changes().contains(&"start `kubeadm upgrade node`".to_owned()));
 }
 
+/// If another program restarts the kubelet, the step `restart-kubelet` is no longer done.
 #[test]
-fn restart_kubelet_step_is_no_longer_done_if_another_program_restarts_the_kubelet() {
+fn unexpected_kubelet_restart_is_detected() {
     let (_, mut leased) = one_of_each().remove(2);
     leased.carry_until("verify-node");
     let restart = leased.step("restart-kubelet");

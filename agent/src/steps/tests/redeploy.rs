@@ -52,7 +52,8 @@ fn configure(leased: &Leased, change: impl FnOnce(&mut Replacement)) {
     leased.twin.world().redeploy = Some(Arc::new(replacement));
 }
 
-/// Runs the steps up to the replacement of the host, which must fail. Returns its error.
+/// Runs the steps before `redeploy`, and then `redeploy` itself, which must fail. Returns the error
+/// of this step.
 fn fails(leased: &mut Leased) -> String {
     leased.carry_until("redeploy");
     leased.fail("redeploy")
@@ -63,8 +64,9 @@ fn kubelet_runs(leased: &Leased) -> bool {
 }
 
 // Invariant: HOST-1
+/// A redeploy replaces the node's whole operating system.
 #[test]
-fn node_is_upgraded_and_keeps_its_protected_files_when_its_system_is_replaced() {
+fn redeploy_upgrades_the_node_and_keeps_its_protected_files() {
     for (kind, mut leased) in kinds() {
         let manifest = "/etc/kubernetes/manifests/kube-apiserver.yaml";
         leased.carry_until("redeploy");
@@ -145,7 +147,7 @@ fn interrupted_redeploy_either_continues_or_tells_the_operator_to_retry() {
 }
 
 #[test]
-fn node_still_works_after_the_replacement_of_its_system_has_failed() {
+fn node_still_works_after_a_failed_redeploy() {
     let mut leased = worker();
     leased.twin.world().replacing = Replacing::Fails;
     let why = fails(&mut leased);
@@ -158,8 +160,10 @@ fn node_still_works_after_the_replacement_of_its_system_has_failed() {
     leased.carry_all();
 }
 
+/// The command succeeds, but the old system still runs. Only `liftlock retry` runs the command
+/// again.
 #[test]
-fn redeploy_command_that_left_the_old_system_running_is_repeated_only_if_the_operator_retries() {
+fn ineffective_redeploy_command_is_not_repeated_automatically() {
     let mut leased = worker();
     leased.twin.world().replacing = Replacing::DoesNothing;
     let why = fails(&mut leased);
@@ -196,8 +200,9 @@ fn host_can_be_rolled_back_only_until_its_system_is_replaced() {
 }
 
 // Invariant: HOST-6
+/// The settings are wrong if they are invalid or differ from the plan.
 #[test]
-fn system_of_a_host_is_replaced_only_if_the_redeploy_settings_are_valid_and_match_the_plan() {
+fn redeploy_is_refused_if_its_settings_are_wrong() {
     for (change, word) in [
         ((|it| it.command.push("--now".to_owned())) as fn(&mut Replacement), "--now"),
         (
@@ -220,7 +225,7 @@ fn system_of_a_host_is_replaced_only_if_the_redeploy_settings_are_valid_and_matc
 }
 
 #[test]
-fn system_of_a_host_is_not_replaced_if_there_is_no_space_to_export_its_files() {
+fn redeploy_is_refused_without_disk_space_for_the_exported_files() {
     let mut leased = worker();
     leased.carry_until("redeploy");
     let small = Space { free: 1 << 20, total: 1 << 30, device: 7 };
@@ -234,8 +239,9 @@ fn system_of_a_host_is_not_replaced_if_there_is_no_space_to_export_its_files() {
     leased.carry_all();
 }
 
+/// The agent's configuration lists the paths that must survive the replacement of the system.
 #[test]
-fn exported_files_are_not_restored_if_a_path_that_must_survive_a_redeploy_is_missing_afterwards() {
+fn no_files_are_restored_if_a_redeploy_lost_a_persistent_path() {
     let mut leased = worker();
     configure(&leased, |replacement| replacement.keeps.push("/srv/shop/settings".into()));
     leased.carry_until("redeploy");
@@ -272,8 +278,9 @@ fn bring_back(leased: &Leased, node: &str) -> Result<Imported, ImportError> {
 }
 
 // Invariant: HOST-3
+/// A second restore would overwrite newer data.
 #[test]
-fn exported_files_are_restored_only_once_after_a_redeploy_and_never_overwrite_newer_data() {
+fn files_are_restored_only_once_after_a_redeploy() {
     let mut leased = bare();
     assert!(matches!(bring_back(&leased, "w1"), Ok(Imported::Back { token: FencingToken(7), .. })));
     leased.meddle(|machine| machine.disk.put(CNI, "changed since", 0o644));
@@ -288,8 +295,9 @@ fn exported_files_are_restored_only_once_after_a_redeploy_and_never_overwrite_ne
 }
 
 // Invariant: HOST-3
+/// The agent's journals show whether the system has been used since its replacement.
 #[test]
-fn exported_files_are_not_restored_if_a_journal_shows_that_the_host_has_no_fresh_system() {
+fn exported_files_are_restored_only_onto_a_fresh_system() {
     let leased = bare();
     bring_back(&leased, "w1").unwrap();
     let state = Utf8Path::new("/var/lib/liftlock");
@@ -318,8 +326,9 @@ fn exported_files_are_not_restored_if_a_journal_shows_that_the_host_has_no_fresh
 }
 
 // Invariant: HOST-3
+/// Foreign files are files that another node has exported.
 #[test]
-fn exported_files_are_not_restored_after_a_redeploy_if_they_are_damaged_or_belong_to_another_node() {
+fn damaged_or_foreign_files_are_not_restored_after_a_redeploy() {
     let leased = bare();
     let (host, node) = (leased.twin.host("w1"), "w1".parse().unwrap());
     let elsewhere = leased.twin.drive(import(&host, &node, "/mnt/elsewhere".into())).done().unwrap();
@@ -345,8 +354,9 @@ fn exported_files_are_not_restored_after_a_redeploy_if_they_are_damaged_or_belon
     assert!(matches!(bring_back(&leased, "w1"), Ok(Imported::Back { .. })));
 }
 
+/// The error names the program and its version.
 #[test]
-fn error_names_a_program_of_the_wrong_version_in_the_new_system() {
+fn redeploy_fails_if_it_installs_the_wrong_kubelet_version() {
     let leased = bare();
     bring_back(&leased, "w1").unwrap();
     let mut leased = leased;

@@ -34,8 +34,8 @@ fn containers(leased: &Leased) -> Containers {
     running.into_iter().map(|container| (container.name, container.created_at_ns)).collect()
 }
 
-/// Runs the lease until `verify-node` has ended. Returns the containers that ran before this step,
-/// and those that run after it. Asserts that the latter still run a minute later.
+/// Runs the lease up to and including the step `verify-node`. Returns the running containers before
+/// and after this step. Asserts that no container restarts in the minute after the step.
 fn verified(mut leased: Leased) -> (Containers, Containers) {
     leased.carry_until("verify-node");
     let before = containers(&leased);
@@ -65,8 +65,9 @@ fn new_kubelet_of_the_same_minor_does_not_restart_static_pods() {
     assert_eq!(before, after);
 }
 
+/// The rollback runs the earlier kubeadm, which cannot downgrade `CoreDNS`.
 #[test]
-fn rollback_with_the_earlier_kubeadm_succeeds_after_coredns_was_upgraded() {
+fn rollback_succeeds_after_coredns_was_upgraded() {
     for (from, to, skips) in [(30, 31, false), (35, 36, true)] {
         let mut leased = leased(&cluster(minor(from), minor(to)), "cp1", Role::FirstControlPlane, minor(to));
         let before = leased.picture();

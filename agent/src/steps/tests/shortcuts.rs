@@ -1,4 +1,4 @@
-//! Tests that the agent ends waits of the kubelet early while `kubeadm upgrade` runs.
+//! Tests that the agent shortens the kubelet's delays during `kubeadm upgrade`.
 
 use std::time::Duration;
 

@@ -35,7 +35,7 @@ pub struct Managed {
     pub object: Value,
     /// The configuration that was applied last. Null if another manager created the object.
     pub applied: Value,
-    /// The field manager, such as `kubectl`, that owns the fields which are not in the last applied
+    /// The field manager, such as `kubectl`, that owns every field outside the last applied
     /// configuration. `None` if there is no such manager.
     pub other: Option<String>,
 }
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn server_side_apply_removes_old_fields_only_of_its_own_manager() {
+    fn server_side_apply_removes_only_its_own_old_fields() {
         let made = apply(None, &json!({"data": {"a": "1", "b": "2"}}), false).unwrap();
         let mut foreign = made;
         foreign.object["data"]["c"] = json!("3");

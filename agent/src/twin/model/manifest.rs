@@ -171,8 +171,8 @@ pub fn kubelet_config(release: Release) -> String {
     format!("{KUBELET_KIND}\n{WRITTEN}{}\n", release.0)
 }
 
-/// The kubelet's configuration that kubeadm writes during an upgrade. kubeadm keeps the cluster's
-/// own settings from `present`, the current configuration in the `ConfigMap`.
+/// Returns the kubelet configuration that kubeadm writes during an upgrade. `present` is the
+/// current configuration in the `ConfigMap`; its custom settings are kept.
 pub fn upgraded_kubelet_config(release: Release, present: &str) -> String {
     let settings = present.lines().filter(|line| *line != KUBELET_KIND && !line.starts_with(WRITTEN));
     settings.fold(kubelet_config(release), |text, line| text + line + "\n")

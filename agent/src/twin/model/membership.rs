@@ -41,9 +41,9 @@ pub struct Newcomer {
 }
 
 impl Newcomer {
-    /// The error of kubeadm's preflight checks (`RunJoinNodeChecks` in
-    /// `cmd/kubeadm/app/preflight/checks.go`). `has` returns whether a file exists or a folder has
-    /// content.
+    /// Returns the error that the preflight checks of `kubeadm join` would report, if any. The
+    /// callback `has` returns true for an existing file or a non-empty folder. See
+    /// `RunJoinNodeChecks` in `cmd/kubeadm/app/preflight/checks.go`.
     pub fn refusal(&self, has: impl Fn(&str) -> bool) -> Option<String> {
         let files = [KUBELET_CONF, BOOTSTRAP_CONF, self.authority.as_str()];
         let files = files.iter().take(if self.control_plane { 2 } else { 3 });

@@ -25,7 +25,7 @@ const IMAGES: [(u16, &str, &str, &str); 18] = [
     (36, "3.6.8-0", "v1.14.2", "3.10.1"),
 ];
 
-/// kubeadm's removed feature gates, each with the first minor version that does not know it.
+/// The feature gates that kubeadm has removed, each with the minor version that removed it.
 const REMOVED_GATES: [(&str, u16); 5] = [
     ("EtcdLearnerMode", 33),
     ("WaitForAllControlPlaneComponents", 35),
@@ -108,8 +108,8 @@ impl Release {
         self.0.minor >= 32
     }
 
-    /// Whether kubeadm stores the container runtime's socket in a file on the node, and not in the
-    /// Node.
+    /// Returns true if this release of kubeadm stores the path of the container runtime's socket in
+    /// instance-config.yaml. Older releases store it in an annotation of the Node.
     pub fn has_instance_config(self) -> bool {
         self.0.minor >= 34
     }
@@ -151,13 +151,14 @@ impl Release {
         }
     }
 
-    /// The container runtime that clusters of this release have, as a Node reports it.
+    /// The container runtime of a simulated cluster with this release, in the format of a Node's
+    /// status: `containerd://1.7.13`.
     pub fn container_runtime(self) -> &'static str {
         if self.has_cri_v1() { "containerd://1.7.13" } else { "containerd://1.4.13" }
     }
 
-    /// Whether the container runtime of this release's clusters supports CRI v1 (containerd 1.6, at
-    /// about 1.23).
+    /// Returns true if the simulated container runtime supports CRI v1. containerd 1.6 added this
+    /// support at about the time of Kubernetes 1.23.
     pub fn has_cri_v1(self) -> bool {
         self.0.minor >= 23
     }

@@ -38,7 +38,7 @@ pub struct State {
     pub has_instance_config: bool,
     /// Whether the Node's annotation contains the container runtime's socket.
     pub names_cri_socket: bool,
-    /// The current time, as the names of kubeadm's temporary folders contain it:
+    /// The current time, in the format that kubeadm uses in the names of its temporary folders:
     /// `2026-11-21-15-00-07`.
     pub time: String,
     /// The part of the state that only an administrator can read. `None` on a node without
@@ -86,8 +86,8 @@ impl State {
         version.parse().map(Release).map_err(|error| format!("{error}"))
     }
 
-    /// The manifest that a component has after the upgrade to a release. If the node's etcd is
-    /// newer than that of the release, kubeadm keeps the manifest of this etcd.
+    /// Returns the manifest of `component` after an upgrade to `release`. If the node already runs
+    /// a newer etcd than `release` has, etcd's manifest stays unchanged.
     pub fn manifest(&self, component: &str, release: Release) -> String {
         let image = image(component, release, &self.configuration);
         let etcd = |image: &str| image.rsplit_once("/etcd:")?.1.parse::<EtcdRelease>().ok();
@@ -382,8 +382,8 @@ impl Run<'_> {
         }
     }
 
-    /// Whether the running `CoreDNS` is newer than the one of a release. kubeadm cannot downgrade
-    /// it.
+    /// Returns true if the cluster runs a newer `CoreDNS` than `release` has. kubeadm cannot
+    /// downgrade `CoreDNS`.
     fn coredns_is_newer(&self, release: Release) -> bool {
         let numbers = |image: &str| -> Vec<u16> {
             tag(image).trim_start_matches('v').split('.').flat_map(str::parse).collect()

@@ -107,8 +107,8 @@ async fn ask_everyone(
     nodes::add(&client, entries, archive).await
 }
 
-/// Adds an answer of the coordinator to the archive, as the JSON that a subcommand prints with
-/// `-o json`.
+/// Adds an answer of the coordinator to the archive as a JSON file. The format is the same as in
+/// the output of `-o json`.
 fn add<M, V: From<M> + Serialize>(
     name: &str,
     about: &str,
@@ -154,8 +154,9 @@ fn versions(coordinator: Option<&str>, entries: &[NodeEntry]) -> Value {
 mod tests {
     use super::*;
 
+    /// Tests the hint that `liftlock bundle` gives if it cannot read the coordinator's log.
     #[test]
-    fn hint_about_a_missing_log_suggests_running_as_root_only_if_the_user_is_not_root() {
+    fn only_non_root_users_are_told_to_run_as_root() {
         assert!(why_no_log(false).contains("as root on the coordinator's machine"));
         assert!(why_no_log(true).contains("if the coordinator runs on another machine"));
     }

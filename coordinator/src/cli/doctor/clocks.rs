@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn measured_clock_difference_does_not_include_the_time_that_the_checks_took() {
+    fn slow_answer_does_not_distort_the_clock_comparison() {
         let exchange = Exchange { asked_ms: 100_000, answered_ms: 130_000 };
         let ahead_ms = |started_at_ms, ended_at_ms| {
             exchange.ahead_ms(&Checkup { started_at_ms, ended_at_ms, ..Checkup::default() })

@@ -43,9 +43,9 @@ pub(super) fn identity(whereabouts: &Whereabouts) -> Check {
     }
 }
 
-/// Finds out why no coordinator answered. Checks the user's identity, and the coordinator's host
-/// name and port. If all these checks pass, adds a failed check that shows `error`, the error of
-/// the attempt to connect.
+/// Finds out why the connection to the coordinator failed with `error`. Checks the user's key and
+/// certificate, and the coordinator's host name and port. If these checks find no cause, reports
+/// `error` itself as a failed check.
 pub(super) async fn explain(whereabouts: &Whereabouts, error: &CliError) -> Vec<CheckView> {
     let mut checks = vec![identity(whereabouts)];
     let address = whereabouts.coordinator.clone();

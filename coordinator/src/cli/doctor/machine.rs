@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn toml_error_becomes_one_line_without_the_quoted_lines_of_the_file() {
+    fn toml_error_is_shortened_to_one_line() {
         let error = toml::from_str::<AgentSettings>("coordinator = 'http://a'\n").unwrap_err().to_string();
         let line = in_one_line(&error);
         assert!(line.contains("write it as https://HOST:PORT") && !line.contains('\n'), "{line}");

@@ -21,8 +21,9 @@ pub(super) fn check_report(is_reported: bool) -> Check {
     )
 }
 
-/// Checks that the node has an agent and a Node object in the cluster, and that its agent has the
-/// coordinator's `version`. If `is_reported` is false, the Nodes of the cluster are unknown.
+/// Checks that a node has a connected agent and a Node object, and that the agent's version is
+/// `version`, the coordinator's version. `is_reported` is false if no control plane has reported
+/// the cluster's Nodes yet.
 pub(super) fn check(entry: &NodeEntry, is_reported: bool, version: &str) -> Vec<Check> {
     let NodeEntry { name, enrolled, connected, last_seen_ms, facts, cluster_node, revoked, .. } = entry;
     let mut labels = cluster_node.iter().flat_map(|node| &node.labels);
@@ -114,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn doctor_reports_a_node_that_has_no_agent_and_an_agent_that_has_no_node() {
+    fn doctor_reports_nodes_without_agents_and_agents_without_nodes() {
         assert_eq!(problems(&node()), [""; 0]);
         let without_agent = NodeEntry { enrolled: false, connected: false, facts: None, ..node() };
         one_problem(&without_agent, &["no agent", "`liftlock token create --node w1`"]);
@@ -133,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn agent_whose_version_differs_from_the_coordinators_is_reported() {
+    fn version_mismatch_between_agent_and_coordinator_is_reported() {
         let mut old = node();
         old.facts.as_mut().unwrap().agent_version = "1.1.0".to_owned();
         one_problem(&old, &["version 1.1.0", "1.2.0", "install the same version"]);

@@ -74,7 +74,7 @@ mod tests {
     const PACKAGED: &str = include_str!("../../../../deploy/config/coordinator.toml");
 
     #[test]
-    fn setting_a_name_in_the_packaged_configuration_replaces_the_line_with_the_example() {
+    fn first_coordinator_name_replaces_the_example_in_the_configuration() {
         let text = with_name(PACKAGED, "lift.example").unwrap();
         assert!(text.contains("\nnames = [\"lift.example\"]\n"), "{text}");
         assert!(is_set(&text).unwrap() && !is_set(PACKAGED).unwrap());

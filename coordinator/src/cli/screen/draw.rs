@@ -23,9 +23,9 @@ const BAR: usize = 10;
 /// longer explanation is cut off; `liftlock status` shows all of it.
 const REASON: usize = 5;
 
-/// The number of lines that a long table of nodes leaves free for command output and events. If the
-/// page has fewer than 20 lines, the table leaves half of the page free instead. Command output
-/// then takes precedence over events.
+/// The number of lines that are reserved below the table of nodes, for command output and events.
+/// If the page has fewer than 20 lines, half of the page is reserved instead, and command output
+/// takes precedence over events.
 const DETAILS: usize = 10;
 
 /// The line that replaces the rest of a text if there is no room for it.
@@ -92,7 +92,8 @@ fn cut(lines: &mut Vec<Line<'static>>, most: usize, mark: &'static str) {
     }
 }
 
-/// A progress bar that shows how many nodes are finished, and the times of the rollout.
+/// Returns a progress bar for the upgraded nodes, followed by the rollout's elapsed time and its
+/// expected end.
 fn progress(rollout: &RolloutView, now: Timestamp, paint: Paint) -> String {
     let filled = BAR * rollout.raised() / rollout.total().max(1);
     let bar = paint.paint(Tone::Good, &"━".repeat(filled));
@@ -139,9 +140,9 @@ fn fits(text: &str, paint: Paint) -> bool {
     paint.columns().is_none_or(|columns| text.chars().count() <= columns)
 }
 
-/// Returns the line that lists the keyboard shortcuts that the operator can use now. If the line is
-/// too wide for the terminal, the selected node's name is left out. If the line is still too wide,
-/// the first shortcuts are left out.
+/// Returns the line with the keyboard shortcuts that are available now. To fit the terminal's
+/// width, first omits the selected node's name, and then omits shortcuts from the start of the
+/// line.
 fn keys(model: &Model, paint: Paint) -> String {
     let rollout = &model.rollout;
     let mut keys = Vec::new();

@@ -69,7 +69,7 @@ pub(super) struct Model {
 struct Notice {
     text: String,
     /// The time at which the message disappears. If this is `None`, the message stays until the
-    /// coordinator sends something.
+    /// next update from the coordinator.
     until: Option<Timestamp>,
 }
 
@@ -108,9 +108,11 @@ pub(super) enum Page {
 pub(super) struct Output {
     /// The node on which the command ran.
     pub(super) node: String,
-    /// The command; `None` if the node has no output, or if it could not be read.
+    /// The command that printed the output. `None` if the node has no output or the output could
+    /// not be read.
     pub(super) command: Option<CommandView>,
-    /// The lines of the output, or the reason why it could not be read.
+    /// The lines of the command's output. If the output could not be read, this is the error
+    /// message instead.
     pub(super) lines: Vec<String>,
 }
 
@@ -118,7 +120,8 @@ pub(super) struct Output {
 pub(super) struct Piece {
     /// The node on which the command ran.
     pub(super) node: String,
-    /// The command; `None` if the node has no output, or if it could not be read.
+    /// The command that printed the output. `None` if the node has no output or the output could
+    /// not be read.
     pub(super) command: Option<CommandView>,
     /// The next complete lines of the output, or the reason why the output could not be read.
     pub(super) text: String,

@@ -24,8 +24,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// screen.
 const EVENTS: u32 = 100;
 
-/// The id of the plan whose events are read, and the time at which its rollout last made progress.
-/// When this time changes, there are new events to read.
+/// A plan's id, and the time at which the plan's rollout last made progress. When this time
+/// changes, the view reads the plan's new events.
 pub(super) type Progress = (String, Option<Timestamp>);
 
 /// Reads the newest events of a plan, oldest first, whenever the plan has made progress.

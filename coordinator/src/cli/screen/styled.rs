@@ -52,7 +52,7 @@ mod tests {
     use crate::view::paint::{Paint, Tone};
 
     #[test]
-    fn colours_of_a_text_are_kept_on_the_full_screen() {
+    fn full_screen_view_keeps_the_colours_of_a_text() {
         let bad = Style::new().fg(Color::Red).add_modifier(Modifier::BOLD);
         let text = format!("w1 {} at drain\n", Paint::ON.paint(Tone::Bad, "has failed"));
         let expected = |parts: &[(&'static str, Style)]| {
@@ -79,8 +79,9 @@ mod tests {
     }
 
     // Invariant: ACCESS-4
+    /// Texts from other machines must not control the terminal.
     #[test]
-    fn control_characters_from_other_machines_are_escaped_on_the_full_screen() {
+    fn full_screen_view_escapes_control_characters() {
         let shown: String = lines("w1\u{1b}[2J\u{7}", None).iter().map(ToString::to_string).collect();
         assert_eq!(shown, "w1\\u{1b}[2J\\u{7}");
     }

@@ -121,8 +121,9 @@ fn running_upgrade_fits_completely_on_a_screen_of_80_columns() {
     assert!(lines[23].starts_with("p: pause") && lines[23].contains("q: close"), "{lines:#?}");
 }
 
+/// The explanation names the blocking pods and suggests a command.
 #[test]
-fn stuck_drain_is_shown_at_the_top_with_the_blocking_pods_and_a_suggested_command() {
+fn stuck_drain_is_explained_at_the_top_of_the_screen() {
     let last_output = format!("waiting for 1 pods; {NOT_EVICTED}: web/app-1: its budget allows none");
     let drain = v1::RolloutNode { last_output, ..at("w1", "drain") };
     let model = model(RolloutPhase::Running, vec![drain]);
@@ -206,8 +207,9 @@ fn pause_and_ctrl_c_need_no_confirmation() {
     }
 }
 
+/// The view stays open if the operator presses a key.
 #[test]
-fn view_of_a_halted_rollout_closes_after_a_minute_unless_a_key_is_pressed() {
+fn view_closes_one_minute_after_the_rollout_halts() {
     let failed = || vec![node("w1", NodePhase::Failed)];
     let later = now() + SignedDuration::from_secs(61);
     let mut model = model(RolloutPhase::Running, vec![at("w1", "drain")]);
@@ -224,7 +226,7 @@ fn view_of_a_halted_rollout_closes_after_a_minute_unless_a_key_is_pressed() {
 }
 
 #[test]
-fn small_terminal_shows_all_nodes_and_the_error_of_the_failed_node() {
+fn nodes_and_failure_message_fit_on_a_small_terminal() {
     let failure = "drain: pod web/app-1 could not be evicted within 600 s, its disruption budget web/app allows none: scale \
                    the app up, then retry";
     let failed =
@@ -247,7 +249,7 @@ fn node_with_a_lease_stays_visible_if_another_node_is_selected() {
 }
 
 #[test]
-fn in_a_halted_rollout_the_view_initially_selects_the_node_that_was_rolled_back() {
+fn view_of_a_halted_rollout_selects_the_rolled_back_node() {
     let nodes = vec![
         node("cp1", NodePhase::Raised),
         node("w1", NodePhase::Prepared),
@@ -294,7 +296,7 @@ fn message_about_a_refused_request_disappears_after_some_seconds() {
 }
 
 #[test]
-fn new_output_does_not_scroll_the_log_after_the_operator_has_scrolled_up() {
+fn new_output_does_not_change_the_operators_scroll_position() {
     let mut model = model(RolloutPhase::Running, vec![at("cp2", "kubeadm-upgrade-node")]);
     let numbered = (1..=50).map(|number| format!("line {number}.")).collect::<Vec<_>>().join("\n") + "\n";
     output(&mut model, &numbered, true);

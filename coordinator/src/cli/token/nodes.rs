@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn join_command_cannot_be_made_if_the_coordinator_reports_no_valid_address() {
+    fn command_for_enrolment_requires_a_valid_coordinator_address() {
         for (address, said) in [("", "older version"), ("https://two names:7443", "liftlock init --name")] {
             let error = command(&"cp1".parse().unwrap(), &created(address)).unwrap_err().to_string();
             assert!(error.contains(said), "{error}");

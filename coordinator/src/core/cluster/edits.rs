@@ -36,14 +36,14 @@ pub enum Fate {
 }
 
 impl Edit {
-    /// Whether the setting is in a file on the node. Otherwise it is in an object of the cluster,
-    /// and every control plane reports it.
+    /// Returns true if the setting is in a file on the node. Returns false if it is in a Kubernetes
+    /// object; every control plane reports such a setting.
     pub fn is_in_a_file(&self) -> bool {
         self.file.starts_with('/')
     }
 
-    /// The argument that this setting adds to a control plane component after the upgrade. `None`
-    /// if the setting is not an argument or is not kept.
+    /// Returns this setting as a command-line argument of a control plane component. Returns `None`
+    /// if the setting is not such an argument, or if the upgrade does not keep it.
     pub fn as_argument(&self) -> Option<ExtraArgument> {
         let component = self.file.strip_prefix("/etc/kubernetes/manifests/")?.strip_suffix(".yaml")?;
         let is_given = self.fate == Fate::Kept && self.setting.starts_with("--");
@@ -101,9 +101,9 @@ pub struct RewrittenFile {
 }
 
 impl RewrittenFile {
-    /// The settings that an operator has changed since the report `earlier` and that the upgrade
-    /// would lose. Returns none if the file itself is unchanged. So a setting does not count if it
-    /// is lost only because the cluster's configuration has changed.
+    /// Returns the settings that the upgrade would lose and that are new since the report
+    /// `earlier`. Returns an empty list if the file itself is unchanged. So a change of the
+    /// cluster's configuration alone adds no setting to the result.
     pub fn lost_since(&self, earlier: Option<&Self>) -> Vec<&str> {
         let is_same = |earlier: &Self| !self.sha256.is_empty() && self.sha256 == earlier.sha256;
         if earlier.is_some_and(is_same) {

@@ -7,9 +7,9 @@ use liftlock_proto::version::KubernetesVersion;
 use crate::core::cluster::Addons;
 use crate::core::plan::situation::{Candidate, Situation};
 
-/// The name of the add-on set for the target version. This is the full version (`v1.31.2`) if any
-/// control plane has a set of that name, and otherwise the minor (`v1.31`). Returns `None` if no
-/// control plane has either set, or if no control plane is upgraded.
+/// Chooses the set of add-ons to apply, and returns its name. A set named after the full target
+/// version (`v1.31.2`) is preferred to a set named after its minor (`v1.31`). Returns `None` if no
+/// control plane has either set, or if the plan upgrades no control plane.
 pub fn set_of(situation: &Situation<'_>) -> Option<String> {
     let raises = situation.to_raise().any(Candidate::control_plane);
     let target = situation.target;

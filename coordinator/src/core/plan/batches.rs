@@ -32,8 +32,9 @@ pub fn batches(plan: &Plan) -> Vec<&[PlannedNode]> {
     batches
 }
 
-/// The first node after the canaries of each pool, with the soak time in milliseconds. The soak
-/// time is the wait between the canaries and this node. No node is upgraded during this wait.
+/// For each pool with canaries, returns the first node that is upgraded after the canaries, and the
+/// soak time in milliseconds. The soak time is the wait before this node; no node is upgraded
+/// during it.
 pub fn soaks(plan: &Plan) -> impl Iterator<Item = (&PlannedNode, u64)> {
     plan.pools.iter().filter_map(move |pool| {
         let canary = pool.canary?;
@@ -60,8 +61,9 @@ mod tests {
         batches.map(|batch| batch.iter().map(|planned| planned.name.as_str()).collect()).collect()
     }
 
+    /// A canary is an exception: it is drained alone.
     #[test]
-    fn workers_of_one_pool_and_zone_are_drained_together_but_a_canary_is_drained_alone() {
+    fn workers_of_one_pool_and_zone_are_drained_together() {
         let nodes = ["cp1", "cp2", "w1@w/a", "w2@w/a", "w3@w/a", "w4@w/a", "w5@w/b", "v1@v", "v2@v"];
         let canary = Some(Canary { nodes: 1, soak_seconds: 60 });
         let pools = vec![PlannedPool { canary, ..pool("w", 2) }, pool("v", 3)];

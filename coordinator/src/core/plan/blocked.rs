@@ -11,10 +11,14 @@ use crate::core::plan::gates;
 use crate::core::plan::refusal::Refusal;
 use crate::core::plan::situation::{Candidate, Situation};
 
-/// What happens if the drain of this node is blocked. The most specific setting counts, in this
-/// order: the plan's setting for the node by name, the Node's annotation, the pool's setting, the
-/// plan's setting for all workers. A control plane is never skipped and its pods are never deleted,
-/// because other nodes depend on it.
+/// Decides what happens if the drain of `node` is blocked. The first of these settings that exists
+/// applies:
+/// 1. the plan's setting for this node
+/// 2. the Node's annotation
+/// 3. the pool's setting
+/// 4. the plan's setting for all workers
+///
+/// A control plane always gets [`OnBlocked::Pause`], because other nodes depend on it.
 pub fn on_blocked(policy: &Policy, pool: Option<OnBlocked>, node: &Candidate<'_>) -> OnBlocked {
     if node.control_plane() {
         return OnBlocked::Pause;
@@ -43,8 +47,9 @@ pub fn decided_for(node: &PlannedNode) -> OnBlocked {
     word.unwrap_or_default()
 }
 
-/// Refusals for invalid `onBlocked` settings: unknown nodes, control planes, nodes that are named
-/// twice, and annotations with an unknown value.
+/// Checks the `onBlocked` settings. Returns a refusal for each setting that names an unknown node,
+/// a control plane, or a node that is already named. Also refuses Node annotations with an unknown
+/// value.
 pub(super) fn refusals(situation: &Situation<'_>, policy: &Policy) -> Vec<Refusal> {
     let (mut refusals, mut seen) = (Vec::new(), BTreeSet::new());
     for NodePolicy { name, .. } in &policy.workers.nodes {

@@ -220,8 +220,8 @@ impl Catalogue {
         Ok(Self { entries: (!chooses_etcd_alone).then_some(entries), etcd })
     }
 
-    /// The etcd release that is installed before the upgrade to the minor `next`, if a member is
-    /// too old for that minor.
+    /// Returns the intermediate etcd release for an upgrade to the etcd minor `next`. Liftlock
+    /// installs this release first if a member is too old to be upgraded directly.
     pub fn etcd_before(&self, next: &EtcdMinor) -> EtcdRelease {
         let chosen = self.etcd.iter().filter(|release| EtcdMinor::after(**release) == Some(next));
         chosen.max().copied().unwrap_or(next.before)
@@ -267,8 +267,8 @@ impl Catalogue {
         self.entries().filter(|(_, entry)| entry.is_approved()).map(|(version, _)| version)
     }
 
-    /// The nearest approved versions before and after `version`. Versions that are not newer than
-    /// `present` are left out.
+    /// Returns the closest approved version below `version` and the closest above it. Leaves out a
+    /// version that is not newer than `present`, the cluster's current version.
     pub fn nearest(
         &self,
         version: KubernetesVersion,
@@ -356,8 +356,9 @@ mod tests {
         assert!(catalogue.allows(version("v1.20.2")));
     }
 
+    /// If there is no catalogue at all, every version is allowed.
     #[test]
-    fn empty_catalogue_allows_no_version_but_without_a_catalogue_every_version_is_allowed() {
+    fn empty_catalogue_allows_no_version() {
         let nothing = Catalogue::parse("").unwrap();
         assert!(!nothing.is_open() && !nothing.allows(version("v1.20.2")));
         assert!(OPEN.is_open() && OPEN.allows(version("v1.20.2")));
@@ -365,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn catalogue_can_replace_the_etcd_release_that_liftlock_chooses() {
+    fn catalogue_can_override_the_default_etcd_release() {
         let next = EtcdMinor::after(EtcdRelease::new(3, 5, 28)).unwrap();
         assert_eq!(OPEN.etcd_before(next), next.before);
         let catalogue = Catalogue::parse("[[etcd]]\nrelease = \"3.5.28\"\n").unwrap();
@@ -374,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn suggested_approved_versions_are_newer_than_the_clusters_version() {
+    fn only_versions_newer_than_the_current_version_are_suggested() {
         let approved = |patch| format!("[[approved]]\nversion = \"v1.20.{patch}\"\n");
         let bad = "[[known-bad]]\nversion = \"v1.20.4\"\nwhy = \"slow\"\n".to_owned();
         let catalogue = Catalogue::parse(&[approved(2), approved(3), bad, approved(9)].concat()).unwrap();
