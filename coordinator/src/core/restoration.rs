@@ -31,7 +31,7 @@ const CLIENTS: [&str; 3] = ["kube-apiserver.yaml", "kube-controller-manager.yaml
 pub struct Situation {
     /// Every control plane with an etcd member, in the order in which they are restored.
     pub members: Vec<Member>,
-    /// Every other node.
+    /// All nodes that are not control planes.
     pub workers: Vec<NodeName>,
     /// What the running members report; `None` if no member answers.
     pub running: Option<Running>,
@@ -156,8 +156,8 @@ impl Situation {
         }
     }
 
-    /// Whether the other members are a quorum, so that this member can be replaced without a
-    /// snapshot.
+    /// Whether etcd has a quorum without the member on this node. If so, that member can be
+    /// replaced without a snapshot.
     pub fn others_are_a_quorum(&self, node: &NodeName) -> bool {
         let Some(running) = &self.running else { return false };
         let healthy = running.members.iter().filter(|member| member.healthy && member.name != node.as_str());
@@ -324,8 +324,8 @@ fn stop() -> Vec<Instruction> {
     ]
 }
 
-/// The commands that move a member's data aside. They also work if no data is left, and they keep
-/// the data that an earlier restore moved aside.
+/// The commands that rename the folder with an etcd member's data. They also work if the data is
+/// missing, and they do not overwrite a folder that an earlier restore has renamed.
 fn aside(member: &Member) -> Vec<Instruction> {
     let data = format!("{}/member", member.data_dir);
     vec![
@@ -448,8 +448,10 @@ mod tests {
         &lines[position(lines, wanted)]
     }
 
+    /// During a restore, kubeadm ignores the same preflight errors as in the plan. It does not add
+    /// kube-proxy to a cluster that had none.
     #[test]
-    fn restore_ignores_the_same_preflight_errors_as_the_plan_and_does_not_add_a_missing_kube_proxy() {
+    fn etcd_restore_runs_kubeadm_with_the_options_of_the_upgrade() {
         let mut situation = situation(1, &[]);
         situation.ignore_preflight_errors = owned(&["SystemVerification"]);
         let lines_at_1_30 = restored(&situation);
@@ -464,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn restore_loses_the_revisions_after_the_snapshot() {
+    fn restoring_a_snapshot_loses_all_later_etcd_revisions() {
         let mut running = situation(3, &[1, 2, 3]);
         assert_eq!(running.loss(1000), Loss::Nothing);
         assert_eq!(running.loss(900), Loss::Revisions(100));
@@ -475,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_etcd_member_can_be_replaced_without_a_snapshot_if_the_others_have_a_quorum() {
+    fn replacing_an_etcd_member_needs_a_quorum_of_the_other_members() {
         for (members, healthy, node, expected) in [
             (3, &[1, 2][..], "cp3", true),
             (3, &[1, 2, 3], "cp3", true),
@@ -531,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn healthy_etcd_member_removes_a_broken_member_and_adds_it_again() {
+    fn broken_etcd_member_is_removed_and_added_through_a_healthy_member() {
         let mut situation = situation(3, &[2, 3]);
         let lines = replaced(&situation, "cp1");
         let remove = position(&lines, "cp2: etcdctl --endpoints");
@@ -549,14 +551,15 @@ mod tests {
     }
 
     #[test]
-    fn initial_cluster_flag_for_a_replaced_etcd_member_includes_the_unhealthy_members() {
+    fn replaced_etcd_member_also_gets_unhealthy_members_as_peers() {
         let lines = replaced(&situation(5, &[2, 3, 4]), "cp1");
         let start = line(&lines, "sed --in-place");
         assert!(start.contains(",cp5=https://10.0.0.5:2380,cp1=https://10.0.0.1:2380"), "{start}");
     }
 
+    /// If a node lacks etcd's tools, the restore installs them first.
     #[test]
-    fn each_node_uses_its_own_etcd_tools_and_missing_ones_are_installed_first() {
+    fn each_node_uses_its_own_etcd_tools() {
         let mut situation = situation(3, &[3]);
         let restore = restored(&situation);
         position(&restore, "cp1: etcdctl snapshot restore");
@@ -570,7 +573,7 @@ mod tests {
     }
 
     #[test]
-    fn restore_uses_the_bump_revision_flag_only_if_the_etcd_tools_on_all_nodes_support_it() {
+    fn etcd_revision_is_bumped_only_if_all_nodes_support_the_flag() {
         let mut situation = situation(3, &[]);
         let flags = "--bump-revision=1000000000 --mark-compacted";
         let of_restores = |situation: &Situation| {

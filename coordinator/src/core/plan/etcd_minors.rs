@@ -14,23 +14,24 @@ use crate::core::cluster::{ControlPlaneReport, Etcd, EtcdMember, EtcdPin};
 use crate::core::plan::catalogue::Catalogue;
 use crate::core::plan::minors::minors;
 
-/// A minor of etcd, and the release that must run before the upgrade to this minor.
+/// A minor version of etcd that can be installed only if etcd already runs a certain earlier
+/// release.
 #[derive(Debug, PartialEq, Eq)]
 pub struct EtcdMinor {
-    /// The first release of the minor.
+    /// The first release of this etcd minor, such as 3.6.0.
     pub first: EtcdRelease,
     /// The Kubernetes minor whose kubeadm installs this minor of etcd.
     comes_with: u16,
-    /// Before the upgrade to this minor, every member must have run this release or a later one.
+    /// The oldest etcd release from which a member can be upgraded to this minor version.
     pub wants: EtcdRelease,
     /// The damage that occurs if a member is upgraded to this minor from a release that is too old.
     /// Error messages contain this text.
     pub otherwise: &'static str,
-    /// The release that Liftlock installs first if a member is too old. Kubernetes' own registry
-    /// has an image of this release.
+    /// The intermediate etcd release that Liftlock installs if an etcd member is too old for this
+    /// minor version. Kubernetes' own registry has an image of this release.
     pub before: EtcdRelease,
-    /// The first Kubernetes minor whose kubeadm needs this minor of etcd. From that Kubernetes
-    /// minor on, kubeadm starts etcd with a flag that older etcd minors refuse.
+    /// The first Kubernetes minor that needs this minor version of etcd. Its kubeadm, and every
+    /// later kubeadm, starts etcd with a flag that older etcd minors refuse.
     needed_from: Option<u16>,
 }
 
@@ -60,8 +61,8 @@ static MINORS: [EtcdMinor; 2] = [
 ];
 
 impl EtcdMinor {
-    /// The newest etcd minor in `MINORS` that kubeadm of this version, or of an earlier version,
-    /// installs; `None` if there is no such minor.
+    /// The newest etcd minor in `MINORS` that comes with this Kubernetes version or an earlier one.
+    /// `None` if there is no such minor.
     pub fn of(version: KubernetesVersion) -> Option<&'static Self> {
         MINORS.iter().rev().find(|minor| minor.comes_with <= version.minor)
     }
@@ -76,7 +77,8 @@ impl EtcdMinor {
         format!("{}.{}", self.first.major, self.first.minor)
     }
 
-    /// The members that have not run the required release, or whose version is unknown.
+    /// The etcd members that are too old for an upgrade to this etcd minor. A member with an
+    /// unknown version counts as too old.
     fn too_old<'a>(&self, etcd: &'a Etcd) -> Vec<&'a EtcdMember> {
         let too_old = |member: &&EtcdMember| {
             member.version.parse::<EtcdRelease>().map_or(true, |release| release < self.wants)
@@ -112,7 +114,8 @@ pub fn due(
     begun.or_else(|| too_early(cluster, target).map(|(minor, _)| catalogue.etcd_before(minor)))
 }
 
-/// Why kubeadm of this version cannot start the pinned etcd, and what to do.
+/// Returns an error message if kubeadm-config pins etcd to a release that the kubeadm of `target`
+/// cannot start. The message says what to do.
 pub fn pin_that_breaks(cluster: &ControlPlaneReport, target: KubernetesVersion) -> Option<String> {
     let pinned = pinned(cluster)?;
     let refuses = |minor: &&EtcdMinor| {
@@ -128,13 +131,14 @@ pub fn pin_that_breaks(cluster: &ControlPlaneReport, target: KubernetesVersion) 
     ))
 }
 
-/// The release that the operator pins, if there is one and it can be parsed.
+/// The etcd release that the operator has pinned in kubeadm-config. `None` if no release is pinned,
+/// or if its tag cannot be parsed.
 fn pinned(cluster: &ControlPlaneReport) -> Option<EtcdRelease> {
     cluster.findings.etcd_pin.as_ref().ok()?.image_tag.parse().ok()
 }
 
-/// Changes the report as if every member had been upgraded to this release. Members with a later
-/// release keep their release.
+/// Changes the control plane's report as if every etcd member had been upgraded to `release`.
+/// Members that already run a later release are not changed.
 pub fn upgrade(cluster: &mut ControlPlaneReport, release: EtcdRelease) {
     for member in cluster.findings.etcd.iter_mut().flat_map(|etcd| &mut etcd.members) {
         if member.version.parse::<EtcdRelease>().map_or(true, |present| present < release) {

@@ -37,7 +37,7 @@ use simulation::{Met, Simulation};
 /// The workloads of the cluster and the rules for evicting them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Workloads {
-    /// The room on each Node for pods that a drain moves.
+    /// The capacity of each Node for evicted pods.
     pub nodes: BTreeMap<NodeName, Room>,
     /// Every `PodDisruptionBudget`.
     pub budgets: Vec<Budget>,
@@ -48,7 +48,7 @@ pub struct Workloads {
     pub machines: BTreeMap<NodeName, Machine>,
 }
 
-/// The resources that a Node offers to pods that are evicted from other nodes.
+/// The capacity that a Node has for pods that are evicted from other nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Room {
     /// The CPU that is available for evicted pods, in thousandths of a CPU: the allocatable CPU
@@ -87,7 +87,7 @@ pub struct Requests {
 pub struct Budget {
     /// The namespace and the name: `shop/cart`
     pub name: String,
-    /// The limit that the budget sets: `minAvailable: 2`
+    /// The limit that the disruption budget sets: `minAvailable: 2`
     pub rule: String,
     /// The number of pods that may be evicted now.
     pub allowed: u32,
@@ -104,8 +104,8 @@ pub struct Budget {
 pub struct PodGroup {
     /// The node of each pod.
     pub on: Vec<NodeName>,
-    /// The workload: `Deployment shop/cart`. If nothing would start the pod again, this is the pod
-    /// itself: `Pod shop/debug`.
+    /// The workload that owns the pods, such as `Deployment shop/cart`. For a pod without a
+    /// controller, the field names the pod itself: `Pod shop/debug`.
     pub workload: String,
     /// Whether a controller would start the pods again.
     pub controlled: bool,
@@ -125,7 +125,7 @@ pub struct PodGroup {
     /// The taints that the pods tolerate. Each taint is identified by a number, as in
     /// [`Room::taints`].
     pub tolerates: BTreeSet<u32>,
-    /// The budgets that apply to the pods, by their positions in [`Workloads::budgets`].
+    /// The disruption budgets that apply to the pods, as indexes into [`Workloads::budgets`].
     pub budgets: Vec<usize>,
     /// Whether two pods of the workload must not run on the same node.
     pub apart: bool,
@@ -136,12 +136,13 @@ pub struct PodGroup {
 /// What will happen during the rollout of a path.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Forecast {
-    /// The findings, in the order in which they will occur. A finding is not repeated for a later
-    /// stop.
+    /// The predicted problems, in the order in which they will occur. A problem that occurs at
+    /// several stops is listed only for the first of them.
     pub findings: Vec<Finding>,
     /// The number of pods with scheduling rules that the forecast ignores, such as affinities.
     pub bound_otherwise: u32,
-    /// Machines that join and whose resources are unknown. If there are any, nothing was simulated.
+    /// The joining machines with unknown CPU and memory. If this list is not empty, no drain was
+    /// simulated.
     pub unmeasured: Vec<NodeName>,
 }
 
@@ -176,13 +177,13 @@ pub enum What {
     /// The workload has no ready pod, for a while or permanently.
     Downtime(Cause),
     /// No other node can take the evicted pods. They stay pending until the drained node is
-    /// uncordoned. If it is never uncordoned, they stay pending permanently.
+    /// uncordoned, or permanently if that node stays cordoned.
     NoRoom {
         /// The CPU request of one pod, in thousandths of a CPU.
         cpu_m: u64,
         /// The memory request of one pod, in bytes.
         memory_bytes: u64,
-        /// Why the pods find no node.
+        /// The reason why no node can take the pods.
         lack: Lack,
         /// Whether the node is uncordoned after its upgrade.
         comes_back: bool,
@@ -208,11 +209,11 @@ pub enum Cause {
     /// The workload is a Job. An evicted pod of a Job loses its progress, even if the Job has pods
     /// on other nodes.
     Interrupted,
-    /// Nothing starts the pod again.
+    /// The pod has no controller that would start it again.
     NoController,
 }
 
-/// Why a pod finds no node.
+/// The reason why no node can take a pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lack {
     /// No other node is suitable. A suitable node is schedulable, has the required labels, and has
@@ -246,7 +247,8 @@ impl What {
     }
 }
 
-/// Simulates the drains of a path, batch by batch.
+/// Simulates the drains of all plans of a path, in order, and returns the problems that they will
+/// cause.
 pub fn forecast(path: &Path, workloads: &Workloads) -> Forecast {
     let unmeasured = membership::unmeasured(path, workloads);
     if !unmeasured.is_empty() {

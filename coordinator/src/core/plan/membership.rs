@@ -18,8 +18,8 @@ use crate::core::lists::listed;
 pub struct Membership {
     /// The machines that join.
     pub joins: Vec<NodeName>,
-    /// The nodes whose pods move to other nodes. These nodes stay in the cluster until the next
-    /// plan.
+    /// The nodes that this plan only drains. They stay in the cluster until the next plan removes
+    /// them.
     pub empties: Vec<NodeName>,
     /// The nodes that leave, including those whose agents cannot reset them.
     pub leaves: Vec<NodeName>,

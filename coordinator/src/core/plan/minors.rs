@@ -27,16 +27,16 @@ pub struct Minors {
 pub struct Minor {
     /// The number of the minor: 20 for 1.20.
     pub minor: u16,
-    /// The part of the release that the table does not cover; `None` if the table covers the whole
-    /// release.
+    /// Describes what minors.toml does not know about this minor yet; `None` if the entry is
+    /// complete.
     pub unread: Option<Unread>,
     /// The images that kubeadm uses besides those of Kubernetes itself.
     pub images: Images,
     /// The flags, APIs and other features that the previous minor still had and this minor lacks.
     #[serde(default)]
     pub removed: Vec<Removal>,
-    /// The kinds of features of which this minor removes none, for example kubelet flags. Each
-    /// entry names its source.
+    /// The kinds of features, such as kubelet flags, that were checked and have no removals in this
+    /// minor. Each entry names its source.
     #[serde(default, rename = "nothing-removed")]
     pub nothing_removed: Vec<NothingRemoved>,
     /// Values of flags that this minor refuses, although the previous minor accepted them.
@@ -80,8 +80,8 @@ pub struct Images {
 pub struct Removal {
     /// The kind of feature that was removed, such as kubelet flags.
     pub what: Removed,
-    /// The names: flags with their dashes, APIs as `group/version/resource`, kinds as
-    /// `resource.group`.
+    /// The names of the removed features. Flags include their dashes, APIs have the form
+    /// `group/version/resource`, and kinds have the form `resource.group`.
     pub names: Vec<String>,
     /// Whether an upgrade removes these flags from /var/lib/kubelet/kubeadm-flags.env.
     #[serde(default)]
@@ -133,8 +133,8 @@ pub enum Removed {
     AdmissionPlugin,
     /// An API group. kube-apiserver exits with "unknown api groups" if `--runtime-config` names it.
     ApiGroup,
-    /// An API version that the API server no longer serves. Stored objects are available in a later
-    /// version.
+    /// An API version that the API server no longer serves. Its stored objects can still be read
+    /// through a later API version.
     Api,
     /// A resource kind whose stored objects become unreachable, because the API server no longer
     /// serves any version of this kind.
@@ -162,13 +162,14 @@ pub enum Requirement {
         /// The source that shows the requirement.
         source: String,
     },
-    /// The kubelet does not start on cgroup v1, unless its configuration allows this. kubeadm's
-    /// check `SystemVerification` always fails on cgroup v1.
+    /// Nodes need cgroup v2. On cgroup v1, kubeadm's check `SystemVerification` always fails, and
+    /// the kubelet starts only if its configuration allows cgroup v1.
     CgroupV2 {
         /// The source that shows the requirement.
         source: String,
     },
-    /// The kubelet sends requests that API servers of the previous minor do not understand.
+    /// A control plane's kubelet must use the API server on its own node, because API servers of
+    /// the previous minor do not understand the kubelet's requests.
     KubeletBehindOwnApiServer {
         /// The source that shows the requirement.
         source: String,
@@ -196,8 +197,7 @@ impl Minors {
         self.rows.iter().find(|row| row.requires.iter().any(what)).map(|row| row.minor)
     }
 
-    /// The minors that an upgrade from `from` to `to` enters. `from` is not included, and `to` is
-    /// included.
+    /// The minors after `from`, up to and including `to`.
     pub fn entered(&self, from: u16, to: u16) -> impl Iterator<Item = &Minor> {
         self.rows.iter().filter(move |row| from < row.minor && row.minor <= to)
     }
@@ -219,8 +219,8 @@ impl Minors {
 }
 
 impl Minor {
-    /// The minor version of the etcd that kubeadm installs, such as `3.4`. Earlier minors of etcd
-    /// cannot read its data.
+    /// The minor version of the etcd that kubeadm installs, such as `3.4`. An earlier etcd minor
+    /// cannot read data that this version has written.
     pub fn etcd_minor(&self) -> Option<&str> {
         let (second_dot, _) = self.images.etcd.match_indices('.').nth(1)?;
         self.images.etcd.get(..second_dot)
@@ -252,7 +252,7 @@ mod tests {
     /// previous and the next minor both remove kubelet flags, but the entry of the minor in between
     /// says nothing about kubelet flags.
     #[test]
-    fn minor_has_an_entry_about_a_kind_of_feature_if_both_adjacent_minors_remove_such_features() {
+    fn table_of_minors_has_no_suspicious_gaps() {
         let table = read();
         let removes = |minor: &Minor, what| minor.removed.iter().any(|removal| removal.what == what);
         for row in table.rows.iter().filter(|row| row.minor >= FIRST_COMPARED) {
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_removed_flags_and_apis_are_well_formed_and_listed_only_once() {
+    fn names_of_removed_features_are_valid_and_unique() {
         let mut seen = BTreeSet::new();
         for row in read().rows {
             for removal in &row.removed {
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn etcd_minor_changes_with_kubernetes_1_22_1_34_and_1_37() {
+    fn etcd_minor_changes_only_with_the_expected_kubernetes_versions() {
         let table = read();
         let etcd = |minor| table.of(minor).and_then(Minor::etcd_minor);
         let changes: Vec<u16> = (20..=38).filter(|&minor| etcd(minor) != etcd(minor - 1)).collect();

@@ -56,7 +56,8 @@ impl Path {
         self.onward.last().unwrap_or(&self.first)
     }
 
-    /// The first plan that does not match its hash, because it was changed in transit.
+    /// Returns the first plan whose content does not match its hash. Such a plan was changed in
+    /// transit.
     pub fn unsealed(&self) -> Option<&Plan> {
         self.plans().find(|plan| !is_sealed(plan))
     }
@@ -66,8 +67,8 @@ impl Path {
         self.plans().map(|plan| &plan.hash).eq(other.plans().map(|plan| &plan.hash))
     }
 
-    /// The settings that operators changed on the nodes of the path, each with its nodes in the
-    /// order of their leases.
+    /// The settings that operators have changed by hand on the nodes of the path. Each setting maps
+    /// to the nodes that have it, in the order in which they are upgraded.
     pub fn edits(&self, report: &ClusterReport) -> BTreeMap<Edit, Vec<NodeName>> {
         let mut found = BTreeMap::<_, Vec<NodeName>>::new();
         for planned in self.plans().flat_map(|plan| &plan.nodes) {
@@ -262,8 +263,8 @@ struct Approach<'a> {
     spared: BTreeSet<NodeName>,
     /// The target version of the stop.
     version: KubernetesVersion,
-    /// Why this stop is impossible; `None` if it is possible. If no release of the minor is
-    /// available, `version` is the first release of the minor.
+    /// The refusal that explains why this stop is impossible; `None` if the stop is possible. If no
+    /// release of the minor is available, the field `version` holds the minor's first release.
     missing: Option<Refusal>,
     /// The etcd release of this stop, if it upgrades only etcd.
     etcd: Option<EtcdRelease>,
@@ -280,8 +281,8 @@ impl Approach<'_> {
         if self.number == 1 { situation } else { situation.ahead() }
     }
 
-    /// Returns the input with which gates check an upgrade directly to the path's target. Returns
-    /// `None` unless this stop is impossible. Only the gate `unknown-minor` can use this input,
+    /// If this stop is impossible, returns the [`Situation`] for an upgrade directly to the path's
+    /// target. Otherwise returns `None`. Only the gate `unknown-minor` can check such a situation,
     /// because all other gates depend on the stops in between.
     fn beyond(&self, target: KubernetesVersion) -> Option<Situation<'_>> {
         self.missing.as_ref().map(|_| Situation::new(&self.report, target))
@@ -357,10 +358,11 @@ fn approaches<'a>(
 /// A stop of a path, before its exact version is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Halt {
-    /// A stop at a fixed version. This is the target, or a version that the catalogue requires. It
-    /// can also be the control plane's present version, if some nodes do not run that version yet.
+    /// A stop whose exact version is already known. That version is the target, or a version that
+    /// the catalogue requires. If some nodes are behind the control plane, it can also be the
+    /// control plane's present version.
     At(KubernetesVersion),
-    /// The newest approved release of this minor that is available for every node.
+    /// A stop at the newest approved release of this minor that every node can download.
     Within(KubernetesVersion),
 }
 
@@ -398,8 +400,8 @@ fn halts(
     halts
 }
 
-/// Whether the node is too old for an upgrade of the cluster to the minor after `present`. Then the
-/// node must first be upgraded to `present`, the control plane's version.
+/// Whether the node is too old for the cluster's next minor upgrade. Such a node must first be
+/// upgraded to `present`, the version that the control plane runs now.
 fn lags(node: &NodeReport, present: KubernetesVersion) -> bool {
     let next = KubernetesVersion { minor: present.minor.saturating_add(1), ..present };
     let control_plane = node.agent.as_ref().and_then(|agent| agent.control_plane_version);

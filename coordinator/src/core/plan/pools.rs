@@ -144,7 +144,8 @@ impl<'a> Selectors<'a> {
         Self { pools: &workers.pools, selectors }
     }
 
-    /// The position of the first pool that selects the worker, or the number of pools if none does.
+    /// The index of the first pool that selects this worker. If no pool selects the worker, returns
+    /// the number of pools.
     fn pool_of(&self, node: &Candidate<'_>) -> usize {
         (0..self.pools.len()).find(|pool| self.selects(*pool, node)).unwrap_or(self.pools.len())
     }

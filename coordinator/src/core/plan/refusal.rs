@@ -18,7 +18,7 @@ pub struct Refusal {
     pub rule: &'static str,
     /// What is wrong, why, and what to do.
     pub message: String,
-    /// Whether `--accept RULE` overrides this refusal.
+    /// Whether an operator can override this refusal with `--accept` and the gate's name.
     pub acceptable: bool,
 }
 
@@ -37,7 +37,8 @@ impl Refusal {
         Self { rule, message: message.into(), acceptable: false }
     }
 
-    /// Joins refusals that differ only in the name of their node. The result names all these nodes.
+    /// Merges refusals that are equal except for the name of their node. A merged refusal names all
+    /// affected nodes.
     pub(crate) fn joined<'a>(refusals: impl IntoIterator<Item = (&'a NodeName, Self)>) -> Vec<Self> {
         let messages = refusals.into_iter().map(|(node, Self { rule, message, acceptable })| {
             (Some(node.clone()), message, (rule, acceptable))
@@ -50,8 +51,8 @@ impl Refusal {
         joined(messages).into_iter().map(refusal).collect()
     }
 
-    /// The refusal if the state of the cluster is unknown. `why` is the text of
-    /// `ClusterReport::unreported`.
+    /// Makes the refusal for a cluster whose state is unknown. `why` explains why no control plane
+    /// has reported (see `ClusterReport::unreported`).
     pub(super) fn no_report(why: String) -> Self {
         Self::of(NO_CONTROL_PLANE, why)
     }

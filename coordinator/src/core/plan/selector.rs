@@ -221,7 +221,7 @@ mod tests {
         }
 
         #[test]
-        fn every_node_matches_either_a_selector_or_the_negation_of_that_selector(value in "[a-z]{1,3}", label in prop::option::of("[a-z]{1,3}")) {
+        fn selector_and_its_negation_always_give_opposite_results(value in "[a-z]{1,3}", label in prop::option::of("[a-z]{1,3}")) {
             let labels: Labels = label.into_iter().map(|label| ("k".to_owned(), label)).collect();
             let selects = |text: String| text.parse::<Selector>().unwrap().selects(&labels);
             prop_assert_ne!(selects(format!("k={value}")), selects(format!("k!={value}")));

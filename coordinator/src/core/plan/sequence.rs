@@ -174,9 +174,9 @@ pub fn leave(role: Role, policy: &Policy) -> Vec<Step> {
     steps
 }
 
-/// The steps that remove a newly joined machine from the cluster when its plan is rolled back. They
-/// include no backup: the machine was backed up before it joined, and the cluster still has all of
-/// its earlier nodes.
+/// The steps that remove a newly joined machine from the cluster during a rollback. No backup is
+/// needed: the machine was backed up before it joined, and the cluster still has all of its earlier
+/// nodes.
 pub fn leave_again(role: Role, policy: &Policy) -> Vec<Step> {
     vec![drain(policy), Step::KubeadmReset { role }]
 }
@@ -195,9 +195,9 @@ pub fn keep_a_snapshot() -> Vec<Step> {
 /// The steps that delete the Nodes of `leavers`, the machines that have left the cluster. A
 /// remaining control plane runs these steps.
 ///
-/// Control planes leave one at a time. If a control plane has left, the steps also remove its etcd
-/// member. `answered` is false if that control plane could not back itself up before it left. Then
-/// the steps take a snapshot of etcd first.
+/// Control planes leave one at a time. If the leaver is a control plane, the steps also remove its
+/// etcd member. If it could not make its own backup before it left, `answered` is false, and the
+/// steps take a snapshot of etcd first.
 pub fn end_memberships(leavers: &[NodeName], role: Role, answered: bool) -> Vec<Step> {
     let Some((node, also)) = leavers.split_first() else { return Vec::new() };
     let mut steps = Vec::new();

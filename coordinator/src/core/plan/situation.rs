@@ -68,8 +68,8 @@ impl<'a> Situation<'a> {
         Self { catalogue, ..self }
     }
 
-    /// Marks the situation as belonging to a later stop of a path. Its report is then a prediction
-    /// of the cluster after the upgrade to the previous stop.
+    /// Marks this situation as a prediction for a later stop of a path. Its report describes the
+    /// cluster as it will be after the previous stop.
     #[must_use]
     pub fn ahead(self) -> Self {
         Self { ahead: true, ..self }
@@ -95,12 +95,13 @@ impl<'a> Situation<'a> {
         self.report.unreported()
     }
 
-    /// All nodes, by name.
+    /// All nodes, ordered by name.
     pub fn nodes(&self) -> impl Iterator<Item = &Candidate<'a>> {
         self.nodes.iter()
     }
 
-    /// The nodes to upgrade: they do not run the target yet and do not keep their version.
+    /// The nodes to upgrade: those that do not run the target version yet, except for nodes that
+    /// the plan leaves at their version.
     pub fn to_raise(&self) -> impl Iterator<Item = &Candidate<'a>> {
         self.nodes().filter(|node| self.raises(node))
     }
@@ -120,7 +121,7 @@ impl<'a> Situation<'a> {
         self.report.enrolled.contains(node.name)
     }
 
-    /// The control planes, by name.
+    /// The control planes, ordered by name.
     pub fn control_planes(&self) -> impl Iterator<Item = &Candidate<'a>> {
         self.nodes().filter(|node| node.control_plane())
     }
@@ -152,8 +153,8 @@ impl<'a> Candidate<'a> {
         self.node.kubelet_version()
     }
 
-    /// The minor of the node's kubelet, or 0 if it is unknown. It can differ from the control
-    /// plane's minor.
+    /// The minor version of the node's kubelet, or 0 if that version is unknown. The kubelet's
+    /// minor can differ from the control plane's minor.
     pub(super) fn kubelet_minor(&self) -> u16 {
         self.kubelet_version().map_or(0, |version| version.minor)
     }

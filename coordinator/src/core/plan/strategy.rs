@@ -23,9 +23,9 @@ pub(super) fn replaces_control_planes(policy: &Policy) -> bool {
     !policy.control_planes.strategy.is_in_place()
 }
 
-/// Refuses a path on which workers would skip a stop that the catalogue requires for every node.
-/// Workers skip the stop if other machines replace them, because the replacement comes only after
-/// the last stop.
+/// Makes the refusal for a path that replaces workers and has a required stop before its target.
+/// Workers are replaced only after the last stop, so they would skip a version that the catalogue
+/// requires for every node.
 pub(super) fn passes_a_required_stop(version: KubernetesVersion, policy: &Policy) -> Refusal {
     refusal!(
         RULE,
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_that_do_not_fit_the_workers_strategy_are_refused() {
+    fn worker_settings_that_contradict_the_strategy_are_refused() {
         let policy = |workers| Policy { workers, ..Policy::default() };
         assert_eq!(rules(&policy(surge())), [""; 0]);
         let blue_green = Workers { strategy: Strategy::BlueGreen, ..Workers::default() };

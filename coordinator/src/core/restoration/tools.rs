@@ -11,12 +11,13 @@ use super::{Instruction, run};
 /// the later images, 3.6.6 is the first that kubeadm uses.
 const WITH_ETCDUTL: &str = "3.6.6-0";
 
-/// Where a node has etcd's tools.
+/// The place where etcd's tools are found on a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Tools {
-    /// Installed on the node. The text names the program that restores snapshots: `etcdctl 3.4.23`.
+    /// The tools are installed on the node. The text is the name and version of the program that
+    /// restores snapshots: `etcdctl 3.4.23`.
     Installed(String),
-    /// In an image that containerd has: `k8s.gcr.io/etcd:3.4.13-0`.
+    /// The tools are in this container image on the node: `k8s.gcr.io/etcd:3.4.13-0`.
     Image(String),
     /// The tools were not found on the node. The text is the etcd version that the node needs, or
     /// is empty if this version is unknown.
@@ -62,8 +63,8 @@ impl Tools {
         }
     }
 
-    /// The newer image with which a snapshot is restored, if the node's own etcd image has no
-    /// program for this.
+    /// Returns a newer etcd image if the node's own image lacks the program that restores
+    /// snapshots.
     fn newer_image(&self) -> Option<String> {
         match (self, self.release()) {
             (Self::Image(image), Some(release)) if !is_whole_image(release) => {
@@ -180,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn etcd_image_restores_snapshots_with_the_program_of_its_own_release() {
+    fn version_of_the_etcd_image_decides_between_etcdctl_and_etcdutl() {
         for (image, program) in [
             ("registry.k8s.io/etcd:3.5.15-0", "etcdctl"),
             ("registry.k8s.io/etcd:3.6.8-0", "etcdutl"),
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn newer_etcd_image_is_used_if_the_nodes_image_has_no_etcdutl() {
+    fn etcd_image_without_etcdutl_is_replaced_by_a_newer_image() {
         for tag in ["3.6.0-0", "3.6.4-0", "3.6.4-0@sha256:ab"] {
             let newer = "registry.k8s.io/etcd:3.6.6-0";
             assert!(restores(&image(tag)).ends_with(&format!("{newer} liftlock-etcd etcdutl")));

@@ -54,8 +54,8 @@ impl Rollout {
         said(due.into_iter().map(|(planned, _)| planned), ["is next", "are next"], &is_revoked)
     }
 
-    /// Whether a rollback is stuck because the next node to roll back is lost. `is_lost` says
-    /// whether a node is lost. An operator may abort a stuck rollback although it is incomplete.
+    /// Whether a rollback is stuck because the next node to roll back is lost. The caller decides
+    /// with `is_lost` which nodes count as lost. An operator may abort a stuck rollback.
     pub fn rolls_back_a_lost_node(&self, is_lost: impl Fn(&NodeName) -> bool) -> bool {
         // During a rollback, the nodes that are due do not depend on the time.
         self.phase() == Phase::RollingBack

@@ -89,13 +89,13 @@ impl Rollout {
         !matches!(self.phase(), Phase::Halted { .. }) || self.due(u64::MAX).is_ok()
     }
 
-    /// Whether the rollout is halted and also paused. Then a retry alone does not continue it.
+    /// Whether the rollout is both halted and paused. Such a rollout needs `liftlock resume` as
+    /// well as a retry.
     pub fn is_also_paused(&self) -> bool {
         self.intent == Intent::Pause && matches!(self.phase(), Phase::Halted { .. })
     }
 
-    /// Why `liftlock resume` would change nothing, and which command the operator should run
-    /// instead.
+    /// Explains why `liftlock resume` would change nothing, and names the command to run instead.
     pub(super) fn why_not_to_resume(&self) -> String {
         match (self.phase(), self.to_retry()) {
             (Phase::Halted { .. }, Some((node, what))) => {
@@ -105,8 +105,8 @@ impl Rollout {
         }
     }
 
-    /// The end of a sentence, such as "with `liftlock resume`". It names the command that continues
-    /// the upgrade. Empty if the upgrade continues without a command.
+    /// Returns words to append to a message, such as " with `liftlock resume`". They name the
+    /// command that continues the upgrade. The text is empty if no command is needed.
     pub(super) fn with_command(&self) -> String {
         match (self.phase(), self.to_retry()) {
             (_, Some((node, _))) => format!(" with `liftlock retry {node}`"),
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn only_commands_that_the_rollout_accepts_are_offered() {
+    fn operator_is_offered_only_commands_that_are_currently_allowed() {
         let start = prepared(&[("cp1", Role::FirstControlPlane), ("w1", Role::Worker)]);
         let running = AcceptedOrders { pause: true, abort: true, ..AcceptedOrders::default() };
         assert_eq!(start.accepted_orders(), running);
@@ -161,8 +161,9 @@ mod tests {
         assert_eq!(aborting.accepted_orders(), AcceptedOrders::default());
     }
 
+    /// The plan lacks the first control plane, because an earlier rollout upgraded that node.
     #[test]
-    fn rollback_of_the_cluster_is_not_offered_if_an_earlier_rollout_upgraded_the_first_control_plane() {
+    fn cluster_rollback_is_not_offered_without_the_first_control_plane() {
         let start = prepared(&[("cp2", Role::ControlPlane), ("w1", Role::Worker)]);
         let halted =
             after(&start, &[granted("cp2", 1), ended("cp2", 1, None), granted("w1", 2), failed("w1", 2)]);

@@ -12,8 +12,8 @@ use crate::core::plan::gates::alerts::CONSENT;
 /// kube-prometheus (<https://runbooks.prometheus-operator.dev/runbooks/general/watchdog/>).
 const NOBODY: &str = "none";
 
-/// The value of the label `component` for alerts about Liftlock itself (deploy/prometheus). If such
-/// an alert delayed the rollout, the delay could keep the alert firing forever.
+/// The value that the label `component` has in alerts about Liftlock itself (deploy/prometheus).
+/// These alerts never delay a rollout, because the delay could keep them firing forever.
 const OWN: &str = "liftlock";
 
 /// How many alerts a message names.
@@ -30,8 +30,8 @@ pub struct AlertFilter {
     /// Names of alerts to ignore.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ignore: Vec<String>,
-    /// If this is set, only alerts with all of these labels count. Each label must have one of the
-    /// given values.
+    /// If this map is not empty, an alert delays the rollout only if it has all of these labels,
+    /// each with one of the listed values.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub only_matching: BTreeMap<String, Vec<String>>,
 }

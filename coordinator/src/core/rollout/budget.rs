@@ -161,8 +161,8 @@ impl Rollout {
         Ok(next.ok_or_else(|| "no node is left to roll back".to_owned())?)
     }
 
-    /// The nodes that can get a lease now within the budget, in addition to those that already hold
-    /// one. Soak times are not considered.
+    /// The nodes that can get a lease now without exceeding the budget of their pool. Nodes that
+    /// already hold a lease are not included. This function ignores soak times.
     fn within_budget(&self) -> Result<Vec<&PlannedNode>, String> {
         let waiting = || self.nodes().filter(|(_, state)| state.waits_to_be_raised());
         let (first, _) = waiting().next().ok_or("no node is left that needs a lease")?;
@@ -193,13 +193,13 @@ impl Rollout {
         if due.is_empty() { Err(no_more(&self.away_of_the_pool(first), limit)) } else { Ok(due) }
     }
 
-    /// Finds a node that waits for a retry and may get its lease before `planned`. This node must
-    /// be in the pool of `planned`, but may be in another zone. All nodes that hold a lease must be
-    /// in the zone of this node.
+    /// Finds a node that waits for a retry and may get its lease before `planned`. The node must be
+    /// in the same pool as `planned`, but may be in another zone. All nodes that hold a lease must
+    /// be in the same zone as the node that is found.
     ///
-    /// Such a node is already unavailable, so it uses up a part of the pool's `maxUnavailable`. If
-    /// `planned` waited for that part while the node waited for `planned`, the rollout would be
-    /// blocked forever. The retry makes no further node unavailable.
+    /// Such a node is already unavailable, so it counts against the pool's `maxUnavailable`. If it
+    /// had to wait for `planned`, each node could wait for the other forever. The retry makes no
+    /// further node unavailable.
     fn away_elsewhere(&self, planned: &PlannedNode) -> Option<&PlannedNode> {
         let waits = |(other, state): &(&PlannedNode, &NodeState)| {
             matches!(state, NodeState::ToRetry { .. })
@@ -236,8 +236,8 @@ impl Rollout {
         pool.is_some_and(|pool| self.canaries(pool).any(|(canary, _)| canary.name == planned.name))
     }
 
-    /// Returns the remaining soak time if the nodes that are due must still wait for the canaries
-    /// of their pool.
+    /// Returns the remaining soak time if the next nodes (`due`) must wait because the canaries of
+    /// their pool were upgraded too recently.
     fn soaking(&self, due: &[&PlannedNode], now_ms: u64) -> Option<Wait> {
         let (pool, Canary { soak_seconds, .. }, ended_at_ms) = self.looked_at(due.first()?)?;
         let left_ms = left_ms(ended_at_ms, soak_seconds, now_ms)?;
@@ -266,8 +266,8 @@ impl Rollout {
         canaries.map(|(_, _, ended_at_ms)| ended_at_ms).or_else(|| self.new_nodes_since_ms())
     }
 
-    /// Whether the plan has soak times. Then a node can become due without any event, only because
-    /// time passes.
+    /// Whether the rollout may have to wait for a soak time. If so, the next node can become ready
+    /// for its lease without any event, only because time passes.
     pub fn may_soak(&self) -> bool {
         !self.is_final()
             && (moves_pods_first(&self.plan) || self.plan.pools.iter().any(|pool| pool.canary.is_some()))
@@ -282,7 +282,7 @@ impl Rollout {
     }
 
     /// The time at which the last pod moved to the new nodes, in milliseconds since the Unix epoch.
-    /// Their soak time starts at this moment.
+    /// The soak time of the new nodes starts then.
     fn new_nodes_since_ms(&self) -> Option<u64> {
         if !moves_pods_first(&self.plan) {
             return None;
@@ -290,9 +290,9 @@ impl Rollout {
         self.nodes.iter().filter_map(NodeState::raised_at_ms).max()
     }
 
-    /// The first failure that the failure budget does not cover. The failure budget is the number
-    /// of workers whose upgrade may fail without a halt. It never covers a canary, or a node whose
-    /// certificate was revoked during its lease.
+    /// Returns the first failure that must halt the rollout, with its node. The failure budget
+    /// allows some workers to fail without a halt. It never covers a control plane, a canary, or a
+    /// node whose certificate was revoked during its lease.
     pub(super) fn beyond_the_failure_budget(&self) -> Option<(&PlannedNode, &str)> {
         let budget = usize::try_from(self.plan.policy.workers.failure_budget).unwrap_or(usize::MAX);
         let covered = budget > 0 && self.bearable().count() <= budget;
@@ -313,9 +313,9 @@ impl Rollout {
             && !self.dismissed.contains(&planned.name)
     }
 
-    /// Returns a reason to halt if no further node can get a lease, and nodes have failed without
-    /// exceeding the failure budget. Returns `None` if no node has failed or the rollout can
-    /// continue.
+    /// Handles failures that the failure budget has allowed so far. When no further node can get a
+    /// lease, returns these failures as the reason to halt. Returns `None` if there are no such
+    /// failures, or if the rollout can continue.
     pub(super) fn at_the_end_of_the_failure_budget(&self) -> Option<String> {
         let mut failures: Vec<String> =
             self.bearable().map(|(planned, failure)| format!("{}: {failure}", planned.name)).collect();
@@ -338,9 +338,9 @@ impl Rollout {
         *state == NodeState::Gone || state.is_rolled_back() && self.quarantined.contains_key(&planned.name)
     }
 
-    /// Returns the name of this node's pool if the rollout must pause now. The rollout pauses when
-    /// all nodes of a pool are done and the plan asks for a pause after that pool. There is no
-    /// pause at the very end, when no node and no stop follows.
+    /// Returns the name of this node's pool if the rollout must pause now. This is the case if the
+    /// plan asks for a pause after the pool, and all nodes of the pool are done. The rollout does
+    /// not pause if no other node and no further stop follows.
     pub(super) fn to_pause_after(&self, node: &NodeName) -> Option<String> {
         let (planned, _) = self.node(node)?;
         let pool = self.pool(planned).filter(|pool| pool.pause_after)?;
@@ -362,9 +362,9 @@ impl Rollout {
         away.map(|(planned, _)| planned.name.clone()).collect()
     }
 
-    /// Explains why the next worker must wait, if its upgrade would exceed the `maxUnavailable` of
-    /// its pool. Otherwise returns `None`. Nodes that are cordoned or not Ready count as
-    /// unavailable, even if the rollout did not cause their state.
+    /// Explains why the next worker must wait if its upgrade would exceed the pool's
+    /// `maxUnavailable`. Otherwise returns `None`. Every cordoned or unready worker of the pool
+    /// counts as unavailable, even if the rollout has not touched it.
     pub fn crowded(&self, planned: &PlannedNode, situation: &Situation<'_>) -> Option<String> {
         let pool = self.pool(planned)?;
         let limit = usize::try_from(pool.max_unavailable?).unwrap_or(usize::MAX);

@@ -16,7 +16,7 @@ pub enum Decision {
         /// The node's name.
         node: NodeName,
     },
-    /// Store a new lease, then send it.
+    /// The node gets a new lease. The keeper stores the lease and then sends it.
     Grant {
         /// The node that gets the lease.
         node: NodeName,
@@ -29,7 +29,8 @@ pub enum Decision {
         /// The node's name.
         node: NodeName,
     },
-    /// Send the node's present lease again, with the same token, because the node reconnected.
+    /// The node holds a lease. If its agent has reconnected, the keeper sends this lease again,
+    /// with the same fencing token.
     Resume {
         /// The node that holds the lease.
         node: NodeName,
@@ -41,8 +42,8 @@ pub enum Decision {
 }
 
 /// Returns what the connected agents must do now. `now_ms` is in milliseconds since the Unix epoch.
-/// The result has as many [`Decision::Grant`]s as the budget allows. After a grant was stored, call
-/// `decide` again, because the grant changes which other nodes may get a lease.
+/// The result has as many [`Decision::Grant`]s as the pool's budget allows. Call `decide` again
+/// after you have stored a grant, because each grant changes which other nodes may get a lease.
 pub fn decide(rollout: &Rollout, connected: &BTreeSet<NodeName>, now_ms: u64) -> Vec<Decision> {
     if rollout.is_final() {
         // After any other end, the backups may still be needed to restore a node.

@@ -76,7 +76,7 @@ mod tests {
 
     // Invariant: LEASE-5
     #[test]
-    fn rollout_always_halts_if_the_certificate_of_a_node_with_a_lease_is_revoked() {
+    fn revoking_the_certificate_of_a_lease_holder_halts_the_rollout() {
         let start = pooled(&["w1@gpu", "w2@gpu", "w3@gpu"], vec![pool("gpu", 2)], 2);
         let halted = after(&start, &[granted("w1", 1), dismissed("w1", 1)]);
         assert!(matches!(
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn resume_is_offered_only_if_the_failure_budget_covers_the_failed_node() {
+    fn resume_command_is_not_offered_if_the_failure_budget_is_exceeded() {
         let start = pooled(&["w1@gpu", "w2@gpu"], vec![pool("gpu", 1)], 0);
         let halted = after(&start, &[granted("w1", 1), dismissed("w1", 1)]);
         let Phase::Halted { reason } = halted.phase() else { panic!("{:?}", halted.phase()) };
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn no_rollback_starts_if_the_certificate_of_a_node_with_a_lease_is_revoked() {
+    fn revoking_the_certificate_of_a_lease_holder_prevents_automatic_rollbacks() {
         let start = pooled(&["w1@gpu", "w2@gpu", "w3@gpu"], vec![pool("gpu", 2)], 0);
         let mut both = after(&start, &[granted("w1", 1), granted("w2", 2)]);
         Arc::make_mut(&mut both.plan).policy.on_failure = OnFailure::RollBackNode;
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn revocation_of_a_certificate_is_refused_if_it_names_a_lease_that_the_node_does_not_hold() {
+    fn certificate_revocation_with_the_wrong_lease_is_refused() {
         let held = after(&pooled(&["w1@gpu"], vec![pool("gpu", 1)], 0), &[granted("w1", 2)]);
         assert!(held.after(&dismissed("w1", 1)).is_err());
         assert!(held.after(&dismissed("w7", 2)).is_err());

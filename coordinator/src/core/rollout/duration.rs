@@ -14,12 +14,12 @@ use crate::core::rollout::{NodeState, Rollout};
 /// The expected duration of a path.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Durations {
-    /// The expected duration of a lease, for each role and each kind of work on the path. A kind of
-    /// work without an earlier lease is missing.
+    /// The expected duration of a lease, for each node role and each kind of work on the path. The
+    /// list has no entry for work that was never done before in this cluster.
     pub roles: Vec<RoleDuration>,
     /// The expected duration of the whole path with all soak times, in milliseconds. The estimate
-    /// assumes that as many leases run at a time as the budgets allow. `None` if an entry is
-    /// missing in `roles`.
+    /// assumes that each pool runs as many leases at a time as its budget allows. `None` if `roles`
+    /// lacks an entry that the estimate needs.
     pub total_ms: Option<u64>,
 }
 
@@ -56,8 +56,8 @@ impl Expected {
         Self { medians: medians(policy, earlier), assumed_ms: drain_ms.saturating_add(ASSUMED_MS) }
     }
 
-    /// The median duration of the role's earlier leases, in milliseconds. Without earlier leases,
-    /// this is the drain's time limit plus half an hour.
+    /// The expected duration of an upgrade of a node with this role, in milliseconds: the median of
+    /// the earlier upgrades. If there were none, returns the drain's time limit plus half an hour.
     pub fn lease_ms(&self, role: Role) -> u64 {
         self.medians.get(&(role, Part::Raise)).map_or(self.assumed_ms, |median| median.lease_ms)
     }

@@ -28,8 +28,8 @@ pub enum Event {
         lease: Lease,
         /// The purpose of the lease.
         purpose: Purpose,
-        /// The time of the grant, in milliseconds since the Unix epoch, on the clock that measures
-        /// soak times. That clock can differ from the wall clock.
+        /// The time at which the lease is granted, in milliseconds since the Unix epoch. It is read
+        /// from the clock that measures soak times, which can differ from the wall clock.
         soak_time_ms: u64,
         /// The node's files that kubeadm overwrites, as they are known now; empty if they are
         /// unknown.
@@ -41,7 +41,7 @@ pub enum Event {
         node: NodeName,
         /// The lease under which the step runs.
         token: FencingToken,
-        /// The step and its attempt.
+        /// The position of the step, and the number of the attempt to run it.
         progress: Progress,
     },
     /// A lease ended.
@@ -58,8 +58,8 @@ pub enum Event {
         /// epoch.
         at_ms: u64,
     },
-    /// A worker's drain reached its time limit because evictions were refused, and the plan skips
-    /// such nodes.
+    /// A worker's drain timed out because evictions were refused. The plan says to skip the worker
+    /// in this case.
     DrainBlocked {
         /// The node that held the lease.
         node: NodeName,
@@ -78,7 +78,8 @@ pub enum Event {
     LeaseFound {
         /// The node that reported the lease.
         node: NodeName,
-        /// The reported lease. Its real start time is unknown, so it gets the time of the report.
+        /// The lease that the agent reported. Its real start time is unknown, so the time of the
+        /// report is used instead.
         lease: Lease,
     },
     /// The certificate of a node that holds a lease was revoked. The node can no longer renew the
@@ -195,7 +196,8 @@ pub enum TransitionError {
         /// The node's current lease, for the message: `it holds lease 7`, or `it holds none`.
         present: String,
     },
-    /// The node cannot get a lease now, for example because the budget is used up.
+    /// The node cannot get a lease now, for example because too many nodes of its pool are already
+    /// unavailable.
     #[error("node {node} cannot get a lease now: {why}")]
     NotLeasable {
         /// The node's name.

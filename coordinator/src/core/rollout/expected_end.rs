@@ -61,7 +61,7 @@ mod tests {
     use crate::core::fixtures::{after, ended_at, granted, pool, pooled};
 
     #[test]
-    fn expected_end_is_the_end_of_the_current_lease_plus_the_duration_of_the_remaining_leases() {
+    fn expected_end_is_computed_from_the_current_and_remaining_leases() {
         let first = [granted("cp1", 1), ended_at("cp1", 1, None, 100)];
         let second = [granted("w1", 2), ended_at("w1", 2, None, 40)];
         let without_workers = after(&pooled(&["cp1", "w1@w"], vec![pool("w", 1)], 0), &first);

@@ -112,8 +112,8 @@ impl Hold {
         (!lost.is_empty()).then_some(Self::LateEdits { node, lost })
     }
 
-    /// Warns operators early that a node will not be upgraded because of its files. `None` if
-    /// something else delays the node.
+    /// Returns an early warning if the node will not be upgraded because its files are unreadable
+    /// or were edited. `None` if the node waits for another reason.
     pub fn warning(&self) -> Option<String> {
         self.in_files("will not be upgraded")
     }
@@ -262,8 +262,8 @@ pub fn fit(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expected) 
     ))
 }
 
-/// [`fit`] gives no estimate of the end if the upgrade of all nodes needs more than this number of
-/// windows.
+/// The maximum number of windows for which [`fit`] estimates an end time. An upgrade that needs
+/// more windows gets no such estimate.
 const MANY: usize = 52;
 
 fn duration(ms: u64) -> SignedDuration {

@@ -30,7 +30,7 @@ pub struct Hooks {
     /// Called before the first node of the plan is upgraded.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub before_plan: Vec<Hook>,
-    /// Called when the rollout has ended, whether or not every node of the plan was upgraded.
+    /// The hooks to call after the rollout has ended, even if some nodes were not upgraded.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub after_plan: Vec<Hook>,
     /// Called before the first node of each pool is upgraded.
@@ -68,7 +68,8 @@ pub enum Target {
     Url(String),
 }
 
-/// The moment when a hook is called, with the pool or node that it is about.
+/// A point in a rollout at which hooks are called, such as before a certain node or after a certain
+/// pool.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 #[allow(missing_docs, reason = "the names are self-explanatory")]
@@ -81,7 +82,7 @@ pub enum Moment {
     AfterNode(NodeName),
 }
 
-/// The progress of the hooks of one moment.
+/// The progress of the hooks that are due at one moment of the rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Progress {
@@ -338,9 +339,9 @@ impl Rollout {
         Some(Call { last: last.filter(|run| run.target == hook.target), moment, hook })
     }
 
-    /// The moments for `after-node`, `after-pool` and `after-plan` hooks that the rollout has
-    /// already reached, in this order. During and after a rollback, only `after-plan` can be in the
-    /// list.
+    /// Lists the [`Moment`]s that the rollout has already reached, for the hooks that run after an
+    /// upgrade: first the `after-node` moments, then `after-pool`, then `after-plan`. During and
+    /// after a rollback, the list can contain only `after-plan`.
     fn ended_moments(&self) -> Vec<Moment> {
         let mut moments = Vec::new();
         if !matches!(self.phase(), Phase::RollingBack | Phase::RolledBack) {
@@ -362,7 +363,7 @@ impl Rollout {
             && of_pool().all(|(planned, state)| state.is_raised() || self.is_passed_over(planned, state))
     }
 
-    /// Whether a node has had a lease, or a hook was called.
+    /// Whether the rollout has done anything yet: granted a lease or called a hook.
     fn has_begun(&self) -> bool {
         self.nodes.iter().any(NodeState::is_begun)
             || self.hooks.values().any(|progress| *progress != Progress::default())

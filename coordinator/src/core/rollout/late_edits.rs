@@ -19,10 +19,10 @@ use crate::core::cluster::edits::{RewrittenFile, RewrittenFiles, plain};
 const ADDONS_LAST: u16 = 28;
 
 impl Rollout {
-    /// Remembers the present state of the files that kubeadm overwrites. `earlier` is the rollout
-    /// to the previous stop of the path, if there is one. A setting that was changed during
-    /// `earlier` still counts as changed in this rollout, because no plan has shown it to an
-    /// operator.
+    /// Records the present state of the files that kubeadm overwrites, so that later edits can be
+    /// detected. `earlier` is the rollout to the previous stop of the path, if there is one. An
+    /// edit that was made during that rollout still counts as new, because no plan has shown it to
+    /// an operator.
     #[must_use]
     pub fn knowing_files(self, report: &ClusterReport, earlier: Option<&Self>) -> Self {
         let known = |planned: &PlannedNode| {
@@ -124,7 +124,7 @@ mod tests {
 
     // Invariant: HOLD-7
     #[test]
-    fn setting_changed_during_a_rollout_is_found_if_the_upgrade_would_lose_it() {
+    fn edit_during_a_rollout_is_reported_if_it_would_be_lost() {
         let mut report = cluster();
         let rollout = ready(upgrade(31)).knowing_files(&report, None);
         assert_eq!(late(&rollout, &report, "cp3"), [""; 0], "the operator knows this setting");
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn change_of_the_cluster_configuration_does_not_count_as_an_edit_on_a_node() {
+    fn changed_cluster_configuration_is_not_mistaken_for_a_node_edit() {
         let mut report = cluster();
         let rollout = ready(upgrade(31)).knowing_files(&report, None);
         edited(&mut report, "w1", KUBELET, "a", &["maxPods=110"]);
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn setting_that_was_changed_during_one_stop_also_counts_as_a_late_edit_at_the_next_stop() {
+    fn edit_during_one_stop_is_still_reported_at_the_next_stop() {
         let mut report = cluster();
         let first = ready(upgrade(31)).knowing_files(&report, None);
         edited(&mut report, "cp3", MANIFEST, "b", &["--controllers=*", "--v=4"]);
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn node_is_not_delayed_if_its_files_were_unknown_when_the_rollout_started() {
+    fn edits_are_ignored_if_the_original_files_are_unknown() {
         let mut report = cluster_at(30);
         let rollout = ready(upgrade(31)).knowing_files(&report, None);
         edited(&mut report, "cp3", MANIFEST, "a", &["--v=4"]);

@@ -114,7 +114,7 @@ impl Rollout {
     }
 
     /// Describes an incomplete upgrade of etcd on a control plane. Until this upgrade is complete,
-    /// kubeadm-config may set the etcd release.
+    /// kubeadm-config may still pin the etcd release (`etcd.local.imageTag`).
     fn half_upgraded_etcd(&self, planned: &PlannedNode, state: &NodeState) -> Option<String> {
         let PlannedNode { name, .. } = planned;
         (state.is_begun() && !state.is_raised() && !state.is_rolled_back()).then(|| {
@@ -142,8 +142,8 @@ impl Rollout {
         Some(format!("{name} was about to leave and may be cordoned: {}", uncordon(name.as_str())))
     }
 
-    /// Describes nodes that have left the cluster while their Nodes and etcd members may still
-    /// exist.
+    /// Describes the machines that have left the cluster but whose Node objects and etcd members
+    /// may still exist.
     fn without_an_end(&self, certificates: &str) -> Option<String> {
         let (ender, _) = self.nodes().find(|(planned, state)| {
             planned.part() == Part::End && !state.is_raised() && !state.is_rolled_back()
@@ -257,7 +257,7 @@ mod tests {
 
     // Invariant: BACK-3
     #[test]
-    fn abort_after_a_failed_join_lists_the_commands_that_remove_the_new_etcd_member() {
+    fn abort_after_a_failed_join_reports_the_leftover_etcd_member() {
         let joins = join(Role::ControlPlane, version(31), &Policy::default());
         let prepared = || NodeState::Prepared;
         let failed = replaces_cp2(failed_at(&joins, "kubeadm-join"), prepared(), prepared());
@@ -283,7 +283,7 @@ mod tests {
 
     // Invariant: BACK-3
     #[test]
-    fn abort_lists_what_remains_of_a_removed_node_and_the_commands_that_clean_it_up() {
+    fn abort_reports_the_leftovers_of_a_removed_node() {
         let left = replaces_cp2(raised(), raised(), NodeState::Prepared);
         all_said(
             &left,
@@ -303,7 +303,7 @@ mod tests {
 
     // Invariant: BACK-3
     #[test]
-    fn abort_lists_cordoned_workers_and_the_command_that_uncordons_them() {
+    fn abort_reports_cordoned_workers() {
         let steps = || under_lease(Role::Worker, version(31), &Policy::default(), None);
         let waits = NodeState::ToRollBack { lease: lease(7), progress: Progress::default() };
         let mut rollout =

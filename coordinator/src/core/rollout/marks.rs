@@ -96,7 +96,7 @@ mod tests {
 
     // Invariant: NODE-5
     #[test]
-    fn liftlock_taints_no_node_after_a_rollout_or_during_a_rollback() {
+    fn nodes_are_not_tainted_once_the_rollout_ends_or_rolls_back() {
         let half = after(&prepared(), &raised("cp1", 1));
         let aborted = after(&half, &[Event::Aborted { at_ms: 9 }]);
         assert_eq!(marked(&aborted), [""; 0]);

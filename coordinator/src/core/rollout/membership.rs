@@ -38,9 +38,9 @@ fn steps_back(plan: &Plan, planned: &PlannedNode) -> Option<Vec<Step>> {
     }
 }
 
-/// The steps and the purpose that a node's agent gets with its lease. Some rollbacks have steps of
-/// their own. The agent then gets `Purpose::Raise`, so that it runs these steps instead of undoing
-/// its journal.
+/// Returns the steps and the purpose to send to a node's agent with its lease. Usually an agent
+/// rolls back by undoing its journal, but some rollbacks run other steps instead. For these, the
+/// purpose is `Purpose::Raise`, which tells the agent to run the given steps.
 pub fn under_lease(plan: &Plan, planned: &PlannedNode, purpose: Purpose) -> (Vec<Step>, Purpose) {
     match steps_back(plan, planned).filter(|_| purpose == Purpose::RollBack) {
         Some(steps) => (steps, Purpose::Raise),
@@ -49,8 +49,8 @@ pub fn under_lease(plan: &Plan, planned: &PlannedNode, purpose: Purpose) -> (Vec
 }
 
 impl Rollout {
-    /// Whether a control plane must still delete the Nodes and etcd members of machines that joined
-    /// and that the rollback has removed.
+    /// Whether the rollback has reset newly joined machines, but a control plane has not yet
+    /// deleted their Nodes and etcd members.
     pub(super) fn owes_an_end(&self) -> bool {
         let parts = || self.nodes().map(|(planned, state)| (planned.part(), state.is_rolled_back()));
         parts().any(|part| part == (Part::Join, true)) && parts().any(|part| part == (Part::End, false))
@@ -63,10 +63,9 @@ impl Rollout {
         matches!(planned.part(), Part::Empty | Part::Leave) && final_step(planned, state).is_none()
     }
 
-    /// Names the nodes that are already drained and leave the cluster only with the next plan of
-    /// the path. If an operator applied another path now, these nodes would stay in the cluster,
-    /// cordoned. Returns `None` if there are no such nodes, or if the rollout does not wait for its
-    /// next plan.
+    /// Names the drained nodes that wait for the next plan of the path to remove them. If an
+    /// operator applied another path now, these nodes would stay in the cluster, cordoned. Returns
+    /// `None` if there are no such nodes, or if the rollout is not between two plans.
     pub fn nodes_that_wait_emptied(&self) -> Option<String> {
         let waits = matches!(self.phase(), Phase::BetweenStops | Phase::Paused) && self.is_raised();
         let emptied = Membership::of(&self.plan).filter(|_| waits)?.empties;

@@ -22,7 +22,8 @@ use crate::core::plan::membership::Membership;
 /// stop may have thousands of nodes. It only has to detect changes, not attacks.
 const SEAL: usize = 16;
 
-/// The progress of a rollout on its path. During the rollout only `next` changes.
+/// The position of a rollout on its path, and the stops that follow. Only the field `next` changes
+/// during the rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PathProgress {
@@ -34,8 +35,8 @@ pub struct PathProgress {
     pub next: Next,
 }
 
-/// A later stop of a path. It keeps enough data about its plan to recognise the plan later, or to
-/// describe how the plan has changed.
+/// A later stop of a path, with a summary of the plan that was made for it in advance. The summary
+/// is enough to tell whether, and how, a new plan for this stop differs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Stop {
@@ -97,7 +98,7 @@ impl PathProgress {
         Self { onward: onward.iter().map(Stop::of).collect(), ..Self::default() }
     }
 
-    /// The position on the path at which the next rollout starts: one stop further.
+    /// Returns the progress with which the next rollout starts: one stop further along the path.
     #[must_use]
     pub fn following(&self) -> Self {
         Self {
@@ -169,9 +170,9 @@ impl Stop {
         })
     }
 
-    /// Whether the new plan `now` equals the plan that was made in advance for this stop, except
-    /// that `now` lacks the nodes in `gone`. The policies are not compared, because each plan of a
-    /// path uses the policy of the plan before it.
+    /// Whether the new plan `now` equals the plan that was made in advance for this stop, apart
+    /// from the removed nodes in `gone`. The policies need no comparison, because all plans of a
+    /// path have the same policy.
     fn is_but_for(&self, gone: &BTreeSet<NodeName>, now: &Plan) -> bool {
         let left = self.nodes.iter().filter(|node| !gone.contains(&node.name));
         self.from_version == now.from_version

@@ -12,7 +12,7 @@ use super::{Intent, NodeState, Rollout};
 pub enum Phase {
     /// The nodes download packages and images. No lease has been granted yet.
     Preparing,
-    /// Leases are granted, as many at a time as the budget allows.
+    /// Nodes get leases for their upgrade, as many at a time as the pool's budget allows.
     Running,
     /// An operator paused the rollout, or the plan pauses it after a pool.
     Paused,

@@ -16,8 +16,8 @@ use crate::core::plan::sequence::is_for_external_etcd;
 /// The point at which a rollback of the whole cluster becomes impossible.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PointOfNoReturn {
-    /// A rollback always works. Only the patch release changes, so `kubeadm upgrade apply --force`
-    /// can always return to the earlier release.
+    /// There is no point of no return. The plan changes only the patch release, so
+    /// `kubeadm upgrade apply --force` can always return to the earlier release.
     Nowhere,
     /// A rollback becomes impossible at this step.
     At {
@@ -28,8 +28,8 @@ pub enum PointOfNoReturn {
         /// The reason why a rollback is impossible from this step on.
         cause: Cause,
     },
-    /// An earlier rollout has already upgraded the first control plane. So a rollback of the
-    /// cluster is impossible even before this plan starts.
+    /// The point of no return was passed before this plan starts, because an earlier rollout has
+    /// already upgraded the first control plane.
     Behind,
 }
 
@@ -88,9 +88,8 @@ pub fn why_not_the_cluster(plan: &Plan) -> Option<String> {
 }
 
 /// Whether the plan changes the minor version of etcd, so that the earlier etcd cannot read the
-/// data any more. Also returns true for an upgrade from or to a Kubernetes minor that minors.toml
-/// lacks, unless the minor stays the same. Returns false for an external etcd, which no plan
-/// changes.
+/// data any more. If minors.toml lacks the old or the new Kubernetes minor, a minor upgrade counts
+/// as such a change. Returns false for an external etcd, because no plan changes it.
 pub fn changes_etcd_minor(plan: &Plan) -> bool {
     let etcd = |version: KubernetesVersion| minors().of(version.minor).and_then(Minor::etcd_minor);
     let (from, to) = (etcd(plan.from_version), etcd(plan.to_version));
@@ -98,11 +97,11 @@ pub fn changes_etcd_minor(plan: &Plan) -> bool {
     differs && !is_for_external_etcd(plan)
 }
 
-/// Whether the node's operating system was replaced. No rollback can undo this. `reached` is the
-/// position of the last step that was started, counted from 0.
+/// Whether the node's operating system is known to be replaced. No rollback can undo a replacement.
+/// `reached` is the position of the last step that was started, counted from 0.
 ///
-/// If the last started step is the one that replaces the system, only the node's agent knows the
-/// answer. The agent reports it when it is asked to roll back.
+/// Returns false if that step is the replacement itself. In this case only the node's agent knows
+/// whether the system was replaced, and it reports this when it is asked to roll back.
 pub fn is_replaced(node: &PlannedNode, reached: usize) -> bool {
     let redeploy = node.steps.iter().position(|step| matches!(step, Step::Redeploy { .. }));
     redeploy.is_some_and(|redeploy| reached > redeploy)
@@ -163,13 +162,13 @@ mod tests {
     }
 
     #[test]
-    fn minor_upgrade_reaches_its_point_of_no_return_after_the_first_control_plane() {
+    fn minor_upgrade_becomes_irreversible_after_the_first_control_plane() {
         let point = point_of_no_return(&plan("v1.19.7", "v1.20.2", &WHOLE));
         assert_eq!(point, at("verify-control-plane", Cause::ApiMinor));
     }
 
     #[test]
-    fn etcd_minor_upgrade_cannot_be_rolled_back_after_kubeadm_upgrade_apply_starts() {
+    fn etcd_minor_upgrade_is_irreversible_once_kubeadm_starts() {
         for (from, to) in [("v1.21.1", "v1.22.0"), ("v1.33.4", "v1.34.1"), ("v1.36.0", "v1.37.0")] {
             let point = point_of_no_return(&plan(from, to, &WHOLE));
             assert_eq!(point, at("kubeadm-upgrade-apply", Cause::EtcdMinor), "{from} to {to}");
@@ -177,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn upgrade_of_the_etcd_minor_prevents_the_rollback_of_control_planes_but_not_of_workers() {
+    fn new_etcd_minor_prevents_only_the_rollback_of_control_planes() {
         let moved_on = |from, to, node: usize, step| {
             let plan = plan(from, to, &WHOLE);
             let node = &plan.nodes[node];

@@ -10,9 +10,9 @@ use crate::core::lists::counted;
 use crate::core::plan::membership::Membership;
 use crate::core::plan::sequence::is_for_external_etcd;
 
-/// Two limits for the stored text about the failures that caused an automatic rollback: the number
-/// of characters, and the number of nodes that the text names. There may be hundreds of failures.
-/// The history keeps all of them in full.
+/// Limits for the stored message that explains why an automatic rollback started: the maximum
+/// number of characters, and the maximum number of nodes that it names. Hundreds of nodes may have
+/// failed. The history keeps every failure in full.
 const ANSWERED: (usize, usize) = (2000, 3);
 
 /// The error message if an operator orders a rollback that was already ordered.

@@ -144,7 +144,8 @@ pub enum NodeState {
     ToRetry {
         /// The node's last lease.
         lease: Lease,
-        /// The furthest step that was started, or the last step of the plan if this is unknown.
+        /// The furthest step that was started on the node. If that step is unknown, the field holds
+        /// the node's last planned step.
         progress: Progress,
     },
     /// The node waits for the lease under which it is rolled back.
@@ -199,9 +200,9 @@ pub struct Timings {
     pub lease_ms: u64,
     /// The time spent in child processes.
     pub child_ms: u64,
-    /// The time spent in waits for Kubernetes.
+    /// The time that the agent spent waiting for Kubernetes.
     pub wait_ms: u64,
-    /// The time spent in the etcd snapshot.
+    /// The time that the agent spent taking the etcd snapshot.
     pub snapshot_ms: u64,
 }
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -271,8 +272,8 @@ impl NodeState {
         )
     }
 
-    /// The position of the last step that was started on the node, if it is known. If the node is
-    /// upgraded, this is the position of the last step in the plan.
+    /// The position of the furthest step that was started on the node; `None` if it is unknown. For
+    /// an upgraded node, this is the position of its last planned step.
     pub(super) fn reached(&self, planned: &PlannedNode) -> Option<usize> {
         let furthest = match self {
             Self::Raised { .. } => return planned.steps.len().checked_sub(1),

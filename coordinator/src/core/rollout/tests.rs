@@ -78,7 +78,7 @@ fn change_of_a_rollout_does_not_copy_its_plan() {
 }
 
 #[test]
-fn nodes_get_leases_in_the_order_of_the_plan_and_one_at_a_time() {
+fn nodes_get_leases_one_by_one_in_the_planned_order() {
     let start = ready(2);
     assert!(start.after(&granted("n1", 1)).is_err());
     let first = after(&start, &[granted("n0", 1)]);
@@ -116,7 +116,7 @@ fn repeated_report_that_a_lease_has_ended_changes_nothing() {
 }
 
 #[test]
-fn paused_rollout_finishes_the_current_node_and_upgrades_no_other() {
+fn paused_rollout_stops_after_the_current_node() {
     let paused = after(&ready(2), &[granted("n0", 1), Event::Paused, ended("n0", 1, None)]);
     assert_eq!(paused.phase(), Phase::Paused);
     assert!(orders(&paused).is_empty());
@@ -294,7 +294,7 @@ fn rollback_cannot_be_paused_or_aborted() {
 
 // Invariant: BACK-4, CRASH-8
 #[test]
-fn rollback_can_be_aborted_only_if_the_next_node_to_roll_back_is_lost() {
+fn rollback_can_be_aborted_if_it_waits_for_a_lost_node() {
     let ordered = after(&failed_in_the_middle(), &[ROLL_BACK_ALL]);
     let lost = |rollout: &Rollout, lost: &str| rollout.rolls_back_a_lost_node(|node| node.as_str() == lost);
     assert!(lost(&ordered, "n1") && !lost(&ordered, "n0"), "n1 is next");
@@ -325,7 +325,7 @@ fn rollback_is_not_complete_while_a_node_waits_for_a_retry() {
 
 // Invariant: BACK-1
 #[test]
-fn retry_repeats_the_failed_rollback_of_a_node_before_other_nodes_are_rolled_back() {
+fn failed_rollback_is_retried_before_other_nodes_are_rolled_back() {
     let leased = after(&failed_in_the_middle(), &[ROLL_BACK_ALL, granted_back("n1", 3)]);
     let revoked = Event::HolderDismissed { node: name("n1"), token: FencingToken(3), at_ms: 9 };
     for failure in [ended("n1", 3, Some("no files")), revoked] {
@@ -337,7 +337,7 @@ fn retry_repeats_the_failed_rollback_of_a_node_before_other_nodes_are_rolled_bac
 }
 
 #[test]
-fn rolled_back_node_is_not_retried_before_the_rollback_of_the_cluster_has_ended() {
+fn rolled_back_node_cannot_be_retried_during_a_cluster_rollback() {
     let failed = failed_under(OnFailure::RollBackCluster, "drain");
     let waits = after(&failed, &[granted_back("n1", 3), ended("n1", 3, None)]);
     let leased = after(&waits, &[granted_back("n0", 4)]);
@@ -351,7 +351,7 @@ fn rolled_back_node_is_not_retried_before_the_rollback_of_the_cluster_has_ended(
 }
 
 #[test]
-fn error_for_a_rollback_after_the_end_of_the_rollout_names_a_command_that_still_works() {
+fn refusal_to_roll_back_a_finished_rollout_suggests_another_command() {
     let raised = after(&ready(1), &[granted("n0", 1), ended("n0", 1, None)]);
     let aborted = after(&ready(1), &[Event::Aborted { at_ms: 5 }]);
     for (rollout, command) in [(raised, "`liftlock etcd restore --cluster`"), (aborted, "`liftlock status`")]
@@ -375,8 +375,9 @@ fn failed_rollback_halts_until_an_operator_decides() {
 }
 
 // Invariant: BACK-1
+/// A rollback is also refused while a node holds a lease.
 #[test]
-fn nodes_are_rolled_back_only_in_reverse_order_and_not_during_a_lease() {
+fn nodes_are_rolled_back_only_in_reverse_order() {
     let failed = failed_in_the_middle();
     for (event, word) in
         [(rollback("n0"), "n1 comes later in the plan"), (rollback("n2"), "nothing was changed")]
@@ -390,8 +391,10 @@ fn nodes_are_rolled_back_only_in_reverse_order_and_not_during_a_lease() {
     assert!(matches!(held.after(&rollback("n7")), Err(TransitionError::UnknownNode { .. })));
 }
 
+/// The refusal does not mention `liftlock pause` if the rollout is already paused or is being
+/// aborted.
 #[test]
-fn error_for_a_refused_rollback_suggests_no_pause_if_the_rollout_is_paused_or_being_aborted() {
+fn refusal_of_a_rollback_does_not_suggest_a_needless_pause() {
     let held = after(&ready(2), &[granted("n0", 1)]);
     for (event, words) in [
         (Event::Aborted { at_ms: 9 }, "the rollout to v1.20.2 is being aborted"),
@@ -403,7 +406,7 @@ fn error_for_a_refused_rollback_suggests_no_pause_if_the_rollout_is_paused_or_be
 }
 
 #[test]
-fn rollback_is_refused_if_it_was_already_ordered_or_the_node_is_already_rolled_back() {
+fn second_rollback_of_the_same_node_is_refused() {
     let ordered = after(&failed_in_the_middle(), &[ROLL_BACK_ALL]);
     let back = after(&ordered, &[granted_back("n1", 3), ended("n1", 3, None)]);
     for (rollout, event, words) in [
@@ -417,15 +420,16 @@ fn rollback_is_refused_if_it_was_already_ordered_or_the_node_is_already_rolled_b
 }
 
 #[test]
-fn node_that_holds_a_lease_or_is_not_in_the_plan_cannot_be_retried() {
+fn retry_is_refused_for_a_busy_or_unknown_node() {
     let running = after(&ready(1), &[granted("n0", 1)]);
     assert!(matches!(running.after(&retry("n0")), Err(TransitionError::NotFailed { .. })));
     assert!(matches!(running.after(&retry("n7")), Err(TransitionError::UnknownNode { .. })));
 }
 
 // Invariant: BACK-1
+/// The store has no record of the lease. The node is then either upgraded again or rolled back.
 #[test]
-fn node_that_reports_a_lease_unknown_to_the_store_is_upgraded_again_or_rolled_back() {
+fn node_that_reports_an_unknown_lease_counts_as_changed() {
     let lost = after(&ready(2), &[granted("n0", 1), found("n1", 3)]);
     let raised = after(&lost, &[ended("n0", 1, None)]);
     assert_eq!(orders(&raised), [grant("n1", Purpose::Raise)]);
@@ -452,7 +456,7 @@ fn at_the_stop() -> Rollout {
 }
 
 #[test]
-fn rollout_to_a_stop_is_final_after_the_next_stop_has_started() {
+fn rollout_becomes_final_when_the_next_stop_starts() {
     let begun = after(&at_the_stop(), &[Event::NextStopBegun { at_ms: 12 }]);
     assert_eq!((begun.phase(), begun.ended_at_ms), (Phase::Raised, Some(12)));
     assert!(matches!(begun.after(&Event::NextStopBegun { at_ms: 13 }), Err(TransitionError::Final { .. })));
@@ -519,8 +523,9 @@ fn any_event() -> impl Strategy<Value = Event> {
 
 proptest! {
     // Invariant: LEASE-1
+    /// The test also checks that the phase of a final rollout never changes.
     #[test]
-    fn by_default_no_two_nodes_hold_a_lease_at_once_and_a_final_rollout_never_changes(
+    fn at_most_one_node_holds_a_lease_by_default(
         events in proptest::collection::vec(any_event(), 0..60), last_stop in any::<bool>(),
     ) {
         let start = Rollout::start(plan(3), "alice".to_owned(), 0);

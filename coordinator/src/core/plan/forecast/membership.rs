@@ -24,8 +24,8 @@ pub(super) fn unmeasured(path: &Path, workloads: &Workloads) -> Vec<NodeName> {
     unknown.into_iter().collect()
 }
 
-/// Simulates one plan of a path and returns what happens during its drains. `number` is the
-/// position of the plan on the path, counted from 0.
+/// Simulates one plan in which machines replace nodes, and returns what happens during the drains.
+/// `number` is the position of the plan on the path, counted from 0.
 pub(super) fn replaced<'a>(
     simulation: &mut Simulation<'a>,
     path: &'a Path,

@@ -17,9 +17,8 @@ pub(super) type Met = (String, u32, What);
 pub(super) struct Simulation<'a> {
     pub(super) sites: BTreeMap<&'a NodeName, Site<'a>>,
     pub(super) budgets: Vec<Budget>,
-    /// For each `PodDisruptionBudget`, the number of pods that were deleted although the budget
-    /// allowed no eviction. This number of pods must become ready again before the budget allows
-    /// another eviction.
+    /// For each `PodDisruptionBudget`, the number of pods that were deleted in violation of it. The
+    /// same number of pods must become ready again before the next eviction is allowed.
     owed: Vec<u32>,
     pub(super) pods: Vec<Pod<'a>>,
     /// The number of ready pods of each workload.
@@ -30,7 +29,7 @@ pub(super) struct Simulation<'a> {
 pub(super) struct Site<'a> {
     room: Room,
     open: bool,
-    /// Whether the scheduler prefers other nodes.
+    /// Whether the scheduler avoids this node and prefers other nodes.
     avoided: bool,
     cpu_m: i128,
     memory_bytes: i128,
@@ -185,8 +184,8 @@ impl<'a> Simulation<'a> {
         Some(std::mem::replace(&mut self.sites.get_mut(node)?.open, false))
     }
 
-    /// Moves the remaining pods of a cordoned node elsewhere, even if their budgets do not allow
-    /// this.
+    /// Moves the remaining pods of a cordoned node to other nodes, even if this violates their
+    /// disruption budgets.
     fn vacate(&mut self, node: &NodeName, met: &mut Vec<Met>) {
         let left = self.left_on(node);
         for id in &left {
@@ -285,8 +284,8 @@ impl<'a> Simulation<'a> {
         self.pods.get(id).map(|pod| pod.group)
     }
 
-    /// Evicts a pod if its budget allows it, and returns whether the pod was evicted. The rules are
-    /// those of the API server
+    /// Evicts a pod unless a disruption budget forbids the eviction. Returns whether the pod was
+    /// evicted. The simulation follows the rules of the API server
     /// (<https://github.com/kubernetes/kubernetes/blob/v1.30.0/pkg/registry/core/pod/storage/eviction.go>).
     fn let_go(&mut self, id: usize) -> bool {
         let Some(Pod { group, .. }) = self.pods.get(id) else { return false };
@@ -312,7 +311,7 @@ impl<'a> Simulation<'a> {
         true
     }
 
-    /// Deletes a pod although its budgets do not allow an eviction.
+    /// Deletes a pod although its disruption budgets do not allow an eviction.
     fn overrule(&mut self, id: usize) {
         let Some(group) = self.group(id) else { return };
         for at in group.budgets.iter().filter(|_| group.ready) {
@@ -340,8 +339,8 @@ impl<'a> Simulation<'a> {
         self.count_ready(group, -1);
     }
 
-    /// Starts a pending pod on the most suitable node. If no node is suitable, returns the pod's
-    /// group and the reason.
+    /// Starts a pending pod on the most suitable node. If no node can take the pod, returns the
+    /// pod's `PodGroup` and the reason.
     fn start_again(&mut self, id: usize) -> Option<(&'a PodGroup, Lack)> {
         let pod = self.pods.get_mut(id)?;
         let group = pod.group;
@@ -424,8 +423,8 @@ impl<'a> Simulation<'a> {
     }
 }
 
-/// The reason why the plan's policy forbids a drain of these pods; `None` if it does not. A
-/// forbidden drain refuses to start.
+/// Checks whether the plan's policy forbids a drain to delete these pods, and returns the reason if
+/// so. The drain then refuses to start.
 fn forbidden(group: &PodGroup, policy: &Policy) -> Option<Forbidden> {
     if !group.controlled && !policy.delete_unmanaged_pods {
         Some(Forbidden::Unmanaged)

@@ -76,7 +76,7 @@ fn findings(workloads: &Workloads) -> Vec<(NodeName, u32, What)> {
 }
 
 #[test]
-fn budget_that_allows_no_eviction_blocks_every_drain() {
+fn disruption_budget_without_allowed_evictions_blocks_every_drain() {
     let pods = PodGroup { budgets: vec![0], ..shop(&["w1", "w2"]) };
     let workloads = on_two_workers(vec![budget(2, 2)], vec![pods]);
     let blocked = What::Blocked { on_blocked: OnBlocked::Pause, budgets: vec![budget(2, 2)] };
@@ -150,7 +150,7 @@ fn disruption_budget_that_allows_one_eviction_lets_pods_move_one_by_one() {
 }
 
 #[test]
-fn drain_waits_for_the_budget_if_an_evicted_pod_finds_no_room() {
+fn disruption_budget_blocks_the_drain_if_an_evicted_pod_stays_pending() {
     let pods = PodGroup { budgets: vec![0], cpu_m: 500, ..shop(&["w1", "w1", "w1"]) };
     let mut workloads = on_two_workers(vec![budget(3, 2)], vec![pods]);
     workloads.nodes.insert(node("w2"), Room { cpu_m: 400, ..ENDLESS });
@@ -173,7 +173,7 @@ fn side_by_side(mut path: Path) -> Path {
 }
 
 #[test]
-fn pods_cannot_move_to_a_node_that_is_drained_at_the_same_time() {
+fn pods_cannot_move_between_nodes_that_are_drained_together() {
     let pods = PodGroup { cpu_m: 500, ..shop(&["w1", "w2", "w3"]) };
     let mut workloads = Workloads { nodes: workers(3), pods: vec![pods], ..Workloads::default() };
     workloads.nodes.insert(node("w3"), Room { cpu_m: 1200, ..ENDLESS });
@@ -196,7 +196,7 @@ fn pod_that_two_disruption_budgets_select_always_blocks_the_drain() {
 }
 
 #[test]
-fn unready_pod_is_evicted_if_its_budget_allows_it() {
+fn disruption_budget_can_allow_the_eviction_of_an_unready_pod() {
     let unready = PodGroup { ready: false, budgets: vec![0], ..shop(&["w1"]) };
     let met = |budget: Budget| findings(&on_two_workers(vec![budget], vec![unready.clone()]));
     assert_eq!(met(Budget { allowed: 0, healthy: 2, ..budget(0, 2) }), []);
@@ -211,7 +211,7 @@ fn downtime_of_a_workload_is_reported_once() {
 }
 
 #[test]
-fn each_drain_that_evicts_a_pod_of_a_job_interrupts_the_job() {
+fn forecast_reports_an_interrupted_job_for_each_drain() {
     let job = PodGroup { workload: "Job default/report".to_owned(), ..shop(&["w1", "w2"]) };
     let starting = PodGroup { ready: false, workload: "Job default/backup".to_owned(), ..shop(&["w2"]) };
     let found = findings(&on_two_workers(Vec::new(), vec![job, starting]));
@@ -252,8 +252,9 @@ fn evicted_pod_preferably_moves_to_a_node_that_is_already_upgraded() {
     assert_eq!(simulation.pods[0].place, Place::On(&node("w1")), "w3 is emptier, but it is not upgraded yet");
 }
 
+/// The forecast does not evaluate `minAvailable` or `maxUnavailable` itself.
 #[test]
-fn forecast_uses_the_status_of_a_disruption_budget_and_not_its_spec() {
+fn forecast_relies_on_the_status_of_a_disruption_budget() {
     let pods = PodGroup { budgets: vec![0], ..shop(&["w1", "w1", "w1", "w1"]) };
     let met = |rule: &str, allowed, needed| {
         let budget = Budget { rule: rule.to_owned(), allowed, ..budget(4, needed) };
@@ -276,7 +277,7 @@ fn unready_pod_blocks_the_drain_if_two_disruption_budgets_select_it() {
 }
 
 #[test]
-fn pod_with_anti_affinity_finds_no_room_if_every_other_node_runs_a_pod_of_its_workload() {
+fn anti_affinity_can_leave_an_evicted_pod_without_a_node() {
     let apart = PodGroup { apart: true, ..shop(&["w1", "w2", "w3"]) };
     let workloads = Workloads { nodes: workers(3), pods: vec![apart], ..Workloads::default() };
     let found = forecast(&path(&["w1", "w2", "w3"]), &workloads).findings;
@@ -360,7 +361,7 @@ fn pending_pod_starts_again_when_its_node_is_back() {
 }
 
 #[test]
-fn forecast_does_not_repeat_a_finding_at_the_next_stop() {
+fn forecast_reports_a_problem_only_once_for_all_stops() {
     let pods = PodGroup { budgets: vec![0], ..shop(&["w1", "w2"]) };
     let workloads = on_two_workers(vec![budget(2, 2)], vec![pods]);
     let onward = plan(&["w1", "w2"], KubernetesVersion::new(1, 32, 1), &Policy::default());
@@ -410,7 +411,7 @@ pub(super) fn any_pods(nodes: usize, budgets: usize) -> impl Strategy<Value = Ve
 proptest! {
     // Invariant: FORECAST-1
     #[test]
-    fn no_drain_is_blocked_if_room_is_unlimited_and_no_budget_exists(
+    fn drains_are_never_blocked_without_disruption_budgets_or_resource_limits(
         (nodes, pods) in (2..6_usize).prop_flat_map(|nodes| (Just(nodes), any_pods(nodes, 0)))
     ) {
         let ordinary = |group: PodGroup| PodGroup { controlled: true, empty_dir: false, apart: false, ..group };
@@ -424,8 +425,9 @@ proptest! {
     }
 
     // Invariant: FORECAST-1
+    /// The test also checks that the simulation never loses a pod.
     #[test]
-    fn simulated_drains_lose_no_pod_overload_no_node_and_exceed_no_budget(
+    fn simulated_drains_respect_node_capacity_and_disruption_budgets(
         (rooms, pods) in prop::collection::vec((0..9000_u64, 0..9000_u64, 0..9_u32, any::<bool>()), 1..6)
             .prop_flat_map(|rooms| { let nodes = rooms.len(); (Just(rooms), any_pods(nodes, 3)) }),
         counts in prop::collection::vec((0..5_u32, 0..5_u32), 3),

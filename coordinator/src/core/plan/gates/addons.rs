@@ -106,8 +106,9 @@ mod tests {
         applying.collect()
     }
 
+    /// Add-ons for the exact version take precedence over add-ons for its minor version.
     #[test]
-    fn last_control_plane_applies_add_ons_for_the_target_version_or_its_minor() {
+    fn last_control_plane_applies_the_addons_for_the_target_version() {
         let on_all = |name, digit| ["cp1", "cp2", "cp3"].map(|node| (node, name, digit)).to_vec();
         assert_eq!(applying(&[]), [""; 0]);
         assert_eq!(applying(&on_all("v1.30", "a")), [""; 0], "the add-ons are for another version");
@@ -116,8 +117,9 @@ mod tests {
     }
 
     // Invariant: ADDON-2
+    /// The plan is also refused if a control plane cannot read its add-ons.
     #[test]
-    fn plan_is_refused_if_add_ons_are_unreadable_or_differ_between_control_planes() {
+    fn plan_is_refused_unless_all_control_planes_have_the_same_addons() {
         let refusals = |on_cp3: &[(&str, &str, &str)]| {
             let report = with(&[&[("cp1", "v1.31", "a"), ("cp2", "v1.31", "a")], on_cp3].concat());
             make_plan(&report, version(31), &Policy::default()).unwrap_err()

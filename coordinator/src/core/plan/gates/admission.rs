@@ -43,9 +43,9 @@ pub(super) static JOB: Gate = Gate {
     }),
 };
 
-/// Refuses to drain a node that runs all pods of an admission webhook, if this webhook must also
-/// admit its own pods. The API server calls the webhook before it creates any pod. After the drain
-/// the webhook would not answer, so no pod could be created, not even the webhook's own.
+/// Refuses to drain a node that runs all pods of an admission webhook, if the API server calls this
+/// webhook for every new pod. After the drain, the webhook would not answer. So no pod could be
+/// created, not even a new pod of the webhook.
 pub(super) static LONE_WEBHOOK: Gate = Gate {
     name: "lone-webhook",
     about: "every webhook that must admit its own pods runs on at least two nodes",

@@ -5,9 +5,9 @@ use super::{Consent, Gate, Look, When};
 /// The name that an operator passes to `--accept` to ignore all firing alerts.
 pub(crate) const CONSENT: &str = "alerts-firing";
 
-/// The gate for firing alerts. It checks nothing itself, because agents do not report alerts, and
-/// each rollout has its own filter for alerts. The keeper checks them before each node (see
-/// [`crate::core::rollout::hold`]). Alerts never refuse a plan.
+/// The gate for firing alerts. The gate checks nothing itself, because agents do not report alerts,
+/// and each rollout has its own alert filter. Instead, the keeper checks the alerts before each
+/// node is upgraded (see [`crate::core::rollout::hold`]). Alerts never cause the refusal of a plan.
 pub(super) static FIRING: Gate = Gate {
     name: CONSENT,
     about: "no alert fires in the Prometheus that coordinator.toml names (checked only before each node)",

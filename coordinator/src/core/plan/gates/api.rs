@@ -2,8 +2,8 @@
 
 use super::{Consent, Gate, Look, When};
 
-/// Refuses an upgrade while an API server is not ready. Behind a load balancer, nobody would notice
-/// this until the other API servers are stopped.
+/// Refuses an upgrade while an API server is not ready. A load balancer would hide the broken API
+/// server until the upgrade stops the healthy ones.
 pub(super) static UNREADY: Gate = Gate {
     name: "api-server-unready",
     about: "the API server of every control plane is ready",

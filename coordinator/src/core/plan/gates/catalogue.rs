@@ -36,7 +36,7 @@ pub(super) static OFF_CATALOGUE: Gate = Gate {
     }),
 };
 
-/// Refuses a target that comes after a required stop, until the cluster has reached this stop.
+/// Refuses an upgrade that would skip a version that the catalogue requires as a stop.
 pub(super) static REQUIRED_STOP: Gate = Gate {
     name: "required-stop",
     about: "the upgrade includes every stop that the catalogue requires",

@@ -17,8 +17,8 @@ pub(super) static EXPIRED: Gate = Gate {
     }),
 };
 
-/// Refuses an upgrade if certificates expire soon and the upgrade does not renew them. It renews
-/// only certificates that kubeadm made with a CA whose key is on the node.
+/// Refuses an upgrade if a certificate expires soon and the upgrade will not renew it. An upgrade
+/// renews a certificate only if kubeadm made the certificate and the CA's key is on the node.
 pub(super) static EXPIRING: Gate = Gate {
     name: "certificate-expiring",
     about: "no certificate expires within 30 days, except those that the upgrade renews",
@@ -38,9 +38,9 @@ pub(super) static EXPIRING: Gate = Gate {
 };
 
 impl super::Situation<'_> {
-    /// The problems that agents reported for the gate `rule`. An operator must fix them before any
-    /// upgrade. If an agent could not check for such problems, the finding says "it is unknown",
-    /// followed by the text `what`.
+    /// The problems that agents reported for the gate named `rule`. An operator must fix them
+    /// before any upgrade. If an agent could not run its checks, the finding reports an unknown
+    /// fact. The argument `what` names this fact.
     pub(super) fn obstacles(&self, rule: &str, what: &str) -> Vec<Finding> {
         let agents = self.nodes().filter_map(|node| Some((node.name, node.agent()?)));
         let found = agents.flat_map(|(name, agent)| match &agent.obstacles {

@@ -10,8 +10,8 @@ use crate::core::lists::{listed, listed_if_any};
 use crate::core::plan::etcd_minors::{pin_that_breaks, too_early};
 use crate::core::plan::sequence;
 
-/// If a database uses more than this percentage of its quota, it may become full during the
-/// upgrade.
+/// The gate `etcd-space` is closed if etcd's database uses more than this percentage of its quota.
+/// Such a database may become full during the upgrade.
 const FULL_PERCENT: u64 = 80;
 
 /// The arguments with which `etcdctl` defragments one member after the other. The default time
@@ -198,10 +198,10 @@ pub(in crate::core::plan) fn has_external_etcd(cluster: &ControlPlaneReport) -> 
     cluster.etcd_members == 0 && unasked(cluster).is_none()
 }
 
-/// Checks a control plane's report about the etcd members with the function `problem`, which
-/// returns what is wrong with them. If their state is unknown, the finding says "it is unknown",
-/// followed by the text `what`. Returns `None` for an external etcd, because the gate
-/// `external-etcd` already refuses such a cluster.
+/// Checks the state of the etcd members with the function `problem`, which returns what is wrong
+/// with them. If the state is unknown, the finding says "it is unknown …", and the argument `what`
+/// completes that phrase. Returns `None` for an external etcd, because the gate `external-etcd`
+/// already refuses such a cluster.
 fn check(
     cluster: &ControlPlaneReport,
     what: &str,

@@ -96,9 +96,8 @@ pub(super) static DISK_SPACE: Gate = Gate {
     }),
 };
 
-/// Refuses nodes with cgroup v1 if the target does not run there. From 1.35 on, the kubelet does
-/// not start on cgroup v1 unless its configuration allows this, and kubeadm always refuses cgroup
-/// v1.
+/// Refuses nodes with cgroup v1 if the target version needs cgroup v2. From 1.35 on, kubeadm always
+/// refuses cgroup v1, and the kubelet accepts it only if the kubelet's configuration allows it.
 pub(super) static CGROUP_V1: Gate = Gate {
     name: "cgroup-v1",
     about: "every node has cgroup v2, if the target's kubelet or kubeadm needs it",
@@ -180,8 +179,8 @@ pub(crate) fn cannot_join_on_cgroup_v1(
     })
 }
 
-/// Refuses a node with swap if its kubelet does not start with swap. The kubelet can be running now
-/// if swap was turned on after its start.
+/// Refuses a node that has swap turned on, if its kubelet would then refuse to restart. Such a
+/// kubelet can still be running, because swap may have been turned on after the kubelet started.
 pub(super) static SWAP: Gate = Gate {
     name: "swap",
     about: "swap is off on every node whose kubelet does not start with swap",

@@ -25,8 +25,8 @@ pub(super) static STRAY_MANIFEST: Gate = Gate {
     }),
 };
 
-/// Refuses an upgrade of a node with a file that kubeadm overwrites and that the agent cannot read.
-/// The agent could not keep the operator's settings in this file, so the node's lease would fail.
+/// Refuses to upgrade a node if its agent cannot read a file that kubeadm overwrites. The agent
+/// could not keep the operator's settings in this file, so the upgrade of the node would fail.
 pub(super) static UNREADABLE_FILE: Gate = Gate {
     name: UNREADABLE,
     about: "the agents can read every file that an upgrade overwrites",

@@ -74,13 +74,13 @@ pub enum Consent {
 /// The points in a rollout at which a gate is checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum When {
-    /// Before the rollout starts.
+    /// The gate is checked only before the rollout starts.
     Before,
-    /// Before the rollout starts and before each lease that upgrades a node, because the condition
-    /// can change and recover during the rollout.
+    /// The gate is checked before the rollout starts, and again before each node is upgraded. This
+    /// is for conditions that can fail and recover during a rollout.
     Between,
-    /// Before the rollout starts and before each lease that upgrades a worker. The condition does
-    /// not matter while control planes are upgraded.
+    /// The gate is checked before the rollout starts, and again before each worker is upgraded. Its
+    /// condition does not matter for the upgrade of control planes.
     BeforeWorkers,
 }
 
@@ -141,13 +141,13 @@ impl Finding {
         Self::because(format!("it is unknown {what}"), why)
     }
 
-    /// Makes a finding with this message and records its `cause`. Other gates that cannot be
-    /// checked because of the same cause do not explain it again.
+    /// Makes a finding with this message and records its `cause`. If the same cause also prevents
+    /// the check of other gates, their refusals do not explain the cause again.
     fn because(message: String, cause: &str) -> Self {
         Self { node: None, message, unread: Some(cause.to_owned()), fatal: false }
     }
 
-    /// Sets the node that the finding is about. Its message must contain the node's name.
+    /// Sets the node that the finding is about. The finding's message must contain the node's name.
     fn on(self, node: &NodeName) -> Self {
         Self { node: Some(node.clone()), ..self }
     }
@@ -191,7 +191,8 @@ pub enum Verdict {
     Refused,
 }
 
-/// Every gate except [`LAST`], in the order in which their problems would stop an upgrade.
+/// All gates except one, [`LAST`]. They are listed in the order in which their problems would stop
+/// an upgrade.
 pub static GATES: [&Gate; 51] = [
     &planning::ROLLOUT_ACTIVE,
     &planning::NO_CONTROL_PLANE,
@@ -246,7 +247,7 @@ pub static GATES: [&Gate; 51] = [
     &planning::NOTHING_TO_DO,
 ];
 
-/// The gate that is checked last, after it is certain that there is something to upgrade.
+/// The gate that is checked last. It is checked only if at least one node needs an upgrade.
 pub static LAST: &Gate = &nodes::DRAIN_ONLY_NODE;
 
 /// Every gate, in the order in which the gates are checked.
@@ -262,8 +263,8 @@ pub fn consents() -> impl Iterator<Item = &'static str> {
 /// The minimum similarity, from 0 to 1, at which a known name is suggested for a mistyped name.
 const SIMILAR: f64 = 0.6;
 
-/// A name of this length or more, in bytes, is not compared with the known names, because the time
-/// for a comparison grows with the length.
+/// The length in bytes from which a mistyped name is no longer compared with the known names.
+/// Comparing longer names would take too much time.
 const LONG: usize = 100;
 
 /// Suggests what to write instead of an unknown name: the most similar known name, or a list of all
@@ -346,8 +347,8 @@ impl Gate {
         }
     }
 
-    /// The gate's refusals (see [`Self::refusals`]), if the gate can be checked without a control
-    /// plane's report about the cluster. For every other gate the list is empty.
+    /// Returns the gate's refusals (see [`Self::refusals`]) when no report about the cluster is
+    /// available. Returns an empty list for a gate that needs such a report.
     pub fn on_machines(
         &self,
         situation: &Situation<'_>,
@@ -383,9 +384,9 @@ impl Gate {
     }
 }
 
-/// The first closed gate that prevents the upgrade of a node with this role: the gate's name and
-/// its finding. Only considers the gates that are checked again before each node. The rollout
-/// continues as soon as all of these gates pass again.
+/// Finds the first closed gate that delays the next node with this role, and returns the gate's
+/// name and message. Only gates that are checked again before each node count, and only if the
+/// operator has not accepted them. The rollout continues as soon as no such gate is left.
 pub fn closed_before(
     role: Role,
     situation: &Situation<'_>,

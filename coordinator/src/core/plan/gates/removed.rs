@@ -13,8 +13,8 @@ use crate::core::plan::minors::{Removed, Unread, minors};
 /// this file.
 const KUBEADM_FLAGS: &str = "/var/lib/kubelet/kubeadm-flags.env";
 
-/// Refuses a target version that minors.toml does not cover completely. The other gates in this
-/// file would miss features that such a version removes.
+/// Refuses a target version whose changes are not completely listed in minors.toml. Without that
+/// list, the other gates in this file cannot detect every removed feature.
 pub(in crate::core::plan) static UNKNOWN_MINOR: Gate = Gate {
     name: "unknown-minor",
     about: "this version of Liftlock knows the changes in the target's minor version",
@@ -196,8 +196,8 @@ pub(super) static API: Gate = Gate {
     }),
 };
 
-/// Refuses an upgrade if objects are stored that the target cannot read. These objects would stay
-/// in etcd, and nobody could delete them.
+/// Refuses an upgrade if etcd stores objects that the target version cannot read. These objects
+/// would stay in etcd, and nobody could delete them.
 pub(super) static STORED: Gate = Gate {
     name: "stored-objects",
     about: "the target version can read every stored object",
@@ -220,15 +220,15 @@ pub(super) static STORED: Gate = Gate {
     }),
 };
 
-/// The minor that removes the flag or other feature `name`, if the upgrade reaches or passes this
-/// minor.
+/// Returns the Kubernetes minor that removes the feature `name`, such as a flag. Returns `None` if
+/// no minor on the way to the target removes the feature.
 fn removed_in(situation: &Situation<'_>, what: Removed, name: &str) -> Option<u16> {
     let from = situation.cluster()?.kubeadm_config_version.minor;
     minors().removal(from, situation.target.minor, what, name).map(|(minor, _)| minor)
 }
 
-/// The arguments that the components will get after the upgrade: those in kubeadm-config, and those
-/// in edits of manifests that the upgrade keeps.
+/// The arguments that the control plane components will have after the upgrade. They come from
+/// kubeadm-config, and from manual edits of manifests if the upgrade keeps these edits.
 fn arguments(situation: &Situation<'_>, cluster: &ControlPlaneReport) -> Fact<Vec<ExtraArgument>> {
     let mut arguments = cluster.findings.extra_arguments.clone()?;
     let edits = situation.to_raise().filter_map(|node| node.agent()?.findings.edits.as_ref()?.as_ref().ok());
@@ -236,8 +236,7 @@ fn arguments(situation: &Situation<'_>, cluster: &ControlPlaneReport) -> Fact<Ve
     Ok(arguments)
 }
 
-/// Finds arguments that the target version still knows, but that have a value that this version no
-/// longer accepts.
+/// Finds values that the target version no longer accepts in the flags of control plane components.
 fn refused_values(
     situation: &Situation<'_>,
     cluster: &ControlPlaneReport,

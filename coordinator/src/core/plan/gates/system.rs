@@ -55,8 +55,8 @@ fn missing(Replicas { wanted, ready }: Replicas, consequence: &str) -> String {
     )
 }
 
-/// Refuses an upgrade while pods of kube-system are not ready. They would also be broken after the
-/// upgrade, and operators would look for the cause in the upgrade.
+/// Refuses an upgrade while pods in kube-system are not ready. The pods would still be broken
+/// afterwards, and operators would wrongly blame the upgrade.
 pub(super) static PODS: Gate = Gate {
     name: "system-pods",
     about: "all pods of Deployments and DaemonSets in kube-system are ready and up to date",

@@ -180,7 +180,7 @@ fn told(report: &ClusterReport, policy: &Policy) -> Vec<String> {
 
 // Invariant: HOLD-2
 #[test]
-fn cause_that_prevents_the_checks_of_several_gates_is_reported_once() {
+fn error_that_affects_several_gates_is_reported_once() {
     const WHY: &str = "/var/lib/kubelet/config.yaml: it is not YAML";
     let mut report = cluster_at(30);
     let findings = &mut report.agent_mut("w1").findings;
@@ -205,7 +205,7 @@ fn cause_that_prevents_the_checks_of_several_gates_is_reported_once() {
 
 // Invariant: NODE-6
 #[test]
-fn unreadable_file_is_reported_once_and_cannot_be_accepted() {
+fn unreadable_file_causes_one_refusal_that_the_operator_cannot_override() {
     const WHY: &str = "/var/lib/kubelet/config.yaml: it is UTF-16 text; save it as UTF-8";
     let mut report = cluster_at(30);
     let agent = report.agent_mut("w1");
@@ -223,7 +223,7 @@ fn unreadable_file_is_reported_once_and_cannot_be_accepted() {
 }
 
 #[test]
-fn node_without_room_for_a_backup_is_refused() {
+fn plan_is_refused_if_a_backup_would_not_fit_on_disk() {
     let words = ["w1", "only 3 MiB are free", "`liftlock backups prune w1 --keep 1`"];
     refuses(30, "disk-space", &words, |report| {
         let message = "800 MiB are needed on one file system, but only 3 MiB are free".to_owned();
@@ -232,7 +232,7 @@ fn node_without_room_for_a_backup_is_refused() {
 }
 
 #[test]
-fn only_the_first_of_several_refusals_explains_an_unreadable_manifest() {
+fn error_about_an_unreadable_manifest_appears_only_in_the_first_refusal() {
     let mut report = cluster_at(30);
     report.agent_mut("cp2").findings.api_server = Err("kube-apiserver.yaml is no pod".to_owned());
     let found = told(&report, &Policy::default());
@@ -243,7 +243,7 @@ fn only_the_first_of_several_refusals_explains_an_unreadable_manifest() {
 }
 
 #[test]
-fn release_that_no_repository_offers_causes_one_refusal_for_all_nodes() {
+fn unavailable_version_causes_one_refusal_for_all_nodes() {
     refuses(30, "version-not-offered", &["cp1's package", "; the same on cp2, cp3, w1, w2"], |report| {
         for agent in report.nodes.values_mut().filter_map(|node| node.agent.as_mut()) {
             agent.offered.truncate(1);
@@ -252,7 +252,7 @@ fn release_that_no_repository_offers_causes_one_refusal_for_all_nodes() {
 }
 
 #[test]
-fn refusal_says_to_add_the_repository_of_a_minor_only_if_the_node_lacks_that_repository() {
+fn refusal_says_which_package_repository_to_add() {
     let (mut report, mut target) = (cluster_at(30), version(31));
     target.patch = 9;
     let refusals = make_plan(&report, target, &Policy::default()).unwrap_err();
@@ -264,7 +264,7 @@ fn refusal_says_to_add_the_repository_of_a_minor_only_if_the_node_lacks_that_rep
 
 // Invariant: HOLD-2
 #[test]
-fn gate_counts_as_accepted_only_if_the_operator_can_accept_all_of_its_findings() {
+fn accepting_a_gate_does_not_override_a_removed_kubelet_flag() {
     let mut report = cluster_at(23);
     report.kubelet_mut("w1").flags = vec![flag("--network-plugin", "/etc/default/kubelet")];
     report.agent_mut("w2").findings.kubelet = Err("permission denied".to_owned());
@@ -315,7 +315,7 @@ fn refusal_names_cordoned_nodes_if_evicted_pods_find_no_room() {
 }
 
 #[test]
-fn upgrade_is_refused_if_etcd_is_unhealthy_almost_full_or_too_old() {
+fn problems_with_etcd_close_the_etcd_gates() {
     refuses(30, "quorum", &["2 of 3", "no answer from cp3"], |report| {
         report.report_mut().etcd_healthy_members = 2;
         report.etcd_mut().members[2].version.clear();
@@ -360,7 +360,7 @@ fn refusal_says_that_two_etcd_members_are_worse_than_one() {
 }
 
 #[test]
-fn outage_of_the_only_api_server_must_be_accepted_even_if_etcd_is_external() {
+fn external_etcd_does_not_avoid_the_outage_of_a_single_api_server() {
     let refusals = |control_planes| {
         let mut report = cluster(control_planes, 2, version(30));
         report.use_external_etcd();
@@ -370,8 +370,9 @@ fn outage_of_the_only_api_server_must_be_accepted_even_if_etcd_is_external() {
     assert_eq!(refusals(2), [""; 0], "the other API server answers");
 }
 
+/// An old kubeadm waits until a `CoreDNS` pod is ready, so its upgrade cannot succeed without one.
 #[test]
-fn operator_can_accept_that_coredns_is_not_ready_unless_an_old_kubeadm_would_wait_for_it() {
+fn operator_can_accept_unready_coredns_unless_kubeadm_is_old() {
     let down = |minor| {
         let mut report = cluster_at(minor);
         report.report_mut().dns = Ok(Some(Replicas { wanted: 2, ready: 0 }));
@@ -410,7 +411,7 @@ fn no_worker_is_upgraded_while_kube_proxy_pods_are_replaced() {
 }
 
 #[test]
-fn control_planes_in_one_zone_are_refused_unless_accepted() {
+fn having_all_control_planes_in_one_zone_is_refused_unless_accepted() {
     let mut report = cluster_at(30);
     for node in ["cp1", "cp2", "cp3"] {
         report.object_mut(node).zone = Some("a".to_owned());
@@ -533,8 +534,10 @@ fn stored_objects_of_a_removed_kind_are_refused_unless_accepted() {
     assert_eq!(removed::STORED.findings(&situation, &Policy::default()), [], "1.23 serves it");
 }
 
+/// The upgrade to Kubernetes 1.31 is refused if the kubelet of a control plane reaches the API
+/// server through a load balancer.
 #[test]
-fn upgrade_to_1_31_is_refused_if_a_control_planes_kubelet_uses_a_load_balancer() {
+fn kubelet_that_uses_a_load_balancer_can_block_the_upgrade() {
     let behind = |minor, node| {
         let mut report = cluster_at(minor);
         report.agent_mut(node).findings.kubelet_api_server = Ok("https://lb:6443".to_owned());
@@ -568,7 +571,7 @@ fn edit(file: &str, setting: &str, value: &str, fate: Fate, instead: &str) -> Ed
 
 // Invariant: NODE-6
 #[test]
-fn edit_of_a_manifest_is_refused_only_if_no_kubeadm_patch_can_keep_it() {
+fn edited_manifest_is_refused_only_if_the_edit_would_be_lost() {
     let edit = |fate, instead: &str| {
         let file = "/etc/kubernetes/manifests/kube-apiserver.yaml";
         edit(file, "--authorization-mode", "Node,Webhook,RBAC", fate, instead)
@@ -588,7 +591,7 @@ fn edit_of_a_manifest_is_refused_only_if_no_kubeadm_patch_can_keep_it() {
 }
 
 #[test]
-fn edit_of_kube_proxy_that_would_be_lost_causes_one_refusal_for_all_control_planes() {
+fn edited_kube_proxy_causes_one_refusal_for_all_control_planes() {
     let words = ["env[HTTPS_PROXY]=http://proxy:3128", "would become nothing", "add-on"];
     needs_consent(30, "drift", &words, |report| {
         let file = "DaemonSet kube-system/kube-proxy";
@@ -600,7 +603,7 @@ fn edit_of_kube_proxy_that_would_be_lost_causes_one_refusal_for_all_control_plan
 }
 
 #[test]
-fn argument_that_an_operator_added_to_a_manifest_is_checked_only_if_the_upgrade_keeps_it() {
+fn added_manifest_argument_is_checked_only_if_it_survives_the_upgrade() {
     let mut report = cluster_at(29);
     let mut set = |fate| {
         let file = "/etc/kubernetes/manifests/kube-apiserver.yaml";
@@ -651,7 +654,7 @@ fn cluster_that_cannot_run_kubeadms_health_check_job_is_refused() {
 }
 
 #[test]
-fn upgrade_is_refused_unless_accepted_if_a_webhook_would_block_its_own_pods_after_a_drain() {
+fn webhook_that_would_block_its_own_pods_closes_a_gate() {
     let on = |node: &str| {
         let mut report = cluster_at(30);
         let [name, service, node] = ["guard.example", "guard/guard", node].map(str::to_owned);

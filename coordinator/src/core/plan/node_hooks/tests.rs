@@ -21,8 +21,9 @@ fn with(hooks: &[(&str, Option<&str>)]) -> ClusterReport {
     report
 }
 
+/// The `beforeNode` hooks run right after the backup. The `afterNode` hooks are the last step.
 #[test]
-fn hooks_of_a_node_run_right_after_its_backup_or_as_its_last_step_depending_on_their_kind() {
+fn node_hooks_have_fixed_positions_among_the_steps() {
     let plan =
         make_plan(&with(&[("out", None), ("mute", None), ("in", None)]), version(20), &policy()).unwrap();
     for node in &plan.nodes {
@@ -40,7 +41,7 @@ fn hooks_of_a_node_run_right_after_its_backup_or_as_its_last_step_depending_on_t
 }
 
 #[test]
-fn refusal_for_a_missing_or_unusable_hook_names_the_document_field_that_lists_the_hook() {
+fn refusal_of_a_hook_names_its_field_in_the_document() {
     let refused =
         make_plan(&with(&[("in", None), ("mute", Some("the program is missing"))]), version(20), &policy())
             .unwrap_err();

@@ -47,7 +47,7 @@ fn refusals(report: &ClusterReport, target: KubernetesVersion) -> Vec<Refusal> {
 }
 
 #[test]
-fn every_node_is_upgraded_to_each_minor_on_the_way_to_the_target() {
+fn every_node_is_upgraded_through_each_intermediate_minor() {
     let path = path(&report(3, 2, minor(19, 7)), minor(21, 2));
     assert_eq!(versions(&path), [(minor(19, 7), minor(20, 7)), (minor(20, 7), minor(21, 2))]);
     assert_eq!(path.last().to_version, minor(21, 2));
@@ -73,7 +73,7 @@ fn stop_uses_a_release_that_every_node_can_get() {
 }
 
 #[test]
-fn path_is_refused_if_no_release_of_a_minor_is_available_on_every_node() {
+fn path_is_refused_if_an_intermediate_minor_is_unavailable() {
     let mut without = report(3, 2, minor(19, 7));
     without.agent_mut("w2").offered.retain(|version| version.minor != 20);
     let against = refusals(&without, minor(22, 2));
@@ -91,7 +91,7 @@ fn path_is_refused_if_no_release_of_a_minor_is_available_on_every_node() {
 }
 
 #[test]
-fn refusals_list_an_unknown_target_minor_first_and_an_impossible_stop_last() {
+fn unknown_target_minor_is_reported_before_other_refusals() {
     let report = report(3, 2, minor(35, 7));
     for (target, words) in [
         (minor(99, 0), "v1.99 removes: this version of Liftlock supports versions up to v1.37; choose v1.37"),
@@ -126,7 +126,7 @@ fn refusal_for_an_edited_manifest_is_not_repeated_at_later_stops() {
 }
 
 #[test]
-fn each_edit_is_listed_once_with_its_nodes() {
+fn edited_setting_is_listed_once_with_all_affected_nodes() {
     let edit = |setting: &str, fate| Edit {
         file: "config.yaml".to_owned(),
         setting: setting.to_owned(),
@@ -159,7 +159,7 @@ fn unfinished_upgrade_is_completed_before_the_next_minor() {
 }
 
 #[test]
-fn downgrade_and_unavailable_target_are_refused() {
+fn path_to_an_older_or_unavailable_version_is_refused() {
     let report = report(3, 2, minor(30, 7));
     let older = &refusals(&report, minor(29, 7))[0];
     assert_eq!(older.rule, "downgrade");
@@ -175,7 +175,7 @@ fn downgrade_and_unavailable_target_are_refused() {
 }
 
 #[test]
-fn changed_plan_on_a_path_is_detected() {
+fn hash_reveals_a_modified_plan_in_a_path() {
     let mut path = path(&report(3, 2, minor(19, 7)), minor(21, 2));
     assert_eq!(path.unsealed(), None);
     path.onward[0].nodes.swap(0, 1);
@@ -183,7 +183,7 @@ fn changed_plan_on_a_path_is_detected() {
 }
 
 #[test]
-fn message_describes_how_a_new_plan_differs_from_the_plan_made_in_advance() {
+fn difference_between_two_plans_for_a_stop_is_described() {
     let planned = path(&report(3, 3, minor(19, 7)), minor(20, 7)).first;
     let ahead = Stop::of(&planned);
     assert_eq!(ahead.difference(&planned, &BTreeSet::new()), None);
@@ -200,7 +200,7 @@ fn message_describes_how_a_new_plan_differs_from_the_plan_made_in_advance() {
 }
 
 #[test]
-fn plan_of_the_next_stop_counts_as_unchanged_if_it_only_lacks_a_deleted_node() {
+fn deleted_node_does_not_count_as_a_change_of_plan() {
     let ahead = Stop::of(&path(&report(3, 3, minor(19, 7)), minor(20, 7)).first);
     let without_w3 = path(&report(3, 2, minor(19, 7)), minor(20, 7)).first;
     let gone = |node: &str| BTreeSet::from([name(node)]);
@@ -216,7 +216,7 @@ proptest! {
     /// The plan that was made in advance for a later stop equals the plan that is made right before
     /// this stop.
     #[test]
-    fn plan_made_in_advance_equals_the_plan_made_at_its_stop(
+    fn planning_a_stop_again_later_gives_the_same_plan(
         from in 19_u16..33, distance in 1_u16..4, workers in 2_u32..5,
     ) {
         let mut now = report(3, workers, minor(from, 2));
@@ -264,7 +264,7 @@ fn worker_does_not_need_the_release_of_a_stop_that_it_skips() {
 }
 
 #[test]
-fn kubelet_too_old_for_kubeadm_is_upgraded_first() {
+fn outdated_kubelet_is_upgraded_before_the_control_planes() {
     let mut lagging = report(3, 2, minor(20, 7));
     lagging.object_mut("w1").kubelet_version = Some(minor(19, 7));
     let alone = make_plan(&lagging, minor(21, 2), &Policy::default()).unwrap_err();
@@ -339,7 +339,7 @@ proptest! {
     /// The keeper plans one stop at a time. Each of its plans must equal the plan that was made
     /// with the whole path.
     #[test]
-    fn plan_of_a_stop_is_the_same_whether_it_is_made_alone_or_with_the_whole_path(from in 24_u16..31, distance in 1_u16..6, skips in any::<bool>()) {
+    fn stop_has_the_same_plan_alone_as_within_its_path(from in 24_u16..31, distance in 1_u16..6, skips in any::<bool>()) {
         let mut now = report(3, 3, minor(from, 2));
         let policy = Policy { workers_skip_stops: skips, ..Policy::default() };
         let path = make_path(&now, minor(from + distance, 7), &policy, &OPEN).unwrap();
@@ -362,7 +362,7 @@ fn on_the_way(report: &ClusterReport, target: KubernetesVersion, gate: &str) -> 
 }
 
 #[test]
-fn list_of_closed_gates_has_exactly_the_gates_that_refuse_the_plan() {
+fn closed_gates_match_the_refusals_of_the_plan() {
     let sound = report(3, 2, minor(30, 7));
     let (mut unreported, mut annotated) = (sound.clone(), sound.clone());
     unreported.cluster = None;
@@ -403,7 +403,7 @@ fn settings_that_a_later_minor_removes_are_refused_before_the_upgrade() {
 
 // Invariant: PATH-2
 #[test]
-fn worker_that_skips_stops_is_checked_for_the_removals_of_every_minor() {
+fn removed_features_are_checked_even_for_skipped_stops() {
     let mut report = report(3, 2, minor(29, 7));
     let gate =
         Setting { name: "KubeletPodResources".to_owned(), file: "/var/lib/kubelet/config.yaml".to_owned() };
@@ -418,8 +418,9 @@ fn worker_that_skips_stops_is_checked_for_the_removals_of_every_minor() {
     assert!(told(&skipping()));
 }
 
+/// A path is possible because it upgrades etcd first.
 #[test]
-fn single_plan_is_refused_if_etcd_is_too_old_but_a_path_upgrades_etcd_first() {
+fn outdated_etcd_prevents_a_single_plan_but_not_a_path() {
     let mut report = report(3, 2, minor(33, 7));
     report.run_etcd("3.5.12");
     assert!(make_path(&report, minor(34, 2), &Policy::default(), &OPEN).is_ok());
@@ -441,7 +442,7 @@ fn unknown_fact_is_reported_once_for_all_stops() {
 }
 
 #[test]
-fn gates_are_checked_up_to_the_first_impossible_stop() {
+fn gates_are_checked_even_if_a_stop_cannot_be_planned() {
     let mut report = report(1, 2, minor(19, 7));
     report.agent_mut("w2").offered.retain(|version| version.minor != 20);
     let (verdict, messages) = on_the_way(&report, minor(22, 2), "version-not-offered");

@@ -32,8 +32,9 @@ fn roles(plan: &Plan) -> Vec<(&str, Role)> {
     plan.nodes.iter().map(|node| (node.name.as_str(), node.role)).collect()
 }
 
+/// All control planes come before the workers.
 #[test]
-fn control_planes_come_first_and_only_one_runs_upgrade_apply() {
+fn only_the_first_control_plane_runs_kubeadm_upgrade_apply() {
     let plan = made(&report(3, 2));
     let [first, other, worker] = [Role::FirstControlPlane, Role::ControlPlane, Role::Worker];
     let expected = [("cp1", first), ("cp2", other), ("cp3", other), ("w1", worker), ("w2", worker)];
@@ -86,7 +87,7 @@ fn versions_that_one_upgrade_cannot_reach_are_refused() {
 }
 
 #[test]
-fn plan_is_refused_for_each_problem_of_the_cluster() {
+fn each_cluster_problem_causes_its_own_refusal() {
     let breaks: [(&str, Change); 8] = [
         ("no-control-plane", |report| report.cluster = None),
         ("node-without-agent", |report| report.node_mut("w2").agent = None),
@@ -120,8 +121,9 @@ fn windows_worker_is_left_out_of_the_plan() {
     assert!(refused(&report, TO).contains(&"kubelet-skew"), "a Windows kubelet can also be too old");
 }
 
+/// The two risks are an outage of the API and the drain of the only node that runs workloads.
 #[test]
-fn plan_is_refused_unless_the_operator_accepts_an_api_outage_and_the_drain_of_the_only_node() {
+fn operator_must_accept_the_risks_of_upgrading_a_small_cluster() {
     assert_eq!(refused(&report(1, 1), TO), [API_OUTAGE, DRAIN_ONLY_NODE]);
     assert_eq!(refused(&report(2, 2), TO), [API_OUTAGE]);
     assert!(make_plan(&report(1, 1), TO, &accepting(&[API_OUTAGE, DRAIN_ONLY_NODE])).is_ok());
@@ -153,8 +155,9 @@ fn nodes_that_run_the_target_version_are_left_out_of_the_plan() {
     }
 }
 
+/// If one `CoreDNS` pod is ready, the operator can accept that the others are not.
 #[test]
-fn operator_can_accept_unready_coredns_pods_but_an_old_kubeadm_needs_at_least_one_ready_pod() {
+fn old_kubeadm_needs_at_least_one_ready_coredns_pod() {
     let with = |dns| {
         let mut report = report(3, 2);
         report.report_mut().dns = Ok(dns);
@@ -188,7 +191,7 @@ fn refusal_of_an_edited_manifest_shows_the_edited_lines() {
 }
 
 #[test]
-fn problem_on_a_node_is_reported_even_if_no_control_plane_reports() {
+fn node_problem_is_reported_even_without_facts_about_the_cluster() {
     let mut report = report(3, 2);
     let message = "certificates have expired".to_owned();
     report.agent_mut("cp2").obstacles = Ok(vec![Obstacle { rule: "certificate-expired", message }]);
@@ -216,7 +219,7 @@ fn refusal_names_a_hanging_api_server_as_the_cause() {
 
 // Invariant: HOST-6
 #[test]
-fn redeploy_is_refused_if_a_node_has_no_command_to_replace_its_system() {
+fn redeploy_is_refused_if_a_node_has_no_redeploy_command() {
     let policy = Policy { redeploy: true, ..accepting(&[API_OUTAGE]) };
     let command = owned(&["/usr/local/sbin/replace-system"]);
     let mut report = report(1, 2);
@@ -254,7 +257,7 @@ fn for_node(name: &str, on_blocked: OnBlocked) -> NodePolicy {
 
 // Invariant: DRAIN-2, DRAIN-3
 #[test]
-fn most_specific_on_blocked_setting_decides_what_happens_if_a_drain_is_blocked() {
+fn most_specific_setting_for_blocked_drains_wins() {
     let mut report = report(1, 3);
     for (worker, word) in [("w1", "skip"), ("w2", "force")] {
         report.object_mut(worker).on_blocked = Some(word.to_owned());
@@ -274,7 +277,7 @@ fn most_specific_on_blocked_setting_decides_what_happens_if_a_drain_is_blocked()
 
 // Invariant: DRAIN-3
 #[test]
-fn on_blocked_setting_of_a_pool_overrides_the_setting_of_the_plan() {
+fn pool_overrides_the_global_setting_for_blocked_drains() {
     let mut report = report(1, 4);
     for worker in ["w1", "w2", "w3"] {
         let labels = BTreeMap::from([("kind".to_owned(), "gpu".to_owned())]);
@@ -306,7 +309,7 @@ fn on_blocked_setting_of_a_pool_overrides_the_setting_of_the_plan() {
 }
 
 #[test]
-fn invalid_on_blocked_settings_are_refused() {
+fn invalid_settings_for_blocked_drains_are_refused() {
     let mut report = report(1, 2);
     report.object_mut("w2").on_blocked = Some("never".to_owned());
     let nodes = ["w1", "w1", "cp1", "w9"].map(|node| for_node(node, OnBlocked::Skip)).to_vec();
@@ -326,7 +329,7 @@ fn invalid_on_blocked_settings_are_refused() {
 
 // Invariant: PKG-1
 #[test]
-fn node_switches_to_the_repository_of_the_new_minor_before_it_installs_packages() {
+fn package_repository_is_switched_before_packages_are_installed() {
     let policy = accepting(&[API_OUTAGE]);
     let mut report = report(1, 2);
     let usual = make_plan(&report, TO, &policy).unwrap();

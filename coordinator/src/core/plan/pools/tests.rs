@@ -77,7 +77,7 @@ fn workers_are_ordered_by_pool_and_zone() {
 }
 
 #[test]
-fn worker_belongs_to_the_first_pool_if_two_pools_select_it() {
+fn worker_belongs_to_the_first_matching_pool() {
     let pools = vec![pool("old", "old"), pool("gpu", "kind in (gpu)")];
     let plan = made(&report(), &two_at_a_time(pools));
     let of = |node: &str| {
@@ -88,7 +88,7 @@ fn worker_belongs_to_the_first_pool_if_two_pools_select_it() {
 }
 
 #[test]
-fn pool_inherits_each_worker_setting_that_it_does_not_set_itself() {
+fn pool_uses_the_general_worker_settings_as_defaults() {
     let canary = Some(Canary { nodes: 1, soak_seconds: 60 });
     let none = Some(Canary { nodes: 0, soak_seconds: 0 });
     let gpu = Pool { max_unavailable: Some(Share::Percent(50)), canary: none, ..pool("gpu", "kind=gpu") };
@@ -105,7 +105,7 @@ fn pool_inherits_each_worker_setting_that_it_does_not_set_itself() {
 
 // Invariant: LEASE-7
 #[test]
-fn node_with_the_coordinator_is_the_last_control_plane_or_worker() {
+fn node_that_runs_the_coordinator_is_upgraded_last_within_its_role() {
     let mut report = report();
     report.coordinator_on = [name("w1")].into();
     let by_name = made(&report, &Policy::default());
@@ -156,14 +156,14 @@ fn invalid_pools_are_refused() {
 // The same document can be applied to large and small clusters, and workers can leave between two
 // stops of a path.
 #[test]
-fn cluster_can_have_fewer_workers_than_canaries() {
+fn number_of_canaries_may_exceed_the_number_of_workers() {
     let canary = Some(Canary { nodes: 99, soak_seconds: 60 });
     let plan = made(&report(), &policy(Workers { canary, ..Workers::default() }));
     assert_eq!(plan.nodes.len(), 7);
 }
 
 #[test]
-fn max_unavailable_that_drains_every_node_at_once_is_refused_unless_accepted() {
+fn draining_all_workers_at_once_is_refused_unless_accepted() {
     let report = cluster(3, 2, version(19));
     let why = refused(&report, &two_at_a_time(vec![]));
     for part in ["max-unavailable", "w1, w2", "at most 1", "--accept drain-only-node"] {
@@ -191,7 +191,7 @@ fn pools_are_refused_if_the_labels_of_a_worker_are_unknown() {
 proptest! {
     // Invariant: LEASE-7
     #[test]
-    fn workers_of_the_same_pool_and_zone_are_adjacent_in_the_plan(
+    fn plan_groups_workers_by_pool_and_zone(
         labels in prop::collection::vec((0..3usize, prop::option::of(0..3usize)), 6), coordinator in 0..9usize,
     ) {
         let mut report = cluster(3, 6, version(19));

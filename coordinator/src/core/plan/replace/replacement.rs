@@ -323,10 +323,10 @@ pub fn closed_before(
     })
 }
 
-/// The reason why no etcd member may be added or removed now; `None` if there is none.
+/// The reason why no etcd member may be added or removed now; `None` if etcd allows the change.
 ///
-/// If the plan removes a dead member, that member delays only the machines that join. If they
-/// joined now, etcd would count both the dead member and the new member for its quorum.
+/// A dead member that the plan removes delays only the joining of machines. If a machine joined
+/// now, etcd would count both the dead member and the new member for its quorum.
 fn etcd_closed(
     cluster: &ControlPlaneReport,
     plan: &Plan,
@@ -352,7 +352,8 @@ fn etcd_closed(
         .then(|| format!("etcd has raised an alarm ({})", etcd.alarms.join(", ")))
 }
 
-/// Why no control plane may leave now: the API server of a control plane that stays is not ready.
+/// Checks whether a control plane may leave the cluster now. Returns a reason to wait if the API
+/// server of a remaining control plane is not known to be ready.
 fn servers_closed(report: &ClusterReport, planned: &PlannedNode, membership: &Membership) -> Option<String> {
     if !planned.role.is_control_plane() || planned.part() != Part::Leave {
         return None;

@@ -46,8 +46,9 @@ fn alert_about_liftlock_itself_never_delays_the_rollout() {
     assert_eq!(AlertFilter::default().alarm(&Ok(vec![own])), None);
 }
 
+/// An alert with the severity `none` is always filtered out.
 #[test]
-fn alert_delays_the_rollout_unless_a_filter_excludes_it_or_its_severity_is_none() {
+fn alert_delays_the_rollout_unless_it_is_filtered_out() {
     let watchdog = alert(&[("alertname", "Watchdog"), ("severity", "none")]);
     let warning = alert(&[("alertname", "NodeNotReady"), ("severity", "warning"), ("team", "infra")]);
     let all = Ok(vec![watchdog, warning.clone()]);
@@ -63,8 +64,9 @@ fn alert_delays_the_rollout_unless_a_filter_excludes_it_or_its_severity_is_none(
     assert_eq!(AlertFilter::default().alarm(&Ok(Vec::new())), None);
 }
 
+/// The test also checks that a message shortens long alert names and long lists of alerts.
 #[test]
-fn failed_query_for_alerts_delays_the_rollout_and_long_labels_are_shortened() {
+fn failed_query_for_alerts_delays_the_rollout() {
     let unknown = AlertFilter::default().alarm(&Err("it does not answer".to_owned())).unwrap().to_string();
     assert!(unknown.contains("until the coordinator can check for alerts: it does not answer"), "{unknown}");
     let all_of = |alerts: Vec<Alert>| AlertFilter::default().alarm(&Ok(alerts)).unwrap().to_string();

@@ -20,7 +20,7 @@ fn two_zones() -> Rollout {
 
 // Invariant: WORKER-1
 #[test]
-fn workers_of_one_zone_hold_leases_at_the_same_time_but_control_planes_do_not() {
+fn only_workers_of_the_same_zone_are_upgraded_in_parallel() {
     let start = two_zones();
     assert_eq!(due(&start), ["cp1"]);
     let control_plane = after(&start, &[granted("cp1", 1)]);
@@ -36,8 +36,9 @@ fn workers_of_one_zone_hold_leases_at_the_same_time_but_control_planes_do_not() 
     assert_eq!(due(&next), ["w2", "w4"]);
 }
 
+/// The next worker is upgraded only after the blocked worker was rolled back.
 #[test]
-fn worker_with_a_blocked_drain_is_rolled_back_before_the_next_one_is_upgraded() {
+fn worker_with_a_blocked_drain_is_rolled_back_first() {
     let start = pooled(&["w1@w", "w2@w", "w3@w"], vec![pool("w", 2)], 1);
     let both = after(&start, &[granted("w1", 1), granted("w2", 2), blocked("w1", 1)]);
     assert_eq!(due(&both), [""; 0], "w2 holds its lease");
@@ -87,8 +88,9 @@ fn workers_get_leases_one_at_a_time_by_default() {
     assert!(after(&start, &[granted("w1", 1)]).after(&granted("w2", 2)).is_err());
 }
 
+/// The pool allows two unavailable workers, so the second worker need not wait for the first.
 #[test]
-fn disconnected_worker_does_not_delay_the_next_worker_if_max_unavailable_allows_both() {
+fn disconnected_worker_does_not_delay_other_workers_of_its_pool() {
     let start = pooled(&["w1@w", "w2@w", "w3@w"], vec![pool("w", 2)], 0);
     let others = [name("w2"), name("w3")].into();
     let grant = |node| Decision::Grant { node: name(node), purpose: Purpose::Raise };
@@ -110,8 +112,9 @@ fn other_leases_continue_when_a_failure_halts_the_rollout() {
 }
 
 // Invariant: WORKER-2
+/// If the failure budget covers all failures, the rollout halts only after the last node.
 #[test]
-fn rollout_with_failures_within_the_failure_budget_halts_only_after_the_last_node() {
+fn rollout_continues_while_failures_are_within_the_failure_budget() {
     let start = pooled(&["w1@w", "w2@w", "w3@w", "w4@w"], vec![pool("w", 2)], 1);
     let one = after(&start, &[granted("w1", 1), failed("w1", 1)]);
     assert_eq!((one.phase(), due(&one)), (Phase::Running, vec!["w2"]), "w1 is still unavailable");
@@ -129,8 +132,10 @@ fn rollout_with_failures_within_the_failure_budget_halts_only_after_the_last_nod
 }
 
 // Invariant: WORKER-2
+/// The rollout halts if the failures exceed the failure budget, or if the failed workers use up the
+/// pool's `maxUnavailable`.
 #[test]
-fn rollout_halts_if_failures_exceed_the_failure_budget_or_use_up_max_unavailable() {
+fn rollout_halts_if_too_many_workers_fail() {
     let start = pooled(&["w1@w", "w2@w", "w3@w"], vec![pool("w", 2)], 1);
     let both = after(&start, &[granted("w1", 1), granted("w2", 2), failed("w1", 1), failed("w2", 2)]);
     assert_eq!(both.phase(), Phase::Halted { reason: "w1: it broke".to_owned() });
@@ -180,7 +185,7 @@ fn workers_wait_for_the_soak_time_of_the_canaries() {
 }
 
 #[test]
-fn pools_are_upgraded_in_order_and_the_rollout_can_pause_after_a_pool() {
+fn rollout_can_pause_between_two_pools() {
     let pools = vec![PlannedPool { pause_after: true, ..pool("gpu", 2) }, pool("others", 2)];
     let start = pooled(&["w9@gpu", "w1@others", "w2@others"], pools, 0);
     assert_eq!(due(&start), ["w9"]);
@@ -196,7 +201,7 @@ fn pools_are_upgraded_in_order_and_the_rollout_can_pause_after_a_pool() {
 }
 
 #[test]
-fn rollout_pauses_after_a_pool_only_when_workers_with_a_blocked_drain_are_rolled_back() {
+fn pause_after_a_pool_waits_for_pending_rollbacks() {
     let pools = vec![PlannedPool { pause_after: true, ..pool("gpu", 2) }, pool("others", 2)];
     let start = pooled(&["w8@gpu", "w9@gpu", "w1@others"], pools, 0);
     let both = after(&start, &[granted("w8", 1), granted("w9", 2), blocked("w8", 1), ended("w9", 2, None)]);
@@ -208,7 +213,7 @@ fn rollout_pauses_after_a_pool_only_when_workers_with_a_blocked_drain_are_rolled
 
 // Invariant: DRAIN-2
 #[test]
-fn worker_with_a_blocked_drain_is_rolled_back_even_if_the_rollout_is_paused() {
+fn pause_does_not_prevent_the_rollback_after_a_blocked_drain() {
     let start = pooled(&["w1@w", "w2@w", "w3@w"], vec![pool("w", 2)], 0);
     let both = after(&start, &[granted("w1", 1), granted("w2", 2), blocked("w1", 1)]);
     let paused = after(&both, &[Event::Paused, ended("w2", 2, None)]);
@@ -224,7 +229,7 @@ fn worker_with_a_blocked_drain_is_rolled_back_even_if_the_rollout_is_paused() {
 
 // Invariant: CRASH-8
 #[test]
-fn unavailable_node_is_retried_before_a_node_of_another_zone_is_upgraded() {
+fn unavailable_node_is_retried_before_the_next_zone_starts() {
     let start = pooled(&["w1@w/a", "w2@w/b"], vec![pool("w", 1)], 0);
     let found = after(&start, &[Event::LeaseFound { node: name("w2"), lease: lease(1) }]);
     assert_eq!(due(&found), ["w2"]);
@@ -265,7 +270,7 @@ const NODES: [&str; 8] =
 proptest! {
     // Invariant: WORKER-1
     #[test]
-    fn no_sequence_of_events_exceeds_max_unavailable_or_skips_the_soak_time(
+    fn rollout_always_respects_max_unavailable_and_the_soak_time(
         happened in prop::collection::vec(happens(), 0..120),
         limits in prop::array::uniform2(1u32..4),
         (canary_nodes, failure_budget, pause_after) in (0u32..3, 0u32..3, any::<bool>()),

@@ -29,7 +29,7 @@ fn expected(path: &Path) -> Expected {
 }
 
 #[test]
-fn plan_is_refused_if_a_lease_fits_into_no_window() {
+fn plan_is_refused_if_every_maintenance_window_is_too_short() {
     let path = path();
     let refused = |conduct: &Conduct| refusals(&path, conduct, now(), &expected(&path));
     assert_eq!(refused(&Conduct::default()), []);

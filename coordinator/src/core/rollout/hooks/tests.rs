@@ -86,7 +86,7 @@ fn each_hook_is_called_once_and_in_order() {
 
 // Invariant: HOOK-1
 #[test]
-fn no_node_is_upgraded_until_the_hook_before_its_upgrade_has_succeeded() {
+fn upgrade_of_a_node_waits_until_its_hook_succeeds() {
     let rollout = ready(Hooks { before_node: vec![named("bn")], ..Hooks::default() });
     let refused = rollout.after(&granted("n0", 1)).unwrap_err().to_string();
     assert!(refused.contains("the hook bn before n0 has not succeeded"), "{refused}");
@@ -140,8 +140,9 @@ fn retries_and_rollbacks_do_not_wait_for_hooks() {
     assert!(back.after(&granted_back("n0", 2)).is_ok());
 }
 
+/// The `afterPlan` hook is not called if the rollout was aborted before it did anything.
 #[test]
-fn abort_calls_the_after_plan_hook_unless_the_rollout_had_done_nothing() {
+fn final_hook_is_called_even_if_the_rollout_is_aborted() {
     let hooks = Hooks { after_plan: vec![named("ap")], ..Hooks::default() };
     let untouched = ready(hooks.clone()).after(&Event::Aborted { at_ms: 9 }).unwrap();
     assert_eq!((untouched.phase(), untouched.hook_after()), (Phase::Aborted, None));
@@ -152,7 +153,7 @@ fn abort_calls_the_after_plan_hook_unless_the_rollout_had_done_nothing() {
 }
 
 #[test]
-fn coordinator_stops_retrying_a_failing_hook_after_the_rollout_has_ended() {
+fn failing_hook_has_limited_retries_after_the_rollout_ends() {
     let hooks = Hooks { after_node: vec![named("an")], after_plan: vec![named("ap")], ..Hooks::default() };
     let one = after(&ready(hooks), &[granted("n0", 1), ended("n0", 1, None)]);
     let mut rollout = one.after(&Event::Aborted { at_ms: 9 }).unwrap();
@@ -166,7 +167,7 @@ fn coordinator_stops_retrying_a_failing_hook_after_the_rollout_has_ended() {
 
 // Invariant: HOOK-2
 #[test]
-fn hook_that_has_not_run_yet_can_be_removed_after_the_rollout_has_ended() {
+fn pending_hook_can_be_removed_after_the_rollout_ends() {
     let hooks = Hooks { after_plan: vec![named("ap")], ..Hooks::default() };
     let one = after(&ready(hooks), &[granted("n0", 1), ended("n0", 1, None)]);
     let aborted = one.after(&Event::Aborted { at_ms: 9 }).unwrap();
@@ -177,7 +178,7 @@ fn hook_that_has_not_run_yet_can_be_removed_after_the_rollout_has_ended() {
 }
 
 #[test]
-fn hooks_added_during_a_rollout_are_not_called_for_moments_that_have_passed() {
+fn hook_added_during_a_rollout_is_not_called_retroactively() {
     let before = Hooks { after_node: vec![named("wrong")], ..Hooks::default() };
     let one = after(&ready(before), &[granted("n0", 1), ended("n0", 1, None)]);
     let call = one.hook_after().unwrap();
@@ -208,7 +209,7 @@ fn only_the_host_of_a_hook_url_is_shown() {
 }
 
 #[test]
-fn moment_of_a_hook_can_be_parsed_from_its_store_key() {
+fn hook_moment_survives_a_round_trip_through_a_string() {
     let moments = [
         Moment::BeforePlan,
         Moment::AfterPlan,
@@ -231,7 +232,7 @@ proptest! {
     /// successful hook is called again. This holds for any results of the hooks and any number of
     /// interruptions of the coordinator.
     #[test]
-    fn no_hook_is_skipped_and_none_is_called_again_after_a_success(
+    fn hooks_are_never_skipped_or_repeated_after_success(
         answers in proptest::collection::vec(0..3u8, 0..60)
     ) {
         let mut rollout = ready(one_each());

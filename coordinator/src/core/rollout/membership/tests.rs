@@ -95,7 +95,7 @@ fn way_back(mut rollout: Rollout) -> Vec<String> {
 
 // Invariant: REPLACE-2
 #[test]
-fn all_new_machines_of_a_rollout_join_before_an_old_node_leaves() {
+fn new_machines_join_before_any_old_node_leaves() {
     let mut rollout = surge();
     let mut order = Vec::new();
     while let Some((node, _)) = due(&rollout).into_iter().next() {
@@ -149,8 +149,9 @@ fn rollback_is_refused_after_a_node_has_started_to_leave() {
     assert!(back(&after_leases(&surge(), 3)).is_err());
 }
 
+/// A machine that has joined can be rolled back only together with the whole cluster.
 #[test]
-fn one_drained_node_can_be_rolled_back_alone_but_a_newly_joined_machine_cannot() {
+fn drained_node_can_be_rolled_back_individually() {
     let failed = lease(&after_leases(&surge(), 2), Some("blocked"), 1);
     let alone = |node: &str| failed.after(&rollback(node));
     assert!(alone("n1").unwrap_err().to_string().contains("--cluster"));
@@ -191,8 +192,9 @@ fn word() -> impl Strategy<Value = Word> {
 
 proptest! {
     // Invariant: REPLACE-2
+    /// The test also checks that at least two workers run at all times.
     #[test]
-    fn no_node_object_is_deleted_before_kubeadm_reset_and_at_least_two_workers_always_run(
+    fn node_object_is_never_deleted_before_kubeadm_reset(
         green in any::<bool>(),
         words in prop::collection::vec(word(), 0..40),
     ) {

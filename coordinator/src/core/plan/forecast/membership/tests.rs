@@ -95,7 +95,7 @@ fn pods_move_only_once_and_only_to_machines_that_joined() {
 }
 
 #[test]
-fn room_for_pods_on_a_new_machine_excludes_daemon_set_pods_and_reserved_memory() {
+fn daemon_sets_and_reserved_memory_reduce_the_capacity_of_a_new_machine() {
     let agents = Requests { cpu_m: 250, memory_bytes: GIB, pods: 3 };
     let more = Requests { cpu_m: 100, memory_bytes: 2 * GIB, pods: 2 };
     let goers = [Room { unmoved: agents, ..ENDLESS }, Room { unmoved: more, ..ENDLESS }];
@@ -144,8 +144,9 @@ fn forecast_assumes_that_a_new_node_lacks_labels_set_by_operators() {
 }
 
 // Invariant: FORECAST-2
+/// The pod starts again when a node with the same name joins.
 #[test]
-fn pods_that_are_bound_to_a_removed_node_stay_pending_until_a_node_of_that_name_joins() {
+fn pod_bound_to_a_removed_node_stays_pending() {
     let bound = PodGroup { only_on: Some([node("w1")].into()), ..shop(&["w1"]) };
     let other = PodGroup { workload: "Deployment default/cart".to_owned(), ..shop(&["w2", "w2"]) };
     let workloads = cluster(2, &[("n1", 4), ("w1", 4)], vec![bound, other]);
@@ -159,7 +160,7 @@ fn pods_that_are_bound_to_a_removed_node_stay_pending_until_a_node_of_that_name_
 }
 
 #[test]
-fn pods_protected_by_a_budget_also_need_room_elsewhere() {
+fn pods_with_a_disruption_budget_also_need_room_on_another_node() {
     let pods = PodGroup { budgets: vec![0], cpu_m: 1500, ..shop(&["w1", "w2"]) };
     let mut workloads = cluster(2, &[("n1", 1), ("n2", 4)], vec![pods]);
     workloads.budgets = vec![budget(2, 2)];
@@ -179,7 +180,7 @@ fn pods_protected_by_a_budget_also_need_room_elsewhere() {
 }
 
 #[test]
-fn blue_green_forecast_moves_no_pod_to_an_old_node_that_is_already_drained() {
+fn blue_green_forecast_does_not_move_pods_to_drained_nodes() {
     let pods = PodGroup { cpu_m: 1500, ..shop(&["w1", "w2"]) };
     let workloads = cluster(2, &[("n1", 2)], vec![pods]);
     let path = blue_green(&["n1"], &["w1", "w2"], &Policy::default());
@@ -189,7 +190,7 @@ fn blue_green_forecast_moves_no_pod_to_an_old_node_that_is_already_drained() {
 }
 
 #[test]
-fn drain_of_a_node_that_leaves_is_refused_if_the_policy_forbids_deleting_one_of_its_pods() {
+fn unmanaged_pod_prevents_the_drain_of_a_node_that_is_replaced() {
     let lone = PodGroup { workload: "Pod default/debug".to_owned(), controlled: false, ..shop(&["w1"]) };
     let workloads = cluster(1, &[("n1", 4)], vec![lone]);
     let path = surge(&[(&["n1"], &["w1"])]);
@@ -211,7 +212,7 @@ fn disconnected_node_is_not_drained_but_its_pods_need_room() {
 }
 
 #[test]
-fn nothing_is_simulated_if_the_resources_of_a_new_machine_are_unknown() {
+fn forecast_is_skipped_if_a_new_machine_has_unknown_resources() {
     let workloads = cluster(1, &[], vec![shop(&["w1"])]);
     let found = forecast(&surge(&[(&["n1"], &["w1"])]), &workloads);
     assert_eq!((found.findings, found.unmeasured), (Vec::new(), vec![node("n1")]));

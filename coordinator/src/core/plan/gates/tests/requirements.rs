@@ -86,7 +86,7 @@ fn cgroup_v1_must_be_allowed_for_the_kubelet_and_for_kubeadm() {
 }
 
 #[test]
-fn version_of_the_installed_kubelet_decides_whether_kubeadm_refuses_cgroup_v1() {
+fn cgroup_v1_gate_depends_on_the_installed_kubelet_version() {
     // 1.34 accepts cgroup v1.
     assert_passes(&on_cgroup_v1(33, false));
     // The kubelet already runs on cgroup v1, so its configuration allows it. kubeadm checks again

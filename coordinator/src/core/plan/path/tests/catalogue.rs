@@ -58,7 +58,7 @@ fn required_stops_are_added_to_the_path() {
 }
 
 #[test]
-fn refusal_names_the_approved_versions_closest_to_the_refused_one() {
+fn refusal_of_a_version_names_the_nearest_approved_versions() {
     let report = report(3, 2, minor(19, 2));
     let on_it = ["v1.19.2", "v1.19.7", "v1.20.2 bad", "v1.20.7"];
     let bad = refused(&report, minor(20, 2), &on_it);
@@ -149,7 +149,7 @@ fn no_worker_skips_a_required_stop() {
 }
 
 #[test]
-fn request_for_the_present_version_reports_nothing_to_do_even_if_the_catalogue_forbids_it() {
+fn catalogue_is_ignored_if_the_cluster_already_runs_the_target_version() {
     let report = report(3, 2, minor(19, 7));
     for entries in [&["v1.19.7 bad"][..], &["v1.20.2"]] {
         assert_eq!(refused(&report, minor(19, 7), entries)[0].0, "nothing-to-do");
@@ -168,8 +168,9 @@ fn entries() -> impl Strategy<Value = Vec<String>> {
 
 proptest! {
     // Invariant: PATH-5
+    /// Every stop is an approved version, and the path includes every required stop.
     #[test]
-    fn path_has_only_approved_stops_and_every_required_stop(
+    fn path_always_obeys_the_catalogue_of_approved_versions(
         from in 19_u16..33, distance in 0_u16..4, patch in prop::sample::select(vec![2_u16, 7]),
         skips in any::<bool>(), entries in entries(),
     ) {

@@ -60,7 +60,7 @@ fn path_includes_an_etcd_upgrade_that_only_a_later_stop_needs() {
 }
 
 #[test]
-fn etcd_older_than_3_6_11_is_upgraded_before_the_upgrade_to_kubernetes_1_37() {
+fn outdated_etcd_is_upgraded_before_kubernetes_1_37() {
     let policy = accepting(&["unknown-minor"]);
     let to_1_37 = |etcd| {
         let mut report = with_etcd(minor(36, 7), etcd);
@@ -80,8 +80,9 @@ fn external_etcd_is_refused_unless_accepted() {
     assert_eq!(rules(&refusals(&report, minor(35, 2))), ["external-etcd"]);
 }
 
+/// An old agent does not report whether the etcd version is pinned.
 #[test]
-fn etcd_upgrade_is_refused_if_an_agent_is_too_old_to_report_the_pinned_etcd_release() {
+fn etcd_upgrade_is_refused_if_the_pinned_etcd_version_is_unknown() {
     let mut report = with_etcd(minor(33, 7), "3.5.24");
     report.report_mut().findings.etcd_pin = Err(crate::core::cluster::UNSAID.to_owned());
     let against = refusals(&report, minor(34, 2));
@@ -90,8 +91,9 @@ fn etcd_upgrade_is_refused_if_an_agent_is_too_old_to_report_the_pinned_etcd_rele
     assert!(make_path(&report, minor(33, 7), &Policy::default(), &OPEN).unwrap_err()[0].is_nothing_to_do());
 }
 
+/// The upgrade is refused if the new kubeadm cannot start the pinned etcd version.
 #[test]
-fn upgrade_keeps_a_pinned_etcd_but_is_refused_if_the_new_kubeadm_cannot_start_that_etcd() {
+fn pinned_etcd_is_kept_as_long_as_kubeadm_supports_it() {
     let mut report = with_etcd(minor(33, 7), "3.5.20");
     pin(&mut report, "3.5.20-0", None);
     assert_eq!(brought(&path(&report, minor(35, 2))), ["v1.34.7", "v1.35.2"]);
@@ -126,7 +128,7 @@ proptest! {
     /// with the whole path, even if an earlier upgrade has installed a newer etcd release than
     /// expected.
     #[test]
-    fn plan_of_an_etcd_stop_is_the_same_whether_it_is_made_alone_or_with_the_whole_path(
+    fn etcd_stop_has_the_same_plan_alone_as_within_its_path(
         from in 30_u16..35, distance in 1_u16..5, skips in any::<bool>(), newer in any::<bool>(),
     ) {
         let mut now = with_etcd(minor(from, 2), if from < 34 { "3.5.12" } else { "3.6.4" });

@@ -99,8 +99,9 @@ fn dead_worker_is_deleted_after_the_new_one_has_joined() {
     assert_eq!(changes(&plan), ["n1: kubeadm-join", "cp1: delete-node"]);
 }
 
+/// The operator does not need to accept a gate for this replacement.
 #[test]
-fn dead_node_can_be_replaced_by_its_own_reinstalled_machine_without_accepting_a_gate() {
+fn dead_node_can_be_replaced_by_its_own_reinstalled_machine() {
     let mut report = report();
     dead(&mut report, "cp3");
     let agent = report.agent_mut("cp3");
@@ -146,7 +147,7 @@ fn replacement_is_refused_if_etcd_could_lose_its_quorum() {
 }
 
 #[test]
-fn replacement_is_refused_for_each_problem_of_the_cluster() {
+fn each_cluster_problem_prevents_the_replacement_of_a_node() {
     let breaks: [(&str, Change); 6] = [
         ("no-such-node", |report| drop(report.nodes.remove(&name("w1")))),
         ("node-not-ready", |report| report.object_mut("w2").ready = false),
@@ -209,8 +210,9 @@ fn no_control_plane_joins_before_a_dead_etcd_member_is_removed() {
 }
 
 // Invariant: REPLACE-1
+/// The replacement also waits while the state of etcd is unknown.
 #[test]
-fn no_control_plane_is_replaced_while_etcd_is_unknown_or_has_an_alarm() {
+fn etcd_alarm_delays_the_replacement_of_a_control_plane() {
     let (plan, mut report) = control_plane_replaced();
     let worker = planned(&self::report(), &policy("w1", &[])).unwrap();
     let closed_for_all = |report: &ClusterReport, why: &str| {
@@ -265,8 +267,9 @@ fn no_worker_is_drained_until_the_new_node_can_take_pods() {
     }
 }
 
+/// The path for a replacement has only one plan, because the version stays the same.
 #[test]
-fn replacement_needs_one_plan_and_keeps_the_version() {
+fn replacement_of_a_node_cannot_change_the_kubernetes_version() {
     let path = |target| make_path(&report(), target, &policy("w1", &[]), &OPEN);
     assert!(path(version(30)).unwrap().onward.is_empty());
     assert!(path(version(31)).is_err());

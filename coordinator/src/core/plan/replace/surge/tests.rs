@@ -57,7 +57,7 @@ fn workers_are_replaced_after_the_control_planes_are_upgraded() {
 }
 
 #[test]
-fn machine_that_has_left_the_cluster_joins_again_to_replace_the_next_worker() {
+fn machine_of_a_replaced_worker_is_reused_for_the_next_worker() {
     let path = path(&report(&["n1"]), 31, surge()).unwrap();
     assert_eq!(way(&path)[1..], ["n1 takes the place of w1", "w1 takes the place of w2"]);
 }
@@ -80,7 +80,7 @@ fn named_machines_join_in_the_given_order() {
 }
 
 #[test]
-fn path_only_replaces_workers_if_the_control_planes_are_already_upgraded() {
+fn path_skips_control_planes_that_are_already_upgraded() {
     let mut half = report(&["n1"]);
     let whole = path(&half, 31, surge()).unwrap();
     half.run(&["cp1", "cp2", "cp3"], version(31));
@@ -95,7 +95,7 @@ fn path_only_replaces_workers_if_the_control_planes_are_already_upgraded() {
 
 // Invariant: REPLACE-5
 #[test]
-fn plan_made_in_advance_equals_the_plan_made_right_before_its_start() {
+fn planning_a_replacement_again_later_gives_the_same_plan() {
     for workers in [surge(), blue_green()] {
         let mut report = report(&["n1", "n2"]);
         let path = path(&report, 31, workers.clone()).unwrap();
@@ -122,7 +122,7 @@ fn blue_green_moves_all_pods_before_the_old_nodes_leave() {
 }
 
 #[test]
-fn blue_green_takes_no_snapshot_of_an_external_etcd() {
+fn blue_green_strategy_skips_the_snapshot_if_etcd_is_external() {
     let mut report = report(&["n1", "n2"]);
     report.use_external_etcd();
     let policy = Policy { workers: blue_green(), ..accepting(&["external-etcd"]) };
@@ -131,7 +131,7 @@ fn blue_green_takes_no_snapshot_of_an_external_etcd() {
 }
 
 #[test]
-fn refused_replacement_of_workers_says_what_is_allowed() {
+fn refusal_to_replace_workers_says_what_is_allowed() {
     let mut without = report(&["n1"]);
     without.agent_mut("n1").offered.clear();
     let mut silent = report(&["n1"]);
@@ -156,8 +156,9 @@ fn refused_replacement_of_workers_says_what_is_allowed() {
 
 proptest! {
     // Invariant: REPLACE-2
+    /// The test also checks that every old worker leaves the cluster exactly once.
     #[test]
-    fn every_old_worker_leaves_once_and_there_are_never_fewer_workers_than_before(
+    fn surge_never_reduces_the_number_of_workers(
         workers in 1_usize..12,
         machines in 1_usize..12,
         max_surge in 1_u32..12,

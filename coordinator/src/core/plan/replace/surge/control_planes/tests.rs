@@ -37,8 +37,9 @@ fn control_planes_are_replaced_one_at_a_time_after_the_upgrade() {
     }
 }
 
+/// The control plane that runs the coordinator is replaced last.
 #[test]
-fn control_planes_that_the_policy_lists_stay_and_the_node_with_the_coordinator_leaves_last() {
+fn only_unlisted_control_planes_are_replaced() {
     let mut report = report(&["n1", "n2"]);
     report.coordinator_on = [name("cp1")].into();
     let way = |nodes: &[&str]| way(&path(&report, &policy(nodes)).unwrap())[1..].to_vec();
@@ -57,7 +58,7 @@ fn control_planes_are_replaced_before_workers() {
 
 // Invariant: REPLACE-5
 #[test]
-fn plan_made_in_advance_equals_the_plan_made_right_before_its_start() {
+fn planning_a_replacement_again_later_gives_the_same_plan() {
     let mut report = report(&["n1", "n2", "n3"]);
     let policy = policy(&["n1", "n2", "n3"]);
     let path = path(&report, &policy).unwrap();
@@ -75,7 +76,7 @@ fn plan_made_in_advance_equals_the_plan_made_right_before_its_start() {
 }
 
 #[test]
-fn refused_replacement_of_control_planes_says_what_is_allowed() {
+fn refusal_to_replace_control_planes_says_what_is_allowed() {
     let mut without = report(&["n1"]);
     without.agent_mut("n1").offered.clear();
     let mut alone = report(&["n1"]);
