@@ -25,7 +25,8 @@ use crate::identity::files::{self, FileError};
 /// The maximum number of bytes that are read from an answer with an error status.
 const MAX_ANSWER: usize = 4096;
 
-/// The minimum length of a secret in characters. Shorter parts of a URL are not treated as secrets.
+/// The minimum length of a secret, in characters. A shorter part of a URL is not treated as a
+/// secret, so it may appear in error messages.
 const SECRET: usize = 6;
 
 /// The maximum number of characters that are shown from the first line of an answer.

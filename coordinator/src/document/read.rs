@@ -1,4 +1,5 @@
-//! Parses documents. An error shows the place, the field, its value and the expected values.
+//! Parses `UpgradePlan` documents. An error shows the line and column, the field, the field's value
+//! and the expected values.
 
 use liftlock_proto::text_file::{self, NotText};
 use serde::Deserialize as _;

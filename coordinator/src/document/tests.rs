@@ -293,7 +293,7 @@ fn status_and_comments_of_a_document_are_ignored() {
 }
 
 #[test]
-fn comparison_of_documents_treats_a_missing_field_as_its_default_value() {
+fn missing_field_is_equal_to_its_default_value() {
     let spec = |text: &str| parse(text).unwrap().spec;
     let same = spec(&format!("{PLAN}  policy:\n    onFailure: halt\n"));
     assert_eq!(differences(&spec(PLAN), &same).unwrap(), []);

@@ -67,8 +67,9 @@ pub struct PoolName(#[serde(deserialize_with = "pool_name")] String);
 pub struct SelectorText(#[serde(deserialize_with = "selector")] String);
 
 /// Implements `From` in both directions between a value's type in a document and its type in a
-/// stored policy. The conversions validate nothing, because a stored value was validated before it
-/// was stored. A newer coordinator that knows more gates may have validated it.
+/// stored policy. The conversions validate nothing, because the value was validated before it was
+/// stored. A second validation could even fail: a newer coordinator may have stored the name of a
+/// gate that this version does not know.
 macro_rules! unchecked {
     ($($Type:ident: $Value:ty),+) => {$(
         impl From<$Value> for $Type {

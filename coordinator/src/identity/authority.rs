@@ -158,8 +158,9 @@ impl Authority {
         Ok(Self { issuer, certificate_pem, fingerprint })
     }
 
-    /// Fails if the folder has no CA key. Call this if the coordinator already had a CA. A missing
-    /// CA must then not be created again, because agents and operators would not trust the new one.
+    /// Fails if the folder does not contain the CA's key. Call this if the coordinator has had a CA
+    /// before. Such a coordinator must not create a new CA, because agents and operators would not
+    /// trust the new CA.
     pub fn require(folder: &Path) -> Result<(), IdentityError> {
         if files::read(&folder.join("ca-key.pem"))?.is_some() {
             return Ok(());
@@ -244,9 +245,9 @@ impl Authority {
         Ok(made)
     }
 
-    /// Checks whether a stored certificate can still be used. This CA must have signed it, it must
-    /// match its key and have these names, and less than half of its life may be over. Returns
-    /// `None` if the certificate is damaged.
+    /// Returns whether a stored certificate can still be used, or `None` if it is damaged. A usable
+    /// certificate is signed by this CA, matches its key and has exactly these names. It must also
+    /// be in the first half of its lifetime.
     fn still_good(&self, found: &KeyAndCertificate, names: &[SanType], now: i64) -> Option<bool> {
         let key = KeyPair::from_pem(&found.key_pem).ok()?;
         let der = CertificateDer::from_pem_slice(found.certificate_pem.as_bytes()).ok()?;
@@ -431,8 +432,9 @@ mod tests {
         assert!(!certificate.exists());
     }
 
+    /// The certificate is replaced earlier if the coordinator's names change.
     #[test]
-    fn server_certificate_is_kept_until_its_names_change_or_half_its_life_is_over() {
+    fn server_certificate_is_reused_for_half_of_its_lifetime() {
         let folder = tempfile::tempdir().unwrap();
         let authority = Authority::open(&folder.path().join("ca"), &NOW).unwrap();
         let server = |names: &[String], clock: &At| {

@@ -63,8 +63,8 @@ pub fn read(path: &Path) -> Result<Option<String>, FileError> {
     if_exists(path, "read", fs::read(path).and_then(text))
 }
 
-/// The first `most` bytes of a file. Use this for files that others may have written, because they
-/// can be too large. `None` if the file does not exist.
+/// Reads the first `most` bytes of a file, or returns `None` if the file does not exist. Use this
+/// for a file that another program may have written, because such a file can be very large.
 pub fn first_bytes(path: &Path, most: u64) -> Result<Option<Vec<u8>>, FileError> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(most).read_to_end(&mut bytes));
@@ -190,8 +190,8 @@ fn hidden(path: &Path) -> PathBuf {
     path.with_file_name(name)
 }
 
-/// Replaces a file atomically. `prepare` can change the mode and the owner of the new file, which
-/// only its owner can read at first.
+/// Replaces a file atomically. The new file is created with mode 0600. The function `prepare` can
+/// then change the file's mode and owner.
 fn replace(
     path: &Path,
     temporary: &Path,
@@ -240,7 +240,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn interrupted_write_of_a_file_does_not_prevent_the_next_write() {
+    fn interrupted_write_does_not_prevent_the_next_write() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("key.pem");
         fs::write(folder.path().join("key.new"), "left behind, and longer than what comes").unwrap();
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn writing_a_file_changes_no_file_with_a_similar_name() {
+    fn writing_a_file_does_not_change_a_similarly_named_file() {
         let folder = tempfile::tempdir().unwrap();
         let (path, other) = (folder.path().join("monday.old"), folder.path().join("monday.new"));
         fs::write(&other, "another backup").unwrap();
@@ -289,8 +289,9 @@ mod tests {
         assert!(error.ends_with("line 1, column 6: this is not UTF-8 text; save it as UTF-8"), "{error}");
     }
 
+    /// Reading an unreadable file returns an error that names the file.
     #[test]
-    fn reading_returns_none_for_a_missing_file_and_an_error_for_an_unreadable_file() {
+    fn reading_a_missing_file_returns_none() {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(read(&folder.path().join("nothing")).unwrap(), None);
         let error = read(folder.path()).unwrap_err().to_string();

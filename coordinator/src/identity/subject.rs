@@ -148,8 +148,8 @@ impl Peer {
     }
 }
 
-/// Returns the value of the one attribute that is a string. `None` if there is no such attribute,
-/// or more than one.
+/// Returns the text of the attribute if exactly one of `attributes` has a string value. Otherwise
+/// returns `None`.
 fn only_text<'a>(attributes: impl Iterator<Item = &'a AttributeTypeAndValue<'a>>) -> Option<&'a str> {
     let mut texts = attributes.filter_map(|attribute| attribute.as_str().ok());
     texts.next().filter(|_| texts.next().is_none())
@@ -160,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn request_for_a_join_token_is_refused_without_a_role_or_with_an_invalid_name() {
+    fn join_token_requires_a_role_and_a_valid_name() {
         let requested = |kind, name: &str| Subject::requested(kind, name);
         assert!(requested(v1::Subject::Node, "cp1.example").is_ok());
         assert!(requested(v1::Subject::Operator, "alice@example.org").is_ok());

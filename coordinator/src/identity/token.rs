@@ -1,5 +1,5 @@
-//! Join tokens. A token is shown only when it is created, and can be exchanged for a certificate
-//! for only one key.
+//! Join tokens, which clients exchange for certificates. A token is shown only when it is created.
+//! Each token can certify only one key.
 
 use std::hint::black_box;
 

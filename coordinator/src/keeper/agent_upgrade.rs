@@ -37,9 +37,8 @@ impl Keeper {
         self.set_next_agent(&mut state, node, Some(version), Some(operator), text)
     }
 
-    /// Records that an agent's upgrade is complete if `version` is the version to which the agent
-    /// is being upgraded. `version` is the version that the agent reports; it may lack the
-    /// package's revision.
+    /// Records the end of an agent's upgrade if the agent now runs the expected version. The agent
+    /// has reported `version`, which may lack the revision of the package.
     pub(super) fn agent_has_version(&self, state: &mut State, node: &NodeName, version: &str) -> Result<()> {
         let Some(next) = state.next_agent(node).filter(|next| is_version(next, version)) else {
             return Ok(());
@@ -88,9 +87,9 @@ impl Keeper {
 }
 
 impl State {
-    /// Fails if the question `asked` is part of an agent upgrade and this node's agent must not be
-    /// upgraded now. Two questions are part of an agent upgrade: the search for a newer version,
-    /// and the request to install that version.
+    /// Refuses a request that belongs to an agent upgrade if this node's agent must not be upgraded
+    /// now. Two requests belong to an agent upgrade: the search for a newer version, and the
+    /// installation of that version.
     pub(super) fn refuse_agent_upgrade(&self, node: &NodeName, asked: &v1::Asked) -> Result<()> {
         let belongs_to_an_upgrade = match &asked.kind {
             Some(Asked::UpgradeAgent(_)) => true,

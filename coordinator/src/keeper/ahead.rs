@@ -46,8 +46,8 @@ impl State {
         Hold::by_files(rollout, planned, &ClusterReport { nodes, ..ClusterReport::default() })
     }
 
-    /// Returns the warnings for operators about the newest rollout. They describe problems that do
-    /// not block the rollout now, and changes such as restored files.
+    /// Returns the warnings for operators about the newest rollout. A warning describes a problem
+    /// that does not block the rollout now, or reports a change such as a restored file.
     pub(super) fn warnings(&self, rollout: &Rollout) -> Vec<String> {
         let is_final = rollout.is_final();
         let waiting = rollout.nodes().filter(|(_, state)| !is_final && waits(state));

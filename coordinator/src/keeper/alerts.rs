@@ -11,8 +11,8 @@ use crate::core::rollout::Rollout;
 use crate::core::rollout::alerts::Alert;
 use crate::core::rollout::hold::Hold;
 
-/// The time for which an answer from Prometheus stays valid, in milliseconds. During this time, the
-/// keeper also checks whether anything other than an alert blocks the next node.
+/// The time for which an answer from Prometheus stays valid, in milliseconds. The answer must stay
+/// valid while the keeper checks the gates for the next node.
 const FRESH_MS: u64 = 15_000;
 
 /// The last answer of Prometheus, and whether the keeper needs a new one.

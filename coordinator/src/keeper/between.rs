@@ -45,8 +45,8 @@ pub(super) struct Between {
     workers: BTreeMap<NodeName, u64>,
 }
 
-/// The decision whether the next node may get its lease, based on the answers of the control planes
-/// or of Prometheus.
+/// The result of a check that can block the next node's lease. The check uses the answers of the
+/// control planes or of Prometheus.
 pub(super) enum Word {
     /// The answer of an agent or of Prometheus is still missing.
     Awaited,
@@ -119,8 +119,8 @@ impl State {
     /// Returns whether the keeper waits for a worker to report the files that kubeadm overwrites.
     /// Requests a new report after each start or end of a lease.
     ///
-    /// The report is compared with the worker's earlier files. So if the rollout does not know
-    /// these files, no report is requested.
+    /// The keeper needs the report only to compare it with the files that the rollout has recorded
+    /// for this worker. If the rollout has recorded none, no report is requested.
     fn awaits_worker(&mut self, rollout: &Rollout, planned: &PlannedNode) -> bool {
         let node = &planned.name;
         if planned.role.is_control_plane() {
@@ -151,12 +151,10 @@ impl State {
     }
 
     /// Returns the files that kubeadm overwrites, as they are on this node before its next lease.
-    /// They are taken from the agent's report, if the agent has reported since the last start or
-    /// end of a lease.
+    /// Uses the agent's report if the agent has reported since a lease last started or ended.
     ///
-    /// Otherwise the result depends on whether the node has had a lease. If it has not, the result
-    /// is the node's files from the start of the rollout. If it has, the result is empty, because
-    /// the lease may have changed the files.
+    /// Without such a report, returns the node's files from the start of the rollout. But if the
+    /// node has already had a lease, those files may be outdated, so the result is empty.
     pub(super) fn files_before_lease(&self, node: &NodeName) -> RewrittenFiles {
         let Some(between) = &self.between else { return RewrittenFiles::new() };
         let asked = between.workers.get(node).copied().unwrap_or(between.asked.number);
@@ -168,8 +166,8 @@ impl State {
         known.cloned().unwrap_or_default()
     }
 
-    /// Asks for new facts after the end of a lease. The agent of each node in `changed` reports
-    /// about its own node. The control planes report about all Nodes. The reports of the control
+    /// Asks for new facts after the end of a lease. Each agent in `changed` is asked about its own
+    /// node, and the control planes are asked about the whole cluster. The answers of the control
     /// planes decide whether the next node may get its lease.
     pub(super) fn ask_after_lease(&mut self, changed: BTreeSet<NodeName>, clock: &dyn Clock) {
         let Some(rollout) = self.rollout().cloned() else { return };
@@ -207,8 +205,9 @@ impl State {
         (!answered || !silent.is_empty()).then_some(silent)
     }
 
-    /// Returns the machines that joined the cluster under the previous plan, if the present plan
-    /// only removes nodes. These machines take over the pods of the removed nodes.
+    /// Returns the machines that joined the cluster under the previous plan. They take over the
+    /// pods of the nodes that the present plan removes. The list is empty if `planned` does not
+    /// leave the cluster, or if the present plan adds machines itself.
     fn joined_before(&self, planned: &PlannedNode, membership: &Membership) -> Vec<NodeName> {
         if planned.part() != Part::Leave || !membership.joins.is_empty() {
             return Vec::new();
@@ -219,7 +218,8 @@ impl State {
         before.and_then(|before| Membership::of(&before.plan)).unwrap_or_default().joins
     }
 
-    /// Discards the last answers of the agents, because time has passed or another rollout starts.
+    /// Discards the agents' last answers, so that the keeper asks for new facts before the next
+    /// lease. Call this if the answers may be outdated, or if another rollout starts.
     pub(super) fn ask_anew(&mut self) {
         self.keep_between(|between| *between = Between::default());
         self.held = None;

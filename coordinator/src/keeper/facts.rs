@@ -1,4 +1,5 @@
-//! Combines the facts from all agents for the core.
+//! Combines the facts from all agents into the report that the module `core` uses for its
+//! decisions.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,7 +23,7 @@ const LIMIT: Duration = Duration::from_mins(1);
 pub(super) struct Reported {
     pub(super) facts: v1::NodeFacts,
     pub(super) at_ms: u64,
-    /// The number of the newest request for facts that the agent has answered with this report.
+    /// The number of the newest request for facts that the agent has answered.
     answered: u64,
 }
 

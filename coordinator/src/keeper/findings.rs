@@ -1,4 +1,5 @@
-//! Converts agents' findings for the core. Missing parts of a report count as unknown.
+//! Converts the findings that agents report to the types of the module `core`. If a part of a
+//! report is missing, the finding counts as unknown.
 
 use std::collections::BTreeMap;
 
@@ -86,9 +87,9 @@ fn addons(message: &v1::AddonFacts) -> BTreeMap<String, Addons> {
     message.sets.iter().map(read).collect()
 }
 
-/// Converts a control plane's findings about the cluster for the core. The findings about etcd are
-/// taken from `seeing_etcd`, the report of a control plane that can see the etcd members.
-/// `certificates` is the folder with the certificates of the control planes.
+/// Converts a control plane's findings about the cluster to the types of the module `core`. The
+/// findings about etcd are taken from `seeing_etcd`, the report of a control plane that can see the
+/// etcd members. `certificates` is the folder with the certificates of the control planes.
 pub(super) fn of_cluster(
     facts: &v1::ClusterFacts,
     seeing_etcd: &v1::ClusterFacts,

@@ -90,7 +90,8 @@ impl State {
     }
 }
 
-/// Converts a report about the cluster's pods for the core. Leaves out nodes with invalid names.
+/// Converts a report about the cluster's pods to the types of the module `core`. Leaves out nodes
+/// with invalid names.
 fn workloads(description: v1::WorkloadDescription) -> Workloads {
     let names: Vec<Option<NodeName>> =
         description.nodes.iter().map(|node| node.name.parse::<NodeName>().ok()).collect();

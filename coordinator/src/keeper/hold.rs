@@ -16,9 +16,9 @@ use crate::core::rollout::hold::{self, Hold};
 use crate::core::rollout::{NodeState, Rollout};
 
 impl Keeper {
-    /// Plans a path from the present facts, but does not start it. Returns all refusals if no path
-    /// is possible, or if the path cannot be carried out with these maintenance windows, alerts and
-    /// hooks.
+    /// Plans an upgrade from the present facts, but does not start it. Also checks that the upgrade
+    /// is possible with the maintenance windows, alerts and hooks in `conduct`. If the upgrade is
+    /// not possible, returns all refusals.
     pub fn plan_conducted(
         &self,
         target: KubernetesVersion,
@@ -58,9 +58,9 @@ impl State {
 
     /// Checks whether the next node may get its lease. If the node must wait, remembers the reason.
     ///
-    /// A node that had a lease before normally does not wait: the node itself may be unhealthy, and
-    /// only another lease can repair it. But if its pods must move to a new machine, it waits until
-    /// that machine accepts pods.
+    /// A node that has already had a lease normally does not wait: the node may be unhealthy, and
+    /// only another lease can repair it. The exception is a node that a new machine replaces. Such
+    /// a node waits until the new machine accepts pods.
     pub(super) fn may_begin(&mut self, rollout: &Rollout, node: &NodeName, clock: &dyn Clock) -> bool {
         let Some((planned, state)) = rollout.node(node) else { return true };
         if rollout.goes_on_again(node) {

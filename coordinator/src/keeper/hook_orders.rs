@@ -26,7 +26,7 @@ pub struct HookOrder {
     /// The id of the hook call, which is unique among all coordinators. If the coordinator repeats
     /// the call, the id stays the same.
     pub id: String,
-    /// The hook, and the moment for which it is called.
+    /// The hook, and the point in the rollout at which it is called, such as before a certain node.
     pub call: Call,
     /// The plan of the rollout.
     pub plan: Plan,
@@ -49,8 +49,8 @@ impl HookOrder {
 }
 
 impl Keeper {
-    /// Sets the names of the hooks in the coordinator's configuration. The caller must then make
-    /// every call that [`Keeper::wanted_hook`] returns.
+    /// Turns on hooks. `names` are the hooks that the coordinator's configuration defines. From
+    /// then on, the caller must run each hook that [`Keeper::wanted_hook`] returns.
     #[must_use]
     pub fn with_hooks(self, names: BTreeSet<String>) -> Self {
         self.lock().hooks = Some(names);
@@ -127,8 +127,8 @@ fn about(call: &Call, record: HistoryRecord) -> HistoryRecord {
 }
 
 impl State {
-    /// Makes `call` the next hook call, unless another hook call is already due. Returns the hook
-    /// call that is now due, if any, as the reason why the next node must wait.
+    /// Schedules `call`, unless another hook is already scheduled. Returns a [`Hold`], which makes
+    /// the next node wait for the scheduled hook. Returns `None` if no hook is scheduled.
     pub(super) fn held_by_hook(&mut self, call: Option<Call>) -> Option<Hold> {
         if self.hook.is_none() {
             self.hook = call;

@@ -41,8 +41,8 @@ pub(super) struct Marks {
     /// The nodes that have the taint, according to the last successful update. `None` if there was
     /// no update since this coordinator started, or if the last one failed.
     confirmed: Option<BTreeSet<NodeName>>,
-    /// Agents that may still be carrying out an earlier order to update the taint. An agent is
-    /// added when it connects or gets such an order, and removed when it answers.
+    /// Agents that may still be carrying out an earlier order to update the taint. An agent enters
+    /// this set when it connects or gets such an order. It leaves the set when it answers.
     unsettled: BTreeSet<NodeName>,
     /// The agent whose last update of the taint failed, and why.
     trouble: Option<(NodeName, String)>,
@@ -113,8 +113,8 @@ impl Keeper {
 }
 
 impl State {
-    /// Returns whether this node must wait until the taint is updated. A node that had a lease
-    /// before does not wait.
+    /// Returns whether this node's lease must wait until the taint is updated. A node that has
+    /// already had a lease does not wait.
     pub(super) fn awaits_marks(&self, rollout: &Rollout, node: &NodeName) -> bool {
         let told = self.marks.as_ref().and_then(|marks| marks.told.as_ref());
         matches!(rollout.node(node), Some((_, NodeState::Prepared)))

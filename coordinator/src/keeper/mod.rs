@@ -113,12 +113,12 @@ struct State {
     between: Option<between::Between>,
     /// The machine that the coordinator runs on, if it is known.
     machine: Option<Whereabouts>,
-    /// The last alerts. `None` if no Prometheus is configured.
+    /// The last answer from Prometheus about firing alerts. `None` if no Prometheus is configured.
     alerts: Option<alerts::Alerts>,
     /// The reason why the upgrade of the next node does not start.
     held: Option<Hold>,
-    /// The waiting nodes whose upgrade is prevented by files that an operator has changed on them.
-    /// The value is the reason.
+    /// The waiting nodes that cannot be upgraded because of the files on them, each with the
+    /// reason. For example, an operator has changed a setting that the upgrade would overwrite.
     ahead: BTreeMap<NodeName, Hold>,
     /// The names of the hooks in the coordinator's configuration. `None` if hooks are not called.
     hooks: Option<BTreeSet<String>>,
@@ -155,8 +155,8 @@ struct State {
 
 type Result<T, E = KeeperError> = std::result::Result<T, E>;
 
-/// The reason why a request has failed. Nothing was changed, except perhaps on the disk after
-/// [`KeeperError::Store`].
+/// The reason why a request has failed. A failed request changes nothing, with one exception: after
+/// [`KeeperError::Store`], the data on the disk may have changed.
 #[derive(Debug, thiserror::Error)]
 pub enum KeeperError {
     /// The request names something that does not exist.

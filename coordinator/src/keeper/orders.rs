@@ -73,8 +73,8 @@ impl Keeper {
     }
 
     /// Starts the rollout of a path's first plan, with these maintenance windows, alerts and hooks.
-    /// Fails unless planning with the present facts gives the same path. `name` is the name of the
-    /// `UpgradePlan` document.
+    /// The keeper first plans again from the present facts, and fails if the result differs from
+    /// `path`. `name` is the name of the `UpgradePlan` document.
     pub fn apply_conducted(
         &self,
         path: &Path,

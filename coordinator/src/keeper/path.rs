@@ -30,8 +30,9 @@ use crate::store::records::Change;
 /// The pause between two calls of [`Keeper::look_again`].
 pub const LOOK_AGAIN: Duration = Duration::from_secs(5);
 
-/// The path halts if its next stop has been unable to start for this many milliseconds. This is
-/// longer than evicted pods need to become ready on other nodes.
+/// The time for which the keeper tries to start the rollout to the next stop, in milliseconds.
+/// After this time, the path halts. The time is longer than evicted pods need to become ready on
+/// other nodes.
 const PATIENCE_MS: u64 = 5 * 60 * 1000;
 
 /// The check of the cluster that the keeper makes between two stops of a path.
@@ -41,15 +42,15 @@ pub(super) struct Look {
     /// The number of the request for facts that every agent must answer before the rollout to the
     /// next stop starts.
     asked: u64,
-    /// The time since which the next stop has been unable to start, in milliseconds of the steady
-    /// clock, and the reason.
+    /// The time since which the keeper has been unable to start the next rollout of the path, and
+    /// the reason. The time is in milliseconds of the steady clock.
     against: Option<(u64, String)>,
 }
 
 impl Keeper {
-    /// Checks the conditions that can change without a message from an agent: the obstacles to the
-    /// next stop, the obstacles to the next node, and the soak times. The caller must call this
-    /// function once per [`LOOK_AGAIN`].
+    /// Checks whether a waiting rollout can continue. This is necessary because a wait can end
+    /// without a message from an agent, for example when a soak time is over. The caller must call
+    /// this function at intervals of [`LOOK_AGAIN`].
     pub fn look_again(&self) {
         let mut state = self.lock();
         let given_up = self.give_up_marks(&mut state);
@@ -150,8 +151,8 @@ impl Keeper {
         Ok(self.commit(state, Change { rollouts, history, ..Change::default() })?)
     }
 
-    /// Remembers the obstacle to the next stop. Halts the path if the next stop has been unable to
-    /// start for too long.
+    /// Remembers why the rollout to the next stop cannot start. Halts the path if the keeper has
+    /// already tried for [`PATIENCE_MS`].
     fn hold(&self, state: &mut State, reached: &Rollout, next: &Stop, against: String) -> Result<()> {
         let Some(look) = &mut state.look else { return Ok(()) };
         let now_ms = self.clock.steady_ms();
@@ -198,8 +199,8 @@ impl State {
         self.ask(&everybody, false, 0)
     }
 
-    /// Returns a node that a later stop upgrades and that has sent no new facts since the present
-    /// stop was completed.
+    /// Returns a node that has not sent new facts since the path reached its present stop. Only the
+    /// nodes of the remaining stops count.
     fn not_looked_at(&self, path: &PathProgress) -> Option<NodeName> {
         let look = self.look.as_ref()?;
         let fresh =

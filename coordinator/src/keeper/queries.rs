@@ -46,7 +46,7 @@ impl Keeper {
 
     /// Lists every gate with its result for an upgrade to `target`. The default target is the
     /// newest version to which every node can be upgraded. A gate is listed as closed if it would
-    /// make [`Keeper::plan`] fail, or if the active rollout waits for it.
+    /// make [`Keeper::plan`] fail, or if it blocks the active rollout.
     pub fn gates(&self, target: Option<KubernetesVersion>, policy: &Policy) -> Result<v1::ListGatesResponse> {
         if let Some(unknown) = unknown_consents(policy).next() {
             return Err(KeeperError::Invalid(unknown.message));
@@ -97,8 +97,8 @@ impl Keeper {
         path.edits(&self.lock().report())
     }
 
-    /// Every node that has an agent, and every Node of the cluster. If the facts of a node are
-    /// older than the end of its last lease, they contain a note about this.
+    /// Lists every node that has an agent or a Node object. If a node has not sent facts since its
+    /// last lease ended, its entry has a note that the facts may be outdated.
     pub fn nodes(&self) -> Vec<v1::NodeEntry> {
         let state = self.lock();
         let objects = state.cluster().map(|cluster| cluster.nodes.as_slice()).unwrap_or_default();
@@ -132,8 +132,9 @@ impl Keeper {
         names.into_iter().map(entry).collect()
     }
 
-    /// The rest of the present rollout, for a forecast: a path with only the nodes that still wait
-    /// for a lease, and the rollout's windows, alerts and hooks. Fails if the rollout has ended.
+    /// Returns the part of the present rollout that has not started, for a forecast. The returned
+    /// path has only the nodes that still wait for a lease. Also returns the rollout's windows,
+    /// alerts and hooks. Fails if the rollout has ended.
     pub fn not_started(&self) -> Result<(Path, Conduct)> {
         let state = self.lock();
         let (_, rollout) = state.present()?;
@@ -189,9 +190,9 @@ impl State {
         newest_first.find(|(_, rollout)| rollout.plan.id == *id).map(|(number, rollout)| (*number, rollout))
     }
 
-    /// Returns a message that no new plan can be made while the present rollout is active. Planning
-    /// must wait because the gates would mistake the rollout's unfinished changes for problems of
-    /// the cluster. Returns `None` if the rollout has ended or has reached a stop.
+    /// Returns a message that tells the operator to plan again after the active rollout has ended.
+    /// Planning must wait because the gates would mistake the rollout's unfinished changes for
+    /// problems of the cluster. Returns `None` if the rollout has ended or has reached a stop.
     pub(super) fn under_way(&self) -> Option<String> {
         let rollout = self.rollout().filter(|rollout| !rollout.is_final() && !rollout.is_raised())?;
         let now = match rollout.phase() {

@@ -26,8 +26,8 @@ pub(super) type Unanswered = BTreeMap<u64, Waiting>;
 
 /// The party that waits for an agent's answer to a question.
 pub(super) enum Waiting {
-    /// The answer goes to an operator, or to the coordinator if it has asked on behalf of an
-    /// operator.
+    /// The answer goes to an operator. It goes to the coordinator instead if the coordinator has
+    /// asked on behalf of an operator.
     Caller(oneshot::Sender<Outcome>),
     /// The answer goes to an operator who upgrades this agent. The upgrade continues even if the
     /// operator stops waiting.

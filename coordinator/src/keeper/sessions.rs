@@ -53,7 +53,7 @@ pub(super) struct Session {
     id: SessionId,
     outbox: Outbox,
     told: BTreeSet<Notice>,
-    /// A lease that the node no longer holds. The coordinator ignores reports about its steps.
+    /// A lease that the node no longer holds. The coordinator ignores step reports for this lease.
     over: Option<FencingToken>,
     pub(super) unanswered: Unanswered,
 }
@@ -126,8 +126,8 @@ impl Keeper {
         Ok(id)
     }
 
-    /// Handles a message from an agent. Answers go to its outbox. Returns false if `session` is no
-    /// longer the node's present session.
+    /// Handles a message from an agent, and puts any answers into the session's [`Outbox`]. Returns
+    /// false if `session` is no longer the node's present session.
     pub fn hear(&self, node: &NodeName, session: SessionId, said: Said) -> Result<bool> {
         let mut state = self.lock();
         if state.sessions.get(node).is_none_or(|present| present.id != session) {
@@ -461,8 +461,8 @@ impl State {
         revocation.is_some_and(|revocation| enrolled_s <= revocation.up_to_s)
     }
 
-    /// Returns whether the coordinator knows this lease. It does if the store shows that the lease
-    /// was granted, or if this node has reported the lease before.
+    /// Returns true if the store shows that this lease was granted, or that this node has reported
+    /// the lease before.
     fn knows_of(&self, node: &NodeName, token: FencingToken) -> bool {
         let reported = |record: &HistoryRecord| {
             record.kind == HistoryKind::FenceRaised && record.node.as_ref() == Some(node)

@@ -12,9 +12,9 @@ pub(super) struct Soak {
     /// The time at which the soak time started, in milliseconds since the Unix epoch. This number
     /// identifies the soak time.
     ended_at_ms: u64,
-    /// The time at which the keeper started to measure the soak time, in milliseconds. The first
-    /// number is the system time since the Unix epoch; it is at least `ended_at_ms`. The second
-    /// number is the reading of the steady clock.
+    /// The readings of two clocks when the keeper started to measure the soak time, in
+    /// milliseconds. The first number is the system time since the Unix epoch, but at least
+    /// `ended_at_ms`. The second number is from the steady clock.
     seen: (u64, u64),
 }
 

@@ -132,7 +132,8 @@ impl Coordinator {
         self.connect_with(node, 0, None).unwrap()
     }
 
-    /// Connects an agent that has an open journal for a lease.
+    /// Connects an agent that reports the lease `held`, as if it had found this lease in its
+    /// journal.
     fn reconnect(&self, node: &str, held: v1::HeldLease) -> Agent {
         self.connect_with(node, held.fencing_token, Some(held)).unwrap()
     }
@@ -471,8 +472,9 @@ fn step_report_that_is_sent_twice_is_stored_once() {
     assert_eq!(coordinator.node("cp1").step_number, 1);
 }
 
+/// The agent sends all of its step reports again, but each report is recorded only once.
 #[test]
-fn steps_that_ended_during_a_coordinator_outage_are_recorded_once_and_in_order() {
+fn steps_are_recorded_in_order_after_a_coordinator_outage() {
     use v1::StepState::{Started, Succeeded};
     let (coordinator, agents) = running();
     agents[0].says(&coordinator, drain(1, 1, Started)).unwrap();
@@ -488,7 +490,7 @@ fn steps_that_ended_during_a_coordinator_outage_are_recorded_once_and_in_order()
 }
 
 #[test]
-fn node_progress_includes_a_step_that_the_agent_skipped_because_it_was_already_done() {
+fn already_completed_step_counts_as_progress() {
     let (coordinator, agents) = running();
     let Said::StepReport(report) = drain(1, 0, v1::StepState::Adopted) else { unreachable!() };
     for _ in 0..2 {
@@ -538,7 +540,7 @@ fn paused_rollout_shows_which_node_still_finishes_its_lease() {
 }
 
 #[test]
-fn changes_that_the_running_rollout_makes_do_not_close_gates() {
+fn running_rollout_does_not_close_gates_with_its_own_changes() {
     let (coordinator, agents) = running();
     // kubeadm has written a manifest, and the drain has cordoned the other nodes.
     agents[0].reports(&coordinator, |facts| {
@@ -623,7 +625,7 @@ async fn facts_for_a_plan_are_newer_than_the_end_of_the_last_lease() {
 }
 
 #[test]
-fn plan_refusal_right_after_a_coordinator_restart_says_how_soon_agents_should_reconnect() {
+fn refusal_after_a_restart_says_how_soon_agents_should_reconnect() {
     let coordinator = Coordinator::new();
     coordinator.enrolled("w1");
     let _agents = ["cp1", "cp2", "cp3"].map(|node| coordinator.connect(node));
@@ -665,7 +667,7 @@ fn node_gets_the_same_lease_again_when_its_agent_reconnects() {
 
 // Invariant: LEASE-5
 #[test]
-fn disconnected_node_keeps_its_lease_and_no_other_node_gets_one() {
+fn disconnected_node_keeps_its_lease_and_blocks_the_other_nodes() {
     let (coordinator, mut agents) = running();
     agents.remove(0).leaves(&coordinator);
     for agent in &mut agents {
@@ -677,7 +679,7 @@ fn disconnected_node_keeps_its_lease_and_no_other_node_gets_one() {
 }
 
 #[test]
-fn last_seen_time_of_an_agent_is_when_it_disconnected() {
+fn agent_counts_as_last_seen_at_the_time_of_its_disconnection() {
     let clock = Watch::at("2026-11-28T12:00:00Z");
     let coordinator = Coordinator::with_clock(&clock);
     coordinator.enrolled("w1");
@@ -717,7 +719,7 @@ fn node_can_renew_only_the_lease_that_it_holds() {
 }
 
 #[test]
-fn reconnected_agent_may_repeat_the_step_reports_of_a_lease_that_has_ended() {
+fn reconnected_agent_may_resend_its_reports_for_a_finished_lease() {
     let (coordinator, agents) = running();
     agents[0].ends(&coordinator, 1, "");
     let mut cp1 = coordinator.open_session("cp1", 1, Some(done(1))).unwrap();
@@ -728,7 +730,7 @@ fn reconnected_agent_may_repeat_the_step_reports_of_a_lease_that_has_ended() {
 }
 
 #[test]
-fn step_report_is_refused_if_its_lease_has_ended() {
+fn step_report_for_a_finished_lease_is_refused() {
     let (coordinator, mut agents) = running();
     agents[0].ends(&coordinator, 1, "kubeadm failed");
     drop(agents[0].received());
@@ -771,7 +773,7 @@ fn retried_node_gets_a_new_lease_with_a_higher_token() {
 }
 
 #[test]
-fn retry_of_a_node_in_a_paused_rollout_waits_until_the_rollout_is_resumed() {
+fn retry_waits_until_the_paused_rollout_is_resumed() {
     let (coordinator, mut agents) = running();
     agents[0].says(&coordinator, drain(1, 1, v1::StepState::Started)).unwrap();
     agents[0].ends(&coordinator, 1, "kubeadm failed");
@@ -850,8 +852,9 @@ fn coordinator_restored_from_an_old_backup_never_grants_two_leases_at_once() {
 }
 
 // Invariant: BACK-1
+/// A lease is unknown if the coordinator's store has no record of it.
 #[test]
-fn rollback_includes_a_node_whose_lease_is_missing_in_the_store() {
+fn rollback_includes_a_node_that_reported_an_unknown_lease() {
     let (coordinator, _agents) = running();
     let coordinator = coordinator.restarted();
     let mut w1 = coordinator.reconnect("w1", done(5));
@@ -864,8 +867,10 @@ fn rollback_includes_a_node_whose_lease_is_missing_in_the_store() {
     assert_eq!(first, (6, v1::Purpose::RollBack), "w1 must be rolled back before cp1");
 }
 
+/// The agents report tokens that the store has no record of. They reconnect and report the same
+/// tokens again.
 #[test]
-fn lease_that_is_missing_in_the_store_is_recorded_only_once_even_if_the_agent_reconnects() {
+fn unknown_fencing_token_is_recorded_only_once() {
     let coordinator = Coordinator::new();
     let _w1 = coordinator.connect_with("w1", 41, None).unwrap();
     let _cp1 = coordinator.connect_with("cp1", 40, None).unwrap();
@@ -880,8 +885,9 @@ fn lease_that_is_missing_in_the_store_is_recorded_only_once_even_if_the_agent_re
     assert_eq!(agents[0].grants()[0].fencing_token, 42);
 }
 
+/// A lease is unknown if the coordinator's store has no record of it.
 #[test]
-fn no_node_is_upgraded_while_an_agent_holds_a_lease_that_is_missing_in_the_store() {
+fn no_node_is_upgraded_while_an_agent_holds_an_unknown_lease() {
     let coordinator = Coordinator::new();
     let agents = coordinator.connect_all();
     coordinator.apply();
@@ -903,7 +909,7 @@ fn no_node_is_upgraded_while_an_agent_holds_a_lease_that_is_missing_in_the_store
 
 // Invariant: LEASE-2
 #[test]
-fn no_lease_is_granted_after_a_restart_until_every_node_has_connected() {
+fn restarted_coordinator_waits_for_all_agents_before_granting_a_lease() {
     let (coordinator, agents) = running();
     let old_copy = coordinator.store.copy();
     agents[0].ends(&coordinator, 1, "");
@@ -938,7 +944,7 @@ fn rollout_does_not_wait_for_a_node_whose_certificate_was_revoked() {
 }
 
 #[test]
-fn agent_is_refused_if_its_version_of_the_steps_differs_from_the_coordinators() {
+fn agent_with_another_version_of_the_step_list_is_refused() {
     let (outbox, _inbox) = mpsc::channel(64);
     let hello = v1::Hello { step_list_version: STEP_LIST_VERSION + 1, ..v1::Hello::default() };
     let error = Coordinator::new().keeper.open_session(&"cp1".parse().unwrap(), hello, outbox).unwrap_err();
@@ -1011,7 +1017,7 @@ fn request() -> CertificateRequest {
 }
 
 #[test]
-fn join_token_works_only_for_its_own_node_and_only_for_one_private_key() {
+fn join_token_is_bound_to_one_node_and_one_key() {
     let coordinator = Coordinator::new();
     let token = coordinator.token("cp1");
     let first = request();
@@ -1037,8 +1043,9 @@ fn peer(certificate_pem: &str) -> Peer {
 }
 
 // Invariant: ACCESS-3
+/// The test also checks that the store does not contain the token's secret.
 #[test]
-fn used_token_stays_used_after_a_restart_and_secrets_are_not_stored() {
+fn used_join_token_is_still_refused_after_a_restart() {
     let coordinator = Coordinator::new();
     let token = coordinator.token("cp1");
     coordinator.enroll(&token, "cp1").unwrap();
@@ -1047,8 +1054,9 @@ fn used_token_stays_used_after_a_restart_and_secrets_are_not_stored() {
     assert_fails(coordinator.restarted().enroll(&token, "cp1"), &["was used already"]);
 }
 
+/// The coordinator must store that the join token was used before it returns the certificate.
 #[test]
-fn no_certificate_is_issued_if_the_store_cannot_mark_its_token_as_used() {
+fn enrolment_fails_if_the_store_is_full() {
     let coordinator = Coordinator::new();
     let token = coordinator.token("cp1");
     coordinator.store.fill_up();
@@ -1095,8 +1103,9 @@ fn token_expires_and_is_valid_for_at_most_seven_days() {
     assert!(create(7 * 24 * 3600 + 1).is_err());
 }
 
+/// A certificate that the node gets later with a new token is valid.
 #[test]
-fn revoking_a_used_token_revokes_its_certificate_but_not_later_ones() {
+fn revoking_a_used_join_token_revokes_the_issued_certificate() {
     let coordinator = Coordinator::new();
     let enroll = || {
         let token = coordinator.token("cp1");
@@ -1208,8 +1217,8 @@ impl World {
         }
     }
 
-    /// Checks that a new lease has a higher number than all earlier ones, and that at most one
-    /// lease is open.
+    /// Checks that each new lease has a higher fencing token than all earlier leases, and that at
+    /// most one node holds a lease.
     fn look(&mut self) -> Result<(), TestCaseError> {
         for index in 0..NODES.len() {
             let Some(agent) = &mut self.sessions[index] else { continue };
@@ -1432,7 +1441,7 @@ fn next_node_waits_while_a_gate_is_closed() {
 
 // Invariant: PATH-1
 #[test]
-fn facts_that_were_collected_before_a_request_do_not_count_as_the_answer_to_it() {
+fn old_facts_do_not_count_as_the_answer_to_a_new_request() {
     let (coordinator, mut agents) = gated();
     report_ready(&coordinator, &agents, None);
     assert_eq!(agents[0].grants().len(), 1);
@@ -1450,8 +1459,9 @@ fn facts_that_were_collected_before_a_request_do_not_count_as_the_answer_to_it()
 }
 
 // Invariant: HOLD-1
+/// A control plane is silent if it does not answer the request for new facts.
 #[test]
-fn control_plane_that_sends_no_facts_is_named_in_the_status_after_a_minute() {
+fn status_names_a_silent_control_plane_after_a_minute() {
     let (coordinator, mut agents) = gated();
     // The clock advances by a second whenever it is read.
     let wait = || (0..60).for_each(|_| coordinator.keeper.look_again());
@@ -1478,7 +1488,7 @@ fn control_plane_that_sends_no_facts_is_named_in_the_status_after_a_minute() {
 
 // Invariant: REPLACE-4
 #[test]
-fn old_worker_is_not_removed_until_the_new_machine_has_a_node_object() {
+fn old_worker_stays_until_its_replacement_has_a_node_object() {
     let coordinator = Coordinator::new().with(Keeper::asking_between_nodes);
     let mut agents = coordinator.connect_all();
     let (policy, version) = (Policy::default(), KubernetesVersion::new(1, 30, 4));
@@ -1541,8 +1551,9 @@ fn failed_node_can_be_retried_while_it_is_not_ready() {
     assert_eq!(agents[0].grants().len(), 1);
 }
 
+/// The gate `quorum` exists, but operators may not accept it either.
 #[test]
-fn accepting_a_gate_is_refused_if_its_name_is_unknown_or_the_gate_cannot_be_overridden() {
+fn unknown_gate_cannot_be_accepted() {
     let coordinator = Coordinator::new();
     for name in ["api-outtage", "quorum"] {
         let policy = Policy { accepted: vec![name.to_owned()], ..Policy::default() };

@@ -178,10 +178,9 @@ impl Keeper {
         Ok(Some(text))
     }
 
-    /// Returns the time for a new revocation, in seconds since the Unix epoch. The revocation
-    /// covers all certificates that this subject got up to that time. Usually this is the present
-    /// time. But if the system clock shows a time before the subject's enrolment, it is the time of
-    /// the enrolment.
+    /// Returns the time up to which a new revocation covers this subject's certificates, in seconds
+    /// since the Unix epoch. This is the present time or the time of the node's enrolment,
+    /// whichever is later. The enrolment can be later if the system clock was set back.
     fn revoked_up_to_s(&self, state: &State, subject: &Subject) -> i64 {
         let enrolled = node_of(subject).and_then(|node| state.saved.enrolled.get(&node));
         let enrolled_s = enrolled.map_or(0, Enrolled::at_s);
@@ -255,8 +254,8 @@ impl Keeper {
 }
 
 impl State {
-    /// Fails if the node may hold a lease, so that its certificate is not revoked. After a
-    /// revocation, the node's running commands would continue while the next node is upgraded.
+    /// Refuses to revoke the certificate of a node that may hold a lease. After a revocation,
+    /// commands could still be running on this node while the next node is upgraded.
     fn refuse_to_dismiss(&self, node: &NodeName, id: &str, now_ms: u64) -> Result<()> {
         let goes_on = self.rollout().is_some_and(|rollout| !rollout.is_final());
         let holds = if let Some(lease) = self.lease_of(node) {

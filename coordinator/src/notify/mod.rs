@@ -150,8 +150,8 @@ impl Post {
         }
     }
 
-    /// Changes the outbox, and stores it if it has changed. If it cannot be stored, a restart of
-    /// the coordinator may repeat or lose notifications.
+    /// Changes the outbox, and writes the changed outbox to its file. If the write fails, a restart
+    /// of the coordinator may repeat or lose notifications.
     async fn change<T>(&self, change: impl FnOnce(&mut Outbox) -> T) -> T {
         let (result, changed) = {
             let mut outbox = self.outbox();

@@ -174,8 +174,10 @@ mod tests {
     const MAIL: &str = "[[notify]]\nname = 'mail'\ntype = 'email'\nsmtp = 'smtps://smtp.example'\n\
                         from = 'liftlock@example.com'\nto = ['oncall@example.com']\n";
 
+    /// By default, a destination gets all events, and a blocked rollout is reported after 15
+    /// minutes.
     #[test]
-    fn by_default_a_destination_gets_all_events_and_a_blocked_rollout_is_reported_after_15_minutes() {
+    fn destination_uses_defaults_for_missing_settings() {
         let all = read(&format!("{SLACK}{MAIL}events = ['halt']\nblocked-minutes = 5\n")).unwrap();
         let told = |destination: &Destination| (destination.kind(), destination.patience_ms / 60_000);
         assert_eq!(all.iter().map(told).collect::<Vec<_>>(), [(Kind::Slack, 15), (Kind::Email, 5)]);

@@ -104,8 +104,9 @@ async fn refused_notification_is_kept_for_a_later_attempt() {
     assert!(!told.failure.contains("s3cret"), "{}", told.failure);
 }
 
+/// The list also shows an error if the file with the destination's URL does not exist.
 #[tokio::test]
-async fn list_of_destinations_reports_a_missing_url_file_and_the_result_of_a_test_message() {
+async fn destination_list_shows_the_result_of_a_test_message() {
     let folder = tempfile::tempdir().unwrap();
     let url_file = folder.path().join("chat.url");
     let table = format!("name = 'chat'\ntype = 'slack'\nurl-file = '{}'\n", url_file.display());

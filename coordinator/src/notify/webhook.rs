@@ -1,5 +1,5 @@
-//! Notifications as POST requests: JSON for programs, or text as Slack and compatible chats expect
-//! it.
+//! Sends notifications as POST requests. The body is either JSON for programs, or a text message in
+//! the format of Slack.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -69,8 +69,8 @@ impl Visitor {
 }
 
 impl Access {
-    /// Creates a sign-in code for the owner of this certificate. In all functions of this type,
-    /// `now_ms` comes from a clock that never jumps.
+    /// Creates a sign-in code for the owner of this certificate. As in all methods of [`Access`],
+    /// `now_ms` must come from a clock that never jumps.
     pub(crate) fn invite(&self, peer: Peer, now_ms: u64) -> Result<String, IdentityError> {
         let characters = random::<10>()?.map(|byte| ALPHABET.get(usize::from(byte) % ALPHABET.len()));
         let code: String = characters.into_iter().flatten().map(|byte| char::from(*byte)).collect();
@@ -182,8 +182,10 @@ mod tests {
         assert!(access.sign_in("", 0).unwrap().is_none());
     }
 
+    /// The code may be typed in lower case, and with letters in place of similar digits (`o` for
+    /// `0`).
     #[test]
-    fn sign_in_code_may_be_typed_in_lower_case_or_with_letters_in_place_of_similar_digits() {
+    fn mistyped_sign_in_code_is_corrected() {
         assert_eq!(typed(" oil0-abcde\n"), "0110ABCDE");
         let access = Access::default();
         let code = access.invite(alice(), 0).unwrap();
@@ -204,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn eleventh_session_of_an_operator_ends_the_operators_oldest_session() {
+    fn oldest_session_ends_when_an_operator_exceeds_the_session_limit() {
         let access = Access::default();
         let open = |peer| access.sign_in(&access.invite(peer, 0).unwrap(), 0).unwrap().unwrap().secret;
         let viewer = open(peer("vera", Role::Viewer));

@@ -31,8 +31,9 @@ pub(crate) struct Page {
     pub(crate) title: String,
     /// Whether the page's script updates the content whenever something changes.
     pub(crate) live: bool,
-    /// Whether an upgrade is running. The page shows a warning if the coordinator does not answer.
-    /// If this field is true, the warning adds that the upgrade will continue later.
+    /// True if an upgrade is running. The field affects the warning that the page shows when the
+    /// coordinator does not answer. During an upgrade, this warning also says that the upgrade will
+    /// continue later.
     pub(crate) upgrades: bool,
     /// The content of the page, without its header.
     pub(crate) content: Markup,

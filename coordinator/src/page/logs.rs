@@ -54,7 +54,8 @@ fn unexpected(node: &NodeName) -> KeeperError {
     ))
 }
 
-/// The commands that steps ran on a node, newest first, with the output that was read.
+/// Renders the commands that steps ran on a node, newest first. Shows the output of a command if
+/// `view` contains this output.
 pub(crate) fn commands(view: &LogsView, medium: Medium) -> Markup {
     html! {
         @if view.commands.is_empty() {

@@ -52,8 +52,8 @@ pub(crate) struct Address {
     pub(crate) encrypted: bool,
     /// The configured URL, such as `https://upgrades.example`.
     pub(crate) url: Option<String>,
-    /// The SHA-256 fingerprint of the page's TLS certificate, in lower-case hexadecimal. Empty
-    /// unless the coordinator's CA has signed this certificate.
+    /// The SHA-256 fingerprint of the page's TLS certificate, in lower-case hexadecimal. It is set
+    /// only if the coordinator's CA has signed the certificate, and is empty otherwise.
     pub(crate) certificate_sha256: String,
 }
 
@@ -96,8 +96,8 @@ impl Site {
         self.visitor(headers).is_some()
     }
 
-    /// Finds who has sent a request. `None` if the browser has no session, or if the certificate of
-    /// its owner has expired or was revoked.
+    /// Returns the visitor who has sent a request. Returns `None` if the browser has no session, or
+    /// if the visitor's certificate has expired or was revoked.
     fn visitor(&self, headers: &HeaderMap) -> Option<Visitor> {
         let visitor = self.access.visitor(sign_in::cookie(headers)?, self.clock.steady_ms())?;
         let is_valid = now_s(self.clock.as_ref()) <= visitor.peer.not_after_s;

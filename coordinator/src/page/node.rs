@@ -1,4 +1,5 @@
-//! One node as HTML: its part of the upgrade, and the output of its commands.
+//! The web page of one node. It shows the node's progress in the upgrade, and the output of the
+//! commands that ran on the node.
 
 use maud::{Markup, html};
 

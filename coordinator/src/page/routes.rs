@@ -181,8 +181,8 @@ impl Site {
         Ok(Upgrade::new(rollout.into(), history, self.clock.now()))
     }
 
-    /// Answers a request for a page that its script keeps up to date. The status is 304 if the
-    /// browser already has the current content.
+    /// Answers a request for a live page, which a script in the browser keeps up to date. The
+    /// status is 304 if the browser already has the current content.
     async fn live(
         self: Arc<Self>,
         visitor: Visitor,

@@ -1,5 +1,4 @@
-//! Signs browsers in and out. A browser exchanges a code from `liftlock page` for a session, which it
-//! then sends as a cookie.
+//! Signs browsers in and out. A browser exchanges a code from `liftlock page` for a session cookie.
 
 use std::sync::Arc;
 

@@ -80,8 +80,9 @@ async fn text(answer: Response) -> String {
 }
 
 // Invariant: ACCESS-5
+/// The page refuses a visitor who has no session. It also refuses a form that another site sends.
 #[tokio::test]
-async fn page_refuses_visitors_without_a_session_and_forms_that_come_from_other_sites() {
+async fn page_refuses_unauthorised_requests() {
     let stranger = Browser::start();
     for path in ["/", "/history", "/forecast", "/nodes/w1", "/orders/abort"] {
         let answer = stranger.get(path).await;
@@ -165,8 +166,9 @@ async fn unchanged_page_is_not_sent_again() {
     assert!(again.status() == StatusCode::NOT_MODIFIED || is_new, "{}", again.status());
 }
 
+/// If no URL is configured, the link uses the coordinator's address.
 #[test]
-fn link_to_the_page_uses_the_configured_url_or_else_the_coordinators_address() {
+fn link_to_the_page_prefers_the_configured_url() {
     let url = |bound: &str, encrypted, url: Option<&str>| {
         let (bound, url) = (bound.parse().unwrap(), url.map(str::to_owned));
         Address { bound, encrypted, url, certificate_sha256: String::new() }.url("lift.example")
@@ -178,7 +180,7 @@ fn link_to_the_page_uses_the_configured_url_or_else_the_coordinators_address() {
 }
 
 #[test]
-fn link_to_the_page_names_the_coordinators_host_if_the_caller_connected_through_loopback() {
+fn link_to_the_page_replaces_a_loopback_address_with_the_host_name() {
     let folder = tempfile::tempdir().unwrap();
     let keeper = Arc::into_inner(keeper(folder.path(), SystemClock)).unwrap();
     let keeper = Arc::new(keeper.reached_at("https://lift.example:7443".to_owned()));
@@ -317,7 +319,7 @@ fn page_shows_for_how_long_an_upgrade_has_been_stuck() {
 }
 
 #[test]
-fn page_does_not_repeat_the_advice_on_how_to_retry_a_failed_node() {
+fn page_shows_the_retry_command_only_once() {
     let page = page(v1::RolloutPhase::Halted);
     assert_eq!(page.matches("liftlock retry w1").count(), 1, "{page}");
 }
@@ -327,8 +329,9 @@ fn events_on_the_page_include_the_start_of_the_upgrade() {
     assert_has(&page(v1::RolloutPhase::Halted), &["started an upgrade: v1.30.4 to v1.31.2"]);
 }
 
+/// The report shows its own creation time instead.
 #[test]
-fn report_shows_its_creation_time_but_not_how_long_the_upgrade_is_stuck() {
+fn report_omits_how_long_the_upgrade_has_been_stuck() {
     let plan = plan(vec![planned("w1", NodeRole::Worker, Vec::new())]).into();
     let report = report::document(&upgrade(v1::RolloutPhase::Halted), &plan);
     assert_has(&report, &["Made <time datetime=\"2026-01-01T12:01:40Z\"", "STUCK"]);
@@ -366,7 +369,7 @@ fn page_shows_whether_an_upgrade_runs_waits_or_is_complete() {
 
 // Invariant: BACK-4
 #[test]
-fn during_a_rollback_the_page_has_no_buttons_that_change_the_upgrade() {
+fn page_hides_its_command_buttons_during_a_rollback() {
     assert_has(&page(v1::RolloutPhase::Running), &["/orders/pause", "/orders/abort"]);
     let shown = page(v1::RolloutPhase::RollingBack);
     assert!(!shown.contains("/orders/"), "{shown}");

@@ -1,6 +1,6 @@
-//! Texts and times as HTML. Names and messages come from other machines, so they could contain
-//! HTML, or characters that hide other text. [`html!`](maud::html) escapes the HTML, and this
-//! module escapes the characters.
+//! Renders texts and times as HTML. Names and messages come from other machines, so they could
+//! contain HTML or invisible characters that hide other text. [`html!`](maud::html) escapes the
+//! HTML, and this module escapes the invisible characters.
 
 use std::borrow::Cow;
 

@@ -35,7 +35,8 @@ pub(crate) struct Upgrade {
     pub(crate) rollout: RolloutView,
     /// The events since the start of the rollout, oldest first.
     pub(crate) events: Vec<HistoryEventView>,
-    /// The output of the failed step of each failed node, or why it is missing.
+    /// For each failed node, the output of its failed step, or the reason why this output is not
+    /// available.
     pub(crate) outputs: BTreeMap<String, Result<LogsView, String>>,
     /// The current time.
     pub(crate) now: Timestamp,
@@ -176,8 +177,9 @@ impl Upgrade {
         }
     }
 
-    /// Explains why the upgrade makes no progress. A report leaves out the remaining waiting time,
-    /// because the explanation also gives the time at which the upgrade continues.
+    /// Explains why the upgrade makes no progress. If the upgrade waits until a known time, the
+    /// page also shows how long the wait still lasts. A report shows only the time at which the
+    /// wait ends.
     fn why<'a>(&'a self, standstill: &'a Standstill, medium: Medium) -> &'a str {
         let reason = self.rollout.reason.as_deref().filter(|_| self.rollout.held_until.is_some());
         let reason = reason.filter(|reason| !medium.is_page() && standstill.why.starts_with(reason));

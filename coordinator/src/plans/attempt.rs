@@ -21,7 +21,8 @@ const TRY_AGAIN: Duration = Duration::from_mins(5);
 pub(super) enum NotBegun {
     /// Gates refuse the upgrade.
     Refused(Vec<Refusal>),
-    /// The upgrade could not be tried, or the cluster has changed since the plan was made.
+    /// The upgrade cannot start now, for example because an agent has not answered or the cluster
+    /// has changed since the plan was made.
     NotNow(Vec<String>),
 }
 
@@ -46,8 +47,9 @@ pub(super) struct Attempts {
 
 struct Failed {
     hash: String,
-    /// The reasons against the upgrade that the coordinator knew before it asked the agents for new
-    /// facts.
+    /// The refusals that resulted from the old facts, before the attempt asked the agents for new
+    /// facts. If planning now gives other refusals, the cluster has changed and the coordinator
+    /// tries again.
     known: Vec<Refusal>,
     why: NotBegun,
     at: Instant,

@@ -22,7 +22,7 @@ pub(super) enum FolderError {
     /// who can write to the folder cannot make the coordinator read other files.
     #[error("{} links to a file outside of {}: only files in the folder are read", path.display(), folder.display())]
     Elsewhere { path: PathBuf, folder: PathBuf },
-    /// The file's name has characters that are invisible or control a terminal. In `name` they are
+    /// The file's name contains invisible characters or control characters. In `name` they are
     /// escaped.
     #[error("\"{name}\" in {} is not a valid name for a document: use visible characters only", folder.display())]
     Unseen { name: String, folder: PathBuf },

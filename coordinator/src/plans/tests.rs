@@ -48,8 +48,10 @@ fn documents_are_found_in_a_git_checkout_and_a_mounted_config_map() {
 }
 
 // Invariant: PLAN-2
+/// A file is unsafe if it is too large, links to a file outside the folder, or has an unprintable
+/// name.
 #[test]
-fn plans_folder_refuses_a_file_that_is_too_large_and_a_link_that_leaves_the_folder() {
+fn unsafe_files_in_the_plans_folder_are_refused() {
     let outside = tempfile::tempdir().unwrap();
     write(&outside.path().join("key.pem"), "a secret");
     let folder = tempfile::tempdir().unwrap();

@@ -196,8 +196,8 @@ impl Rollout {
         Ok(())
     }
 
-    /// Called when nothing is left to do on a node. Pauses the rollout if the node was the last of
-    /// its pool and the plan waits for an operator after that pool.
+    /// Pauses the rollout if this node was the last node of its pool and the plan has a pause after
+    /// this pool. Call this when nothing is left to do on the node.
     pub(super) fn pause_after_the_pool_of(&mut self, node: &NodeName) {
         if self.intent == Intent::Run && self.phase() != Phase::RollingBack {
             self.paused_after = self.to_pause_after(node);
@@ -205,9 +205,9 @@ impl Rollout {
         }
     }
 
-    /// Ends the lease of a worker that could not be drained, and marks the worker for a rollback.
-    /// Only workers are skipped like this, because no other node depends on them. On a control
-    /// plane, or after an abort, the lease counts as failed.
+    /// Skips a worker that could not be drained: ends its lease and marks the worker for a
+    /// rollback. Workers can be skipped because no other node depends on them. If the node is a
+    /// control plane or the rollout was aborted, the lease counts as failed instead.
     fn quarantine(
         &mut self,
         node: &NodeName,

@@ -19,8 +19,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::lists::listed;
 
-/// How many days ahead to search for a window. Windows repeat weekly, but one week is not enough: a
-/// clock change may shorten a window once.
+/// The number of days that the search for the next window covers. Windows repeat weekly, but one
+/// week is not enough: a clock change may make a window too short in that week.
 const DAYS_AHEAD: i64 = 16;
 
 /// The time zones that are compiled into this program. They are the same on every machine.
@@ -86,7 +86,7 @@ pub struct Opening {
 pub struct Shut {
     /// How long the upgrade of the next node is expected to take.
     pub takes: SignedDuration,
-    /// The period that is open now but too short.
+    /// The period that is open now but ends too soon for the upgrade of the next node.
     pub ending: Option<Opening>,
     /// The next period that is long enough; `None` if there is none.
     pub next: Option<Opening>,
@@ -109,7 +109,8 @@ impl Day {
         }
     }
 
-    /// Whether the date is on this day of the week. Both types give Monday the number 0.
+    /// Returns whether `date` is on this day of the week. The comparison relies on the order of the
+    /// variants of [`Day`]: Monday must be 0.
     fn is_of(self, date: DateTime) -> bool {
         self as i8 == date.weekday().to_monday_zero_offset()
     }
@@ -263,8 +264,8 @@ pub fn next_begin(
     openings.iter().find_map(fits).ok_or(Shut { takes, ending: None, next: None })
 }
 
-/// The reason why an upgrade of a node that takes this long may not start now; `None` if it may
-/// start.
+/// Returns the reason why the upgrade of a node may not start now, or `None` if it may start.
+/// `takes` is the expected duration of the upgrade.
 pub fn shut(windows: &[Window], now: Timestamp, takes: SignedDuration) -> Option<Shut> {
     match next_begin(windows, now, takes) {
         Ok((begins, _)) if begins == now => None,

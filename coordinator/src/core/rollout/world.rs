@@ -7,7 +7,7 @@ use super::{Event, Lease, Rollout};
 use crate::core::cluster::edits::RewrittenFiles;
 use crate::core::fixtures::{blocked, ended_at};
 
-/// An event, with the position of its node in the plan.
+/// A random event for a rollout. A variant identifies a node by the node's position in the plan.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Happens {
     /// The node at this position in the plan ends its preparation. The flag is true if the
@@ -32,7 +32,8 @@ pub(super) enum Happens {
     Later(u64),
 }
 
-/// A rollout and its clock. The time is also the fencing token of the next lease.
+/// A rollout and a simulated clock. The clock's value, `now_ms`, also serves as the fencing token
+/// of the next lease.
 #[derive(Debug, Clone)]
 pub(super) struct World {
     pub(super) rollout: Rollout,
@@ -40,8 +41,8 @@ pub(super) struct World {
 }
 
 impl World {
-    /// Applies the event to the rollout and returns the event. Returns `None` if the rollout cannot
-    /// take this event in its present state.
+    /// Applies the event to the rollout and returns the event. Returns `None` if the event is not
+    /// possible in the rollout's present state.
     pub(super) fn takes(&mut self, happens: Happens) -> Option<Event> {
         self.now_ms += 1;
         let event = self.event(happens)?;

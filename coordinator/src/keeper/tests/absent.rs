@@ -26,8 +26,9 @@ fn rollout_reports_which_disconnected_agent_it_waits_for() {
     waits("cp2 holds lease 2 and its agent is not connected");
 }
 
+/// The rollout also reports the time of its last progress.
 #[test]
-fn rollout_reports_the_last_progress_and_when_an_agent_disconnected() {
+fn rollout_reports_the_time_at_which_an_agent_disconnected() {
     let coordinator = Coordinator::with_clock(&Watch::at("2026-01-01T03:00:00Z"));
     let (coordinator, mut agents) = prepared(coordinator);
     let ms =
@@ -61,8 +62,9 @@ fn revoking_the_certificate_of_a_lost_node_ends_its_lease() {
 }
 
 // Invariant: LEASE-5
+/// With `--fenced`, the operator confirms that the machine is switched off or isolated.
 #[test]
-fn revoking_the_certificate_of_a_node_that_holds_a_lease_requires_the_fenced_option() {
+fn revoking_the_certificate_of_a_lease_holder_requires_confirmation() {
     let (coordinator, mut agents) = running();
     let token = coordinator.enrolled("cp1");
     let refused = |coordinator: &Coordinator, heard: &str| {
@@ -92,7 +94,7 @@ fn revoking_the_certificate_of_a_node_that_holds_a_lease_requires_the_fenced_opt
 
 // Invariant: LEASE-5
 #[test]
-fn rollout_halts_if_a_nodes_certificate_is_revoked_while_the_node_holds_a_lease() {
+fn rollout_halts_if_the_certificate_of_a_lease_holder_is_revoked() {
     let policy = Policy { on_failure: OnFailure::RollBackCluster, ..Policy::default() };
     let (coordinator, mut agents) = prepared_with(Coordinator::new(), &policy, &Conduct::default());
     agents[0].ends(&coordinator, 1, "");
@@ -115,7 +117,7 @@ fn rollout_halts_if_a_nodes_certificate_is_revoked_while_the_node_holds_a_lease(
 
 // Invariant: BACK-4, CRASH-8
 #[test]
-fn rollback_can_be_aborted_only_if_the_node_that_it_waits_for_is_lost() {
+fn rollback_can_be_aborted_only_while_waiting_for_a_lost_node() {
     let (coordinator, mut agents) = prepared(Coordinator::with_clock(&Watch::at("2026-01-01T03:00:00Z")));
     agents[0].ends(&coordinator, 1, "");
     agents[1].ends(&coordinator, 2, "kubeadm failed");
@@ -134,7 +136,7 @@ fn rollback_can_be_aborted_only_if_the_node_that_it_waits_for_is_lost() {
 }
 
 #[test]
-fn status_says_how_to_enrol_a_node_again_after_its_certificate_was_revoked() {
+fn status_explains_how_to_enrol_a_revoked_node_again() {
     let (coordinator, mut agents) = running();
     let token = coordinator.enrolled("cp1");
     agents.remove(0).leaves(&coordinator);
@@ -200,8 +202,9 @@ fn deleted_worker_that_returns_during_the_rollout_is_upgraded_too() {
 }
 
 // Invariant: WORKER-5
+/// The test deletes two control planes: one that waits for its lease, and one that holds a lease.
 #[test]
-fn rollout_waits_for_a_deleted_node_if_it_is_a_control_plane_or_has_a_lease() {
+fn rollout_still_waits_for_a_deleted_control_plane() {
     let (coordinator, mut agents) = running();
     agents.remove(1).leaves(&coordinator);
     delete(&coordinator, &agents, "cp2");

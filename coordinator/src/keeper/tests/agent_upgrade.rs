@@ -26,7 +26,7 @@ fn node_gets_no_lease_until_its_new_agent_has_connected() {
 }
 
 #[test]
-fn failed_upgrade_of_an_agent_blocks_no_lease() {
+fn node_gets_its_lease_after_a_failed_agent_upgrade() {
     let coordinator = Coordinator::new();
     let mut agents = coordinator.connect_all();
     drop(agents[0].received());
@@ -42,8 +42,9 @@ fn start_upgrade(coordinator: &Coordinator, node: &str) -> Result<()> {
     coordinator.keeper.start_agent_upgrade(&node.parse().unwrap(), "0.2.0-1", "alice")
 }
 
+/// The next agent can also be upgraded after an operator revokes the previous agent's certificate.
 #[test]
-fn agent_upgrade_is_refused_until_the_previously_upgraded_agent_has_reconnected_or_is_revoked() {
+fn next_agent_upgrade_is_refused_until_the_previous_agent_reconnects() {
     let coordinator = Coordinator::new();
     let token = coordinator.enrolled("cp1");
     let cp1 = coordinator.connect("cp1");

@@ -67,7 +67,7 @@ fn max_unavailable_counts_workers_that_are_already_unavailable() {
 }
 
 #[test]
-fn step_report_that_is_sent_twice_is_stored_once_even_if_two_nodes_hold_leases() {
+fn duplicate_step_report_is_stored_once_during_parallel_upgrades() {
     let coordinator = Coordinator::new();
     let mut agents = workers_are_due(&coordinator, two_at_a_time());
     assert_eq!((agents[3].grants().len(), agents[4].grants().len()), (1, 1));
@@ -78,7 +78,7 @@ fn step_report_that_is_sent_twice_is_stored_once_even_if_two_nodes_hold_leases()
 }
 
 #[test]
-fn restarted_coordinator_sends_the_existing_leases_again_and_grants_no_new_lease() {
+fn restarted_coordinator_resends_only_the_existing_leases() {
     let coordinator = Coordinator::new();
     let mut agents = workers_are_due(&coordinator, two_at_a_time());
     let before = [agents[3].grants(), agents[4].grants()];

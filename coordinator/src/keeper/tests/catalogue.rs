@@ -1,5 +1,5 @@
-//! Tests that the catalogue of approved versions is read for every plan, when a plan is applied,
-//! and before each stop.
+//! Tests of the catalogue of approved versions. The keeper reads the catalogue when it makes a
+//! plan, when it applies a plan, and before each stop.
 
 use std::path::PathBuf;
 
@@ -108,8 +108,9 @@ fn fetched_catalogue_is_used_only_if_its_checksum_matches() {
     assert_eq!(coordinator.plan().first.to_version.to_string(), "v1.31.2");
 }
 
+/// A new plan for this version is refused too.
 #[test]
-fn change_of_the_catalogue_affects_new_plans_and_plans_that_are_not_applied_yet() {
+fn plan_cannot_be_applied_after_the_catalogue_marks_its_version_as_bad() {
     let coordinator = Coordinator::new().keeping_a_catalogue(BOTH);
     let _agents = coordinator.connect_all();
     let path = coordinator.plan();

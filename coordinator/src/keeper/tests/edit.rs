@@ -9,7 +9,8 @@ fn document(more: &str) -> UpgradePlan {
     parse(&format!("{text}{more}")).unwrap()
 }
 
-/// A window on Saturdays. The ticking clock shows a Tuesday, so this window is closed.
+/// A maintenance window on Saturdays. The default clock of the tests starts on a Tuesday, so this
+/// window is closed.
 const SATURDAYS: &str = "  windows: [{days: [sat], from: \"22:00\", to: \"04:00\", timeZone: UTC}]\n";
 
 // Invariant: HOLD-6
@@ -36,7 +37,7 @@ fn edited_maintenance_windows_apply_at_once_and_survive_a_restart() {
 
 // Invariant: HOLD-6
 #[test]
-fn edit_of_a_running_rollout_is_refused_if_it_would_change_the_plan() {
+fn running_rollout_refuses_edits_that_would_change_its_plan() {
     let (coordinator, agents) = running();
     let before = coordinator.rollout();
     let refused = |document: &UpgradePlan, parts: &[&str]| {

@@ -79,7 +79,7 @@ fn maintenance_windows_do_not_block_retries_and_rollbacks() {
 }
 
 #[test]
-fn plan_does_not_start_if_it_fits_into_no_maintenance_window() {
+fn plan_is_refused_if_every_maintenance_window_is_too_short() {
     let coordinator = Coordinator::with_clock(&Watch::at("2026-11-28T12:00:00Z"));
     let _agents = coordinator.connect_all();
     let mut conduct = saturday_nights();
@@ -119,8 +119,9 @@ pub(super) fn alarmed(conduct: &Conduct, policy: &Policy) -> (Coordinator, Vec<A
 }
 
 // Invariant: HOLD-5
+/// The node also waits while Prometheus does not answer.
 #[test]
-fn no_node_upgrade_starts_while_an_alert_fires_or_alerts_are_unknown() {
+fn next_node_waits_while_an_alert_fires() {
     let (coordinator, mut agents) = alarmed(&Conduct::default(), &Policy::default());
     assert!(coordinator.keeper.wants_alerts());
     coordinator.keeper.alerts_are(Ok(vec![alert("NodeNotReady")]));
@@ -145,8 +146,9 @@ fn no_node_upgrade_starts_while_an_alert_fires_or_alerts_are_unknown() {
 }
 
 // Invariant: HOLD-5
+/// If the operator has accepted the gate `alerts-firing`, the coordinator does not check alerts.
 #[test]
-fn alert_does_not_block_a_rollout_if_the_alert_is_ignored_or_the_gate_is_accepted() {
+fn ignored_alert_does_not_block_the_rollout() {
     let ignore = vec!["NodeNotReady".to_owned()];
     let alerts = AlertFilter { ignore, ..AlertFilter::default() };
     let ignoring = Conduct { alerts, ..Conduct::default() };

@@ -37,8 +37,10 @@ fn ready(hooks: Hooks) -> (Coordinator, Vec<Agent>) {
     prepared_with(Coordinator::new().calling_hooks(), &Policy::default(), &conduct)
 }
 
+/// The `afterNode` hooks of the previous node run first, then the `beforeNode` hooks of the next
+/// node.
 #[test]
-fn next_lease_waits_until_the_previous_nodes_hooks_and_the_next_nodes_hooks_have_run() {
+fn next_lease_waits_until_all_due_hooks_have_run() {
     let (coordinator, mut agents) = ready(before_and_after());
     assert_eq!(agents[0].grants(), []);
     assert_eq!(coordinator.reason(), "waits for the hook before before cp1");
@@ -102,8 +104,9 @@ fn start_of_a_hook_is_stored_before_the_call() {
     assert_eq!(progress.last.as_ref().map(|run| (run.number, run.failure.clone())), Some((1, None)));
 }
 
+/// The hook for the next node is not called during the pause.
 #[test]
-fn paused_rollout_calls_the_hook_for_the_finished_node_but_not_the_hook_for_the_next_node() {
+fn paused_rollout_still_calls_the_hook_for_the_finished_node() {
     let (coordinator, agents) = ready(before_and_after());
     coordinator.calls("the hook before before cp1", None);
     coordinator.order(&Order::Pause);
@@ -114,7 +117,7 @@ fn paused_rollout_calls_the_hook_for_the_finished_node_but_not_the_hook_for_the_
 
 // Invariant: HOOK-4
 #[test]
-fn refusal_of_an_unknown_hook_names_its_field_and_the_allowed_hooks() {
+fn error_about_an_unknown_hook_lists_the_allowed_hooks() {
     let coordinator = Coordinator::new().calling_hooks();
     let _agents = coordinator.connect_all();
     let unknown = Hooks { after_plan: vec![named("before"), named("announce")], ..Hooks::default() };
@@ -144,7 +147,7 @@ fn rollout_continues_after_a_failed_hook_was_removed_from_the_document() {
 
 // Invariant: HOOK-2
 #[test]
-fn no_plan_starts_before_the_last_hooks_of_the_previous_plan_have_ended() {
+fn new_plan_is_refused_until_the_previous_plan_finishes_its_hooks() {
     for failure in [None, Some("exit status 7")] {
         let (coordinator, agents) = ready(after_the_plan());
         agents[0].ends(&coordinator, 1, "kubeadm broke");

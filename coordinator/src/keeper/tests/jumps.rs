@@ -1,5 +1,5 @@
-//! Tests in which the system time changes or the coordinator was down. Soak times keep their
-//! length, and windows keep their time of day.
+//! Tests in which the system time changes or the coordinator is down for a while. Soak times must
+//! keep their length, and maintenance windows must keep their time of day.
 
 use liftlock_proto::workers::{Canary, Workers};
 
@@ -83,8 +83,9 @@ fn maintenance_windows_follow_the_system_clock_after_it_was_changed() {
 }
 
 // Invariant: WORKER-4
+/// The next node gets no lease until the window opens again.
 #[test]
-fn running_lease_continues_after_its_maintenance_window_has_closed_but_no_new_lease_is_granted() {
+fn lease_survives_a_restart_outside_the_maintenance_window() {
     let (coordinator, mut agents) = in_windows("2026-11-28T21:00:00Z");
     assert_eq!(agents[0].grants().len(), 1);
     coordinator.clock.set("2026-11-29T12:00:00Z");

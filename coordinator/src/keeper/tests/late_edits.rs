@@ -26,8 +26,9 @@ fn reporting() -> (Coordinator, Vec<Agent>) {
 }
 
 // Invariant: HOLD-7
+/// The node waits until the operator allows this with `liftlock retry`.
 #[test]
-fn node_waits_until_an_operator_accepts_the_loss_of_a_changed_setting() {
+fn operator_can_allow_an_upgrade_to_overwrite_a_changed_setting() {
     let (coordinator, mut agents) = reporting();
     report_file(&coordinator, &agents, &[]);
     assert_eq!(agents[0].grants().len(), 1);
@@ -46,8 +47,9 @@ fn node_waits_until_an_operator_accepts_the_loss_of_a_changed_setting() {
 }
 
 // Invariant: HOLD-7
+/// The node still waits after a restart of the coordinator.
 #[test]
-fn node_waits_until_a_changed_setting_is_undone_even_after_a_restart() {
+fn node_waits_until_a_late_change_of_its_settings_is_undone() {
     let (coordinator, mut agents) = reporting();
     report_file(&coordinator, &agents, &["maxPods=250"]);
     assert_eq!(agents[0].grants(), []);
@@ -61,8 +63,9 @@ fn node_waits_until_a_changed_setting_is_undone_even_after_a_restart() {
 }
 
 // Invariant: HOLD-7
+/// The report covers the files that kubeadm overwrites.
 #[test]
-fn worker_gets_no_lease_until_it_has_reported_the_files_that_kubeadm_overwrites() {
+fn worker_must_report_its_files_before_getting_a_lease() {
     let (coordinator, mut agents) = reporting();
     for token in 1..=3 {
         report_file(&coordinator, &agents, &[]);
@@ -80,8 +83,9 @@ fn worker_gets_no_lease_until_it_has_reported_the_files_that_kubeadm_overwrites(
 }
 
 // Invariant: HOLD-7
+/// The lease then contains the worker's earlier report about the files that kubeadm overwrites.
 #[test]
-fn worker_gets_a_lease_based_on_its_earlier_files_if_it_sends_no_new_report_within_a_minute() {
+fn worker_that_does_not_answer_gets_its_lease_after_a_minute() {
     let (coordinator, mut agents) = reporting();
     for token in 1..=3 {
         report_file(&coordinator, &agents, &[]);
@@ -172,8 +176,9 @@ fn worker_with_an_unreadable_file_is_asked_again_until_the_file_is_repaired() {
 }
 
 // Invariant: HOLD-7
+/// The lease includes a description of the files that kubeadm overwrites on the node.
 #[test]
-fn restarted_coordinator_sends_a_lease_again_with_the_same_information_about_the_nodes_files() {
+fn lease_is_resent_unchanged_after_a_coordinator_restart() {
     let (coordinator, mut agents) = reporting();
     report_file(&coordinator, &agents, &[]);
     let grants = agents[0].grants();

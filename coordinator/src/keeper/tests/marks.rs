@@ -58,7 +58,7 @@ fn node_gets_its_lease_after_the_taint_was_updated() {
 
 // Invariant: DRAIN-5
 #[test]
-fn failed_taint_update_is_repeated_but_blocks_no_node() {
+fn failed_taint_update_is_retried_without_blocking_the_rollout() {
     let (coordinator, mut agents) = running_with_marks();
     agents[0].ends(&coordinator, 1, "");
     agents[0].marked(&coordinator, "the API server does not answer");
@@ -89,7 +89,7 @@ fn rollout_waits_only_a_short_time_for_a_taint_update() {
 }
 
 #[test]
-fn another_agent_updates_the_taints_if_the_first_one_disconnects() {
+fn another_agent_updates_the_taints_if_the_first_agent_disconnects() {
     let (coordinator, mut agents) = running_with_marks();
     agents[0].ends(&coordinator, 1, "");
     agents.remove(0).leaves(&coordinator);

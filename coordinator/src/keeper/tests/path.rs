@@ -171,8 +171,8 @@ impl Journey {
     }
 }
 
-/// The number of periodic checks after which the keeper stops waiting for the next stop and halts
-/// the path. Enough time passes during these checks, because the test's clock advances by a second
+/// After this many periodic checks, the keeper has stopped waiting for the next stop and has halted
+/// the path. The checks use up the time limit, because the test's clock advances by a second
 /// whenever it is read.
 pub(super) const TOO_LONG: usize = 400;
 
@@ -309,8 +309,9 @@ fn abort_during_the_last_lease_of_a_stop_ends_the_path() {
 }
 
 // Invariant: PATH-3
+/// Every node is still upgraded exactly once at each stop.
 #[test]
-fn crash_at_any_commit_loses_nothing_and_repeats_no_stop() {
+fn path_completes_after_a_crash_at_any_commit() {
     for commits in 0.. {
         let mut journey = Journey::new();
         journey.coordinator.apply();

@@ -23,8 +23,9 @@ impl Coordinator {
 }
 
 // Invariant: PLAN-2, PLAN-3
+/// The test aborts the first rollout and restarts the coordinator before it tries again.
 #[test]
-fn document_starts_no_second_rollout_after_an_abort_or_a_restart() {
+fn unchanged_document_does_not_start_a_second_rollout() {
     for (followed, operator) in [(file(), "plans:plan.yaml"), (object("1"), "upgradeplan:autumn")] {
         let coordinator = Coordinator::new();
         let _agents = coordinator.connect_all();
@@ -64,8 +65,9 @@ fn deleted_and_recreated_upgrade_plan_counts_as_a_new_one() {
 }
 
 // Invariant: PLAN-2
+/// The refused document is not recorded as started.
 #[test]
-fn document_is_refused_during_an_active_rollout_and_is_not_recorded_as_started() {
+fn document_is_refused_during_an_active_rollout() {
     let coordinator = Coordinator::new();
     let _agents = coordinator.connect_all();
     let path = coordinator.plan();
@@ -91,7 +93,7 @@ fn status_says_why_an_upgrade_plan_document_is_refused() {
 }
 
 #[test]
-fn upgrade_plan_over_several_stops_shows_its_newest_rollout() {
+fn upgrade_plan_with_several_stops_shows_its_newest_rollout() {
     let mut journey = Journey::new();
     journey.coordinator.apply_document(&object("1"), document()).unwrap();
     let version = |rollout: v1::Rollout| rollout.plan.unwrap().to_version;

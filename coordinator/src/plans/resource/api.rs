@@ -1,9 +1,9 @@
-//! The three requests that the coordinator sends to the cluster's API: list the `UpgradePlan`s,
-//! write the status of one, and create an event. `liftlock token create --all-nodes` sends a fourth
-//! one, with the kubeconfig of an operator: it lists the Nodes.
+//! The coordinator's requests to the cluster's API server. The coordinator lists the
+//! `UpgradePlan`s, writes their status and creates events. Also,
+//! `liftlock token create --all-nodes` lists the Nodes with the kubeconfig of an operator.
 //!
-//! The coordinator does not use the client of the kube crate. That client would also accept login
-//! methods that the coordinator refuses, such as programs.
+//! The coordinator does not use the client of the kube crate. That client also accepts login
+//! methods that the coordinator refuses, such as `exec` plug-ins.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,7 +1,8 @@
-//! Events about an object, which `kubectl describe` shows: one for each change of its state.
+//! Kubernetes events about an `UpgradePlan` object, which `kubectl describe` shows. The coordinator
+//! creates one event for each change of the object's state.
 //!
-//! Nothing depends on events. If an event cannot be written, it is left out, because the conditions
-//! have the same information.
+//! Nothing depends on events. If the coordinator cannot create an event, it does not try again,
+//! because the object's conditions have the same information.
 
 use serde_json::{Value, json};
 

@@ -45,8 +45,8 @@ pub(crate) use nodes::nodes;
 use object::Object;
 use status::{Acceptance, Status};
 
-/// Operators see a message only after the API server has been unavailable for this long. The
-/// upgrade of an API server takes less time.
+/// The time for which the API server must be unavailable before the coordinator reports this to
+/// operators. The upgrade of an API server takes less time, so it causes no report.
 const PATIENCE: Duration = Duration::from_mins(2);
 
 /// The time that the coordinator waits before it writes a status again. It waits if the API server

@@ -66,8 +66,9 @@ impl Object {
     }
 }
 
-/// The object as a document. Only the name is taken from its metadata, because labels and
-/// annotations belong to the tools that deliver the object.
+/// Parses an `UpgradePlan` object as a document, and returns the document with its hash. Of the
+/// object's metadata, only the name is used, because labels and annotations belong to the tools
+/// that deploy the object.
 fn document(listed: &Value) -> Result<(UpgradePlan, String), String> {
     let mut fields: Map<String, Value> = listed.as_object().cloned().unwrap_or_default();
     fields.remove("status");

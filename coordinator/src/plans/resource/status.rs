@@ -200,7 +200,8 @@ impl Before {
 }
 
 impl Status {
-    /// Returns the change since the object's previous status. `None` if its state has not changed.
+    /// Compares this status with the previous status, `before`, and describes the change. Returns
+    /// `None` if the object's state has not changed.
     pub(super) fn news(&self, before: &Before) -> Option<News<'_>> {
         let condition = |kind| self.conditions.iter().find(|condition| condition.kind == kind);
         let Condition { reason, message, .. } = condition(Kind::Ready)?;

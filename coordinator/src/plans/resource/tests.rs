@@ -265,8 +265,9 @@ fn status_shows_the_progress_and_whether_an_operator_is_needed() {
     assert_eq!(conditions(&back)[2..4], ["Succeeded False RolledBack", "Degraded True RolledBack"]);
 }
 
-/// Returns sample `UpgradePlan` objects: one for each status that a coordinator can write, an
-/// edited copy of each of these, and a new object.
+/// Returns sample `UpgradePlan` objects. Each status that a coordinator can write has two objects:
+/// one as written, and one that was edited afterwards. One more object is new, and no coordinator
+/// has seen it.
 fn told() -> BTreeMap<String, Value> {
     let refused = Acceptance::Refused { rule: "downgrade".to_owned(), why: "downgrade: no".to_owned() };
     let waiting = Acceptance::Waiting("until another rollout has ended".to_owned());
@@ -354,8 +355,9 @@ async fn no_upgrade_starts_for_an_object_that_is_being_deleted() {
     assert!(matches!(&acceptance, Acceptance::Waiting(why) if why.contains("deleted")), "{acceptance:?}");
 }
 
+/// The object's status must not report success during this time.
 #[test]
-fn new_spec_is_not_reported_as_succeeded_while_the_rollout_of_an_earlier_spec_is_running() {
+fn new_spec_waits_while_the_previous_rollout_is_running() {
     let waiting = Acceptance::Waiting("the rollout of plan p-0123456789ab has not ended yet".to_owned());
     let status = status(&waiting, Some(&rollout(v1::RolloutPhase::Running, "")), &Before::default(), NOW_MS);
     assert_eq!(
@@ -366,8 +368,9 @@ fn new_spec_is_not_reported_as_succeeded_while_the_rollout_of_an_earlier_spec_is
 }
 
 // Invariant: PLAN-3
+/// If the status changes, each unchanged condition keeps its timestamp.
 #[test]
-fn unchanged_condition_keeps_its_timestamp_and_an_unchanged_status_is_not_written_again() {
+fn unchanged_status_is_not_written_again() {
     let of = |phase, before: &Before, now_ms| {
         Status::of(&Acceptance::Begun, Some(&rollout(phase, "")), 3, before, now_ms)
     };
@@ -414,8 +417,9 @@ fn long_message_is_shortened_to_fit_into_a_condition() {
 }
 
 // Invariant: PLAN-5
+/// The coordinator can read `UpgradePlan`s, update their status and create events.
 #[test]
-fn coordinator_may_only_read_upgrade_plans_and_write_their_status_and_events() {
+fn rbac_rules_grant_only_the_permissions_that_the_coordinator_needs() {
     let rbac = include_str!("../../../../deploy/kubernetes/rbac.yaml");
     let objects = serde_saphyr::from_str_multiple::<Value, Vec<Value>>(rbac).unwrap();
     let kinds: Vec<&str> = objects.iter().filter_map(|object| object["kind"].as_str()).collect();

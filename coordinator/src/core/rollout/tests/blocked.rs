@@ -25,8 +25,9 @@ fn worker_with_a_blocked_drain_is_rolled_back_and_the_others_are_upgraded() {
 }
 
 // Invariant: DRAIN-2
+/// The operator can also abort the rollout instead.
 #[test]
-fn after_a_worker_was_skipped_an_operator_can_retry_it_or_abort_the_rollout() {
+fn operator_can_retry_a_skipped_worker() {
     let done = after(
         &first_worker_blocked(),
         &[granted_back("n1", 3), ended("n1", 3, None), granted("n2", 4), ended("n2", 4, None)],
@@ -39,8 +40,9 @@ fn after_a_worker_was_skipped_an_operator_can_retry_it_or_abort_the_rollout() {
 }
 
 // Invariant: DRAIN-2
+/// A worker is not skipped either if the rollout was aborted.
 #[test]
-fn node_with_a_blocked_drain_is_not_skipped_if_it_is_a_control_plane_or_the_rollout_was_aborted() {
+fn control_plane_with_a_blocked_drain_is_not_skipped() {
     let held = after(&ready(2), &[granted("n0", 1)]);
     let first = after(&held, &[blocked("n0", 1)]);
     assert!(matches!(first.phase(), Phase::Halted { .. }) && first.quarantined.is_empty());
@@ -69,7 +71,7 @@ fn cluster_rollback_counts_skipped_workers_as_rolled_back() {
 }
 
 #[test]
-fn rollout_continues_if_every_worker_so_far_was_skipped() {
+fn rollout_continues_if_the_first_worker_is_skipped() {
     let mut workers = plan(3);
     workers.nodes.remove(0);
     let rollout = after(

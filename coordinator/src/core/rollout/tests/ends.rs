@@ -56,7 +56,8 @@ impl World {
     }
 }
 
-/// Checks that a rollout that no longer advances has either ended or waits for an operator.
+/// Checks that a rollout is not stuck when it no longer advances. The rollout must have ended, or
+/// it must be waiting for an operator.
 fn came_to_rest(world: &World) -> Result<(), TestCaseError> {
     let rollout = &world.rollout;
     let (phase, nodes) = (rollout.phase(), &rollout.nodes);
@@ -76,8 +77,9 @@ fn came_to_rest(world: &World) -> Result<(), TestCaseError> {
 
 proptest! {
     // Invariant: CRASH-8
+    /// After any sequence of events, the rollout can still reach an end.
     #[test]
-    fn every_rollout_can_reach_an_end_and_none_gets_stuck_silently(
+    fn rollout_never_gets_stuck_silently(
         happened in prop::collection::vec(happens(), 0..80),
         limits in prop::array::uniform2(1u32..3),
         (canary_nodes, failure_budget, pause_after) in (0u32..2, 0u32..3, any::<bool>()),

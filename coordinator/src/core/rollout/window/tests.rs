@@ -73,7 +73,7 @@ fn upgrade_of_a_node_starts_only_if_it_can_end_inside_the_window() {
 
 // Invariant: HOLD-4
 #[test]
-fn window_opens_late_and_closes_early_if_a_clock_change_skips_or_repeats_the_hour() {
+fn window_gets_shorter_if_a_clock_change_makes_its_times_ambiguous() {
     // Berlin's clocks skip the hour from 02:00 to 03:00 on 2026-03-29, and show this hour twice on
     // 2026-10-25.
     let (spring, autumn) = ("2026-03-28T00:00:00Z", "2026-10-24T00:00:00Z");
@@ -178,7 +178,7 @@ proptest! {
 
     // Invariant: HOLD-4
     #[test]
-    fn reported_opening_time_of_a_window_is_the_earliest_time_at_which_an_upgrade_can_start(
+    fn reported_opening_is_the_earliest_possible_start_of_an_upgrade(
         windows in some_windows(),
         now in 1_267_000_000_i64..1_900_000_000,
         takes in 1_i64..600,

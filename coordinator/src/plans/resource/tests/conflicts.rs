@@ -1,5 +1,5 @@
-//! Tests with other programs that write to the same object, and with API servers that refuse
-//! requests. No update is lost, and none is repeated forever.
+//! Tests in which other programs write to the same object, or the API server refuses requests. The
+//! coordinator must neither lose an update nor repeat an update forever.
 
 use super::api_server::{ApiServer, refusal};
 use super::*;
@@ -28,8 +28,9 @@ fn accepted(server: &ApiServer) -> Value {
 }
 
 // Invariant: PLAN-7
+/// The second attempt keeps the changes that another client has made to the object.
 #[tokio::test]
-async fn status_is_written_again_after_a_conflict_without_losing_the_changes_of_other_clients() {
+async fn status_update_is_retried_after_a_conflict() {
     let server = ApiServer::start(vec![autumn()]).await;
     server.state().faults.push_back(("PUT", refusal("409 Conflict", "", "the object has been modified")));
     let mut follower = follower(&server);
@@ -44,7 +45,7 @@ async fn status_is_written_again_after_a_conflict_without_losing_the_changes_of_
 }
 
 #[tokio::test]
-async fn no_error_is_reported_if_an_object_is_deleted_while_its_status_is_written() {
+async fn no_error_is_reported_for_the_status_of_a_deleted_object() {
     let server = ApiServer::start(vec![autumn()]).await;
     server.state().faults.push_back(("PUT", refusal("404 Not Found", "", "not found")));
     let mut follower = follower(&server);
@@ -57,7 +58,7 @@ async fn no_error_is_reported_if_an_object_is_deleted_while_its_status_is_writte
 
 // Invariant: PLAN-7
 #[tokio::test]
-async fn no_requests_are_sent_while_an_overloaded_api_server_has_asked_for_a_pause() {
+async fn coordinator_obeys_the_retry_after_header_of_the_api_server() {
     for (method, status) in [("PUT", "429 Too Many Requests"), ("GET", "503 Service Unavailable")] {
         let server = ApiServer::start(vec![autumn()]).await;
         server.state().faults.push_back((method, refusal(status, "retry-after: 30\r\n", "later")));
@@ -97,7 +98,7 @@ async fn outdated_list_of_objects_does_not_cause_repeated_writes() {
 
 // Invariant: PLAN-7
 #[tokio::test]
-async fn status_that_another_active_coordinator_writes_is_overwritten_only_once() {
+async fn status_from_another_active_coordinator_is_overwritten_only_once() {
     let server = ApiServer::start(vec![autumn()]).await;
     server.state().write("autumn", |object| object["status"] = running());
     let mut stale = follower(&server);
@@ -122,7 +123,7 @@ async fn status_that_another_active_coordinator_writes_is_overwritten_only_once(
 
 // Invariant: PLAN-7
 #[tokio::test]
-async fn status_that_other_programs_keep_changing_is_written_again_once_a_minute() {
+async fn coordinator_restores_an_overwritten_status_at_most_once_a_minute() {
     let server = ApiServer::start(vec![autumn()]).await;
     let mut follower = follower(&server);
     follower.look().await;

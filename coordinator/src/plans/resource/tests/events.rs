@@ -32,8 +32,9 @@ async fn each_change_of_an_objects_state_creates_one_event() {
 }
 
 // Invariant: PLAN-5
+/// The coordinator neither reports the failure nor repeats the request.
 #[tokio::test]
-async fn failure_to_create_an_event_is_not_reported_and_the_request_is_not_repeated() {
+async fn failure_to_create_an_event_is_ignored() {
     let server = ApiServer::start(vec![autumn()]).await;
     server.state().faults.push_back(("POST", refusal("403 Forbidden", "", "events is forbidden")));
     let mut follower = follower(&server);
@@ -44,8 +45,9 @@ async fn failure_to_create_an_event_is_not_reported_and_the_request_is_not_repea
     assert_eq!((state.writes(), state.events.len()), (1, 0));
 }
 
+/// The test also checks that an event's name and message are shortened if they are too long.
 #[test]
-fn kubernetes_event_has_a_limited_length_and_is_a_warning_if_an_operator_must_act() {
+fn event_is_a_warning_if_an_operator_must_act() {
     let known = |phase, before: &Before| {
         let status = Status::of(&Acceptance::Begun, Some(&rollout(phase, "w1: drain")), 3, before, NOW_MS);
         let told = status.news(before).map(|news| (news.reason.to_owned(), news.is_warning));
