@@ -32,8 +32,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Writes the definition of CRI v1alpha2, and returns its path. CRI v1 has the same fields and
-/// numbers. Kubernetes 1.26 removed v1alpha2.
+/// Generates the `.proto` file of CRI v1alpha2 from the file of CRI v1, and returns its path. Both
+/// versions have the same fields and field numbers. Kubernetes 1.26 removed v1alpha2.
 fn runtime_v1alpha2(out: &Path) -> Result<PathBuf, Box<dyn Error>> {
     let v1 = fs::read_to_string("cri/runtime.proto")?;
     let dir = out.join("cri-v1alpha2");

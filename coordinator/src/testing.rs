@@ -31,7 +31,7 @@ pub(crate) fn assert_fails<T>(result: Result<T, impl Display>, parts: &[&str]) {
     assert_has(&error.to_string(), parts);
 }
 
-/// A keeper with an empty store in memory. Its CA is in this folder.
+/// Returns a keeper with an empty in-memory store. The files of its CA are in `state_dir`.
 pub(crate) fn keeper(state_dir: &Path, clock: impl Clock + 'static) -> Arc<Keeper> {
     let authority = Authority::open(&state_dir.join("ca"), &SystemClock).unwrap();
     let store = Arc::<MemoryStore>::default();

@@ -119,16 +119,16 @@ fn written_files_are_synced_before_a_commit_is_acknowledged() {
 
 // Invariant: CRASH-6
 #[test]
-fn tracing_system_calls_detects_a_store_that_does_not_sync_its_files() {
+fn trace_detects_a_store_that_never_syncs_its_files() {
     let trace = follow("flush-only");
     assert_eq!(trace.acknowledgements, COMMITS);
     let found = trace.unsynced.get("db").copied().unwrap_or(0);
     assert!(found >= COMMITS - 5, "detected at only {found} of {COMMITS} acknowledgements");
 }
 
-/// Loads the records of a store, and checks the number of the newest commit. This number must be
-/// `last`, the number of the last acknowledged commit, or `last + 1`. It is `last + 1` if one more
-/// commit was stored but not acknowledged.
+/// Loads the records of a store, and checks that no acknowledged commit is missing. `last` is the
+/// number of the last acknowledged commit. The store may have one more commit, which was stored but
+/// not acknowledged.
 fn loaded(store: &SledStore, last: u32) -> BTreeMap<String, Vec<u8>> {
     let entries = store.load().unwrap();
     let fence: u32 = std::str::from_utf8(entries.get("fence").unwrap()).unwrap().parse().unwrap();

@@ -32,7 +32,8 @@ named! {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct NodePolicy {
-    /// The Node's name as the operator wrote it. Planning checks that such a worker exists.
+    /// The worker's name, as the operator wrote it. The coordinator checks that this worker exists
+    /// when it makes the plan.
     pub name: String,
     /// What happens if this worker cannot be drained.
     pub on_blocked: OnBlocked,

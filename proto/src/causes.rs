@@ -1,4 +1,5 @@
-//! Finds the cause of an error that a transport has wrapped in several layers.
+//! Finds the original cause of an error that network libraries have wrapped in several other
+//! errors.
 
 use std::error::Error;
 use std::io;

@@ -10,8 +10,8 @@ use crate::strategy::Strategy;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct ControlPlanes {
-    /// [`Strategy::InPlace`] upgrades each control plane. [`Strategy::Surge`] first upgrades each
-    /// control plane too, and then replaces the control planes with other machines, one at a time.
+    /// With [`Strategy::InPlace`], each control plane is upgraded. With [`Strategy::Surge`], the
+    /// control planes are first upgraded and then replaced with other machines, one at a time.
     #[serde(skip_serializing_if = "is_default")]
     pub strategy: Strategy,
     /// The names of all control planes that the cluster has after a replacement with

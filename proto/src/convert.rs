@@ -1,8 +1,8 @@
-//! Conversions of settings to and from their messages and documents.
+//! Converts settings to and from gRPC messages and `UpgradePlan` documents.
 //!
-//! A setting, its message and its document have the same fields. So one list of the fields is
-//! enough for all conversions: `same_fields! { Canary { nodes, soak_seconds } }`. If the list lacks
-//! a field, the code does not compile.
+//! A setting has the same fields in its Rust type, in its message and in a document. So one list of
+//! the fields is enough for all conversions: `same_fields! { Canary { nodes, soak_seconds } }`. If
+//! the list lacks a field, the code does not compile.
 
 use std::fmt::Display;
 
@@ -18,16 +18,16 @@ impl MessageError {
     }
 }
 
-/// Whether the value is the default of its type. Messages, documents and stored JSON can leave out
-/// such a value.
+/// Returns whether the value is the default of its type. Messages, documents and stored JSON can
+/// leave out such a value.
 pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// Converts types to and from the gRPC messages with the same names and fields. With `CanarySpec =
-/// Canary`, it converts the type `CanarySpec` of documents to and from `Canary` instead. Fields
-/// after `elsewhere` exist only in the second type and get their defaults, because documents have
-/// these settings in another place.
+/// Converts types to and from the gRPC messages with the same names and fields. A call such as
+/// `CanarySpec = Canary` instead converts between two Rust types: `CanarySpec`, which documents
+/// use, and `Canary`. Fields after the word `elsewhere` exist only in the second type, because
+/// documents have these settings in another place. Such fields get their default values.
 ///
 /// By default a field is converted with `into` and `try_into`. A word after the field's name
 /// changes that:

@@ -21,9 +21,9 @@ use crate::v1::agent_service_client::AgentServiceClient;
 /// The time limit for a connection, including TLS.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The interval between keep-alive checks of an idle connection. The answer to a check must arrive
-/// within the same time. So if the coordinator hangs or loses power, a client notices within twice
-/// this time, which is well before a lease expires.
+/// The time between two keep-alive pings on an idle connection, and also the time limit for the
+/// answer. If the coordinator hangs or loses power, a client notices this within two such periods.
+/// That is well before a lease expires.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
 /// Why a connection could not be made.

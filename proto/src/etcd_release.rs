@@ -37,7 +37,8 @@ impl EtcdRelease {
         format!("{self}-0")
     }
 
-    /// Whether both releases have the same minor. If so, each can read the data of the other.
+    /// Returns whether both releases have the same minor version. If so, each release can read the
+    /// data of the other.
     pub fn is_of_the_minor_of(self, other: Self) -> bool {
         (self.major, self.minor) == (other.major, other.minor)
     }

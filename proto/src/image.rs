@@ -24,7 +24,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neither_the_port_of_the_registry_nor_the_digest_is_read_as_the_tag() {
+    fn registry_port_and_digest_are_not_mistaken_for_the_tag() {
         for (image, expected) in [
             ("etcd", ("etcd", None)),
             ("registry.k8s.io/etcd:3.6.8-0", ("registry.k8s.io/etcd", Some("3.6.8-0"))),

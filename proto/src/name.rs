@@ -121,8 +121,9 @@ mod tests {
         assert!("ip-10-0-0-1.eu-west-1.compute.internal".parse::<NodeName>().is_ok());
     }
 
+    /// A valid id consists of `p-` and 12 lower-case hexadecimal digits.
     #[test]
-    fn plan_id_consists_of_the_letter_p_a_dash_and_12_hexadecimal_digits() {
+    fn malformed_plan_ids_are_refused() {
         assert!("p-0123456789ab".parse::<PlanId>().is_ok());
         for text in ["", "p-", "p-0123", "p-0123456789aB", "../0123456789ab", "p-0123456789abc"] {
             assert!(text.parse::<PlanId>().is_err(), "{text:?} parsed");

@@ -45,8 +45,8 @@ impl PackageManager {
     }
 }
 
-/// Whether a package has the version `wanted`, which may leave out the revision: `0.2.0` for
-/// `0.2.0-1`.
+/// Returns whether `package_version` matches `wanted`. The wanted version may leave out the
+/// revision, so `0.2.0` matches `0.2.0-1`.
 pub fn is_version(package_version: &str, wanted: &str) -> bool {
     let bare = package_version.rsplit_once('-').map(|(version, _revision)| version);
     package_version == wanted || bare == Some(wanted)

@@ -1,8 +1,8 @@
-//! Checks the certificate of a coordinator if only the hash of its CA is known. A join token has
-//! this hash.
+//! Verifies the coordinator's certificate for a client that knows only the hash of the
+//! coordinator's CA. The client gets this hash from its join token.
 //!
-//! The check needs the CA's certificate too. So the coordinator sends it after its own certificate
-//! in every TLS handshake.
+//! The check needs the CA's certificate too. So the coordinator sends both certificates in every
+//! TLS handshake, its own first.
 
 use std::sync::Arc;
 
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn coordinator_with_the_pinned_ca_is_accepted_only_under_its_host_name() {
+    fn certificate_from_the_pinned_ca_must_match_the_host_name() {
         let c = coordinator("lift.example");
         let pin = certificate_sha256(&c.ca);
         assert_eq!(verify(&pin, (&c.own, &c.ca), "lift.example"), Ok(()));

@@ -34,7 +34,7 @@ named! {
         /// The lease is for running the steps of the plan.
         #[default]
         Raise = "raise",
-        /// The lease is for undoing the steps of the plan, the last step first.
+        /// Under this lease, the agent undoes the steps of the plan in reverse order.
         RollBack = "roll-back",
     }
 }

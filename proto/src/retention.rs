@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use crate::convert::as_text;
 use crate::v1;
 
-/// Limits for a node's backups. A backup that exceeds one of the limits is removed, except the
-/// newest complete backup.
+/// Limits for a node's backups. A backup is removed if it exceeds one of the limits. The newest
+/// complete backup is always kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Retention {
     /// The maximum number of complete backups.
@@ -52,7 +52,7 @@ fn amount(text: &str, units: &[(&str, u64)], what: &'static str) -> Result<u64, 
     amount.ok_or_else(|| AmountError { text: text.to_owned(), what })
 }
 
-/// Writes the amount in the largest unit in which it is a whole number.
+/// Formats an amount in the largest unit that divides it without a remainder.
 fn written(amount: u64, units: &[(&str, u64)]) -> String {
     let whole = units.iter().find(|(_, factor)| amount >= *factor && amount.is_multiple_of(*factor));
     whole.map_or_else(|| amount.to_string(), |(unit, factor)| format!("{}{unit}", amount / factor))

@@ -17,8 +17,8 @@ const SECRETS: [&str; 8] =
 /// If the name of a setting ends with one of these words, its value is a path and not a secret.
 const PATHS: [&str; 4] = ["file", "path", "dir", "folder"];
 
-/// The names of fields that can hold the value of an arbitrary operator setting. Such a value can
-/// be a secret, so these fields are always masked.
+/// The names of JSON fields that can hold the value of any setting that an operator has changed.
+/// Such a value can be a secret, so these fields are always masked.
 const VALUES: [&str; 2] = ["value", "instead"];
 
 /// In an error, the output of a failed command follows these words.
@@ -41,8 +41,8 @@ pub fn described(file: &str, text: Option<&str>) -> String {
     }
 }
 
-/// Masks the secrets in a JSON value. `name` is the name of the field that has this value; empty if
-/// there is none.
+/// Masks the secrets in a JSON value. `name` is the name of the field that holds the value, or
+/// empty if the value is not in a field.
 pub fn cleaned(name: &str, value: Value) -> Value {
     match value {
         Value::String(_) if is_secret(name) || VALUES.contains(&name) => MASK.into(),
@@ -62,8 +62,8 @@ pub fn cleaned(name: &str, value: Value) -> Value {
     }
 }
 
-/// Returns whether `words` is a command that an operator has configured, and has arguments. `words`
-/// is the value of the field `name`.
+/// Returns whether `words` is an operator's own command with at least one argument. `words` is the
+/// value of the field `name`.
 ///
 /// The field `commands` can also contain Liftlock's own commands. These start with the bare name of
 /// a program, whereas an operator's command starts with a path.
@@ -78,8 +78,8 @@ pub fn masked(message: &str) -> String {
     message.split('\n').map(masked_line).collect::<Vec<_>>().join("\n")
 }
 
-/// Masks the secrets in a command line such as `kubeadm upgrade node`. If it is an operator's own
-/// command, this masks all arguments.
+/// Masks the secrets in a command line such as `kubeadm upgrade node`. If an operator has
+/// configured the command, all its arguments are masked.
 pub fn masked_command(command: &str) -> String {
     match command.split_once(' ') {
         Some((program, _)) if is_operators_own(command) => format!("{program} {MASK}"),
@@ -87,8 +87,8 @@ pub fn masked_command(command: &str) -> String {
     }
 }
 
-/// Masks the secrets in the output of a command. If it is an operator's own command, this masks the
-/// whole output, because it can contain any secret.
+/// Masks the secrets in the output of a command. If an operator has configured the command, the
+/// whole output is masked, because it can contain any secret.
 pub fn masked_output(command: &str, output: &str) -> String {
     if is_operators_own(command) { format!("{MASK}\n") } else { masked_lines(output, |_| true) }
 }
@@ -99,8 +99,8 @@ pub fn is_operators_own(command: &str) -> bool {
     command.starts_with('/')
 }
 
-/// Masks the secrets in a text with many messages. `starts` says whether a line is the first one of
-/// a message.
+/// Masks the secrets in a text with many messages, such as a log. The function `starts` returns
+/// true for the first line of each message.
 pub fn masked_lines(text: &str, starts: impl Fn(&str) -> bool) -> String {
     let text = without_private_keys(text);
     let mut messages: Vec<String> = Vec::new();
@@ -116,8 +116,8 @@ pub fn masked_lines(text: &str, starts: impl Fn(&str) -> bool) -> String {
     messages.iter().map(|message| masked(message) + "\n").collect()
 }
 
-/// Whether a line in a log of Liftlock is the first one of an entry. It then starts with the time
-/// and the level, or with the first field of a JSON object.
+/// Returns whether `line` is the first line of an entry in Liftlock's log. Such a line starts with
+/// the time and the level, or with the first field of a JSON object.
 pub fn starts_entry(line: &str) -> bool {
     let is_time = |word: &str| word.ends_with('Z') && word.as_bytes().get(10) == Some(&b'T');
     let is_level = |word: &str| matches!(word, "ERROR" | "WARN" | "INFO" | "DEBUG" | "TRACE");
@@ -202,8 +202,8 @@ fn announces_next_word(before: &str, after: &str) -> bool {
     }
 }
 
-/// Whether `before` ends with the name of a setting whose value is a secret. `after` is the rest of
-/// the text, and starts with `=` or `:`.
+/// Returns whether `before` ends with the name of a setting whose value is a secret. `after` is the
+/// rest of the text, and starts with `=` or `:`.
 fn announces_value(before: &str, after: &str) -> bool {
     let before = before.trim_end_matches(['"', '\'', '\\', ' ']);
     let is_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.' | '[' | ']');
@@ -228,8 +228,8 @@ fn is_variable(name: &str) -> bool {
     name.starts_with("env[") || (name.len() > 1 && name.bytes().all(is_part))
 }
 
-/// Whether the value of the setting `name` is the number of a lease, which is no secret:
-/// `token=12`. `after` is the text after the name.
+/// Returns whether a setting such as `token=12` holds a fencing token, which is not a secret.
+/// `name` is the setting's name, and `after` is the text that follows the name.
 fn is_fencing_token(name: &str, after: &str) -> bool {
     let value = after.trim_start_matches(['=', ':', ' ']);
     let value = value.split(|c: char| !c.is_alphanumeric() && c != '.').next().unwrap_or_default();
@@ -280,8 +280,8 @@ fn without_random_words(text: &str) -> String {
     shown
 }
 
-/// Whether a word looks random: it is a long hexadecimal number, or it is the start of a JSON Web
-/// Token, or it switches often between upper case, lower case and digits.
+/// Returns whether a word looks random: it is a long hexadecimal number, or it is the start of a
+/// JSON Web Token, or it switches often between upper case, lower case and digits.
 fn is_random(word: &str) -> bool {
     let kind = |byte: u8| match byte {
         b'a'..=b'z' => Some('a'),
@@ -354,8 +354,9 @@ mod tests {
         }
     }
 
+    /// Both the arguments and the output are masked.
     #[test]
-    fn arguments_and_output_of_operators_own_commands_are_masked() {
+    fn commands_configured_by_operators_are_masked() {
         assert_eq!(masked_command("/opt/lb --pin 1234"), "/opt/lb ***");
         assert_eq!(masked_command("/opt/lb"), "/opt/lb");
         assert_eq!(masked_command("kubeadm upgrade node"), "kubeadm upgrade node");
@@ -364,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn output_of_operators_own_commands_is_masked_until_the_next_log_entry() {
+    fn hook_output_is_masked_up_to_the_next_log_entry() {
         let log = "2026-01-01T12:00:00.000000Z  WARN a hook failed: `/opt/x`; its last output: a\nplain secret\n\
                    2026-01-01T12:00:01.000000Z  INFO next\n";
         let shown = masked_lines(log, starts_entry);
@@ -375,8 +376,9 @@ mod tests {
         );
     }
 
+    /// File paths and host names stay visible.
     #[test]
-    fn masking_of_settings_keeps_file_paths_and_host_names_but_hides_command_arguments() {
+    fn command_arguments_in_settings_are_masked() {
         let settings = json!({
             "names": ["lift.example"],
             "hooks": {
@@ -410,7 +412,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn value_after_the_name_of_a_secret_is_never_shown(
+        fn value_of_a_secret_setting_is_always_masked(
             before in "[a-m =:\"'/]{0,20}",
             name in "(db-password|API_TOKEN|client_secret|ssh-key)",
             value in "[n-z]{4,12}( [n-z]{4,12})?",

@@ -13,8 +13,8 @@ use crate::version::KubernetesVersion;
 use crate::{convert_field, read_field, v1};
 
 /// The version of the list of steps. Increase this number whenever the meaning of a step changes.
-/// The coordinator refuses agents with another number, and an agent refuses journals with another
-/// number.
+/// The coordinator refuses an agent whose version of the list differs from its own. In the same
+/// way, an agent refuses a journal with a different version.
 pub const STEP_LIST_VERSION: u32 = 5;
 
 /// A step of a plan, with its arguments. No step runs an arbitrary command.
@@ -51,11 +51,11 @@ pub enum Step {
         /// The role of the node. Control planes also need room for a snapshot of etcd.
         role: Role,
     },
-    /// Checks that every member of etcd is healthy, that there is no alarm and no learner, and that
-    /// the members on the other nodes are enough for a quorum.
+    /// Checks that every etcd member is healthy, and that etcd has no alarm and no learner. Also
+    /// checks that etcd keeps its quorum without the member on this node.
     EtcdQuorumGate {
-        /// The operator accepts an outage of the API, which cannot be avoided with one or two
-        /// members of etcd.
+        /// If true, the operator accepts an outage of the Kubernetes API. An outage cannot be
+        /// avoided if etcd has only one or two members.
         allow_api_outage: bool,
     },
     /// Saves a verified snapshot of etcd in the node's backup folder.
@@ -102,7 +102,8 @@ pub enum Step {
     UpgradeEtcd {
         /// The Kubernetes version of the cluster, which this step does not change.
         version: KubernetesVersion,
-        /// The target release of etcd. The step does nothing if a later one already runs.
+        /// The target release of etcd. The step does nothing if the node already runs a later
+        /// release.
         release: EtcdRelease,
     },
     /// Checks that this node's control plane runs the target version: its containers, its endpoint
@@ -131,18 +132,19 @@ pub enum Step {
         /// The target version.
         version: KubernetesVersion,
     },
-    /// Copies the protected paths to a folder that stays when the system is replaced. Then runs a
-    /// command from the node's configuration, which replaces the whole system. The step is complete
-    /// when the new system has the protected paths again, and its kubeadm and kubelet have the
+    /// Replaces the node's whole system by running a command from the node's configuration. Before
+    /// that, the step copies the protected paths to a folder that survives the replacement. The
+    /// step is complete when the protected paths are restored, and kubeadm and the kubelet have the
     /// target version.
     Redeploy {
         /// The target version.
         version: KubernetesVersion,
-        /// The command that replaces the whole system, as in the node's configuration. The plan
-        /// shows this command. An agent refuses the step if its configuration has another command.
+        /// The command that replaces the whole system, copied from the node's configuration. The
+        /// plan shows this command. An agent refuses the step if its configuration has another
+        /// command.
         command: Vec<String>,
-        /// The operator accepts an outage of the API, which cannot be avoided with one or two
-        /// members of etcd.
+        /// If true, the operator accepts an outage of the Kubernetes API. An outage cannot be
+        /// avoided if etcd has only one or two members.
         allow_api_outage: bool,
     },
     /// Runs `kubeadm join` on a machine that is not in a cluster.
@@ -156,7 +158,8 @@ pub enum Step {
     },
     /// Runs `kubeadm reset` on a drained node. After that the machine belongs to no cluster.
     KubeadmReset {
-        /// The role of the node. A control plane also removes its member of etcd.
+        /// The role of the node. On a control plane, `kubeadm reset` also removes the node's etcd
+        /// member.
         role: Role,
     },
     /// Removes the etcd member of a node that has left the cluster. Another control plane runs this
@@ -288,8 +291,8 @@ impl Step {
 /// The error if a message has a step that only a newer version of Liftlock knows.
 pub(crate) const UNKNOWN_STEP: &str = "the message has a step that this version of Liftlock does not know";
 
-/// Converts steps to and from messages. Each step has a message with the same name and fields. The
-/// fields are written as for [`same_fields`](crate::same_fields).
+/// Converts steps to and from messages. Each step has a message with the same name and fields. List
+/// the fields in the same syntax as for [`same_fields`](crate::same_fields).
 macro_rules! same_steps {
     ($($Step:ident { $($field:ident $(: $word:ident)?),* })+) => {
         impl From<Step> for v1::Step {

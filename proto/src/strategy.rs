@@ -12,10 +12,11 @@ named! {
         /// Each worker is upgraded in place.
         #[default]
         InPlace = "in-place",
-        /// New machines join at the target version and old workers leave, a few at a time.
+        /// New machines join the cluster with the target version, and old workers leave it. Only a
+        /// few workers are replaced at a time.
         Surge = "surge",
-        /// All new machines join at the target version, and all pods move to them. The old workers
-        /// leave after the new ones have run for some time.
+        /// All new machines join the cluster with the target version, and all pods move to them.
+        /// The old workers leave after the new ones have run for some time.
         BlueGreen = "blue-green",
     }
 }
@@ -30,9 +31,9 @@ impl Strategy {
 }
 
 named! {
-    /// The part that a node has in a plan, for example to join or to leave the cluster. The part is
-    /// derived from the node's steps. The coordinator passes the name of the part to its hooks in
-    /// `LIFTLOCK_PART`.
+    /// Says what a plan does with a node: for example, the node is upgraded, joins the cluster or
+    /// leaves it. The value is derived from the node's steps. The coordinator passes the value's
+    /// name to its hooks in `LIFTLOCK_PART`.
     #[derive(PartialOrd, Ord, Default)]
     pub enum Part {
         /// The node is upgraded in place.
@@ -44,9 +45,9 @@ named! {
         Empty = "empty",
         /// The node leaves the cluster.
         Leave = "leave",
-        /// The node is a control plane that stays in the cluster while other nodes are replaced.
-        /// Its task is either to take a snapshot of etcd before machines join, or to remove the
-        /// etcd members and Nodes of machines that have left.
+        /// The node is a control plane that stays in the cluster while other nodes are replaced. It
+        /// has one of two tasks. Before machines join, it takes a snapshot of etcd. After machines
+        /// have left, it removes their etcd members and Nodes.
         End = "end",
         /// The node is a control plane on which the plan upgrades only etcd.
         UpgradeEtcd = "upgrade-etcd",
@@ -61,7 +62,8 @@ impl Part {
 }
 
 impl PlannedNode {
-    /// Returns this node's part in the plan, for example to be upgraded, to join or to leave.
+    /// Returns what the plan does with this node: for example, the node is upgraded, joins the
+    /// cluster or leaves it.
     pub fn part(&self) -> Part {
         let has = |wanted: fn(&Step) -> bool| self.steps.iter().any(wanted);
         if has(|step| matches!(step, Step::KubeadmJoin { .. })) {

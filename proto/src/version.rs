@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn typed_version_may_have_a_capital_v_and_spaces() {
+    fn version_from_a_user_may_have_spaces_or_a_capital_v() {
         for text in ["v1.20.2", "V1.20.2", " v1.20.2 ", "\t1.20.2\n"] {
             assert_eq!(text.parse(), Ok(TypedVersion(KubernetesVersion::new(1, 20, 2))), "{text:?}");
         }

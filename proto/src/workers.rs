@@ -42,8 +42,8 @@ pub struct Workers {
     /// Whether workers are upgraded in place or replaced with other machines.
     #[serde(skip_serializing_if = "is_default")]
     pub strategy: Strategy,
-    /// The number of machines that join at once with [`Strategy::Surge`], before as many workers
-    /// leave. `None` means one machine.
+    /// The number of machines that join the cluster at once with [`Strategy::Surge`]. The same
+    /// number of old workers then leave. `None` means one machine.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_surge: Option<Share>,
     /// The names of the machines that join the cluster if the strategy replaces workers. The names
@@ -67,8 +67,8 @@ pub enum Share {
     Percent(u32),
 }
 
-/// The workers that are upgraded first, one at a time. The other workers follow after the soak
-/// time.
+/// The settings for canaries, the workers that are upgraded first and one at a time. The other
+/// workers follow after a waiting period, the soak time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Canary {
@@ -145,8 +145,8 @@ pub struct ShareError {
 }
 
 impl Workers {
-    /// Whether these settings change the order of the workers, or how many workers are upgraded at
-    /// once. The settings for single workers (`nodes`) change neither.
+    /// Returns whether these settings affect the order of the workers or the number of workers that
+    /// are upgraded at once. The field `nodes` is ignored, because it affects neither.
     pub fn arranges(&self) -> bool {
         *self != Self { nodes: self.nodes.clone(), ..Self::default() }
     }

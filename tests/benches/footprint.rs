@@ -1,8 +1,9 @@
 //! Measures the memory of an idle agent: after it has connected, after an upgrade and after a
 //! rollback. Run it with `cargo bench -p liftlock-tests --bench footprint`.
 //!
-//! The agents run the release build on a stand-in cluster. The kernel reports the memory of each
-//! agent: its own memory, such as the heap, and the pages of the program file that it has used.
+//! The agents are release builds, and run on a simulated cluster with fake programs. The kernel
+//! reports the memory of each agent: its own memory, such as the heap, and the pages of the program
+//! file that it has used.
 
 #![expect(
     clippy::disallowed_methods,
@@ -21,8 +22,8 @@ const TO: &str = "v1.31.2";
 const LIMIT: Duration = Duration::from_mins(3);
 /// The most memory that an idle agent may use, in bytes.
 const AT_MOST: u64 = 12_000_000;
-/// The time that an agent needs to become idle after a rollout. During this time, the agent reads
-/// its facts again, and its unused threads exit after ten seconds.
+/// The time that an agent needs to become idle after a rollout. The agent first collects its facts
+/// again. Its unused threads exit after ten seconds.
 const UNTIL_IDLE: Duration = Duration::from_secs(15);
 
 #[tokio::main]

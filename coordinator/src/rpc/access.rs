@@ -10,7 +10,8 @@ use crate::identity::subject::{Peer, Role};
 use crate::keeper::Keeper;
 use crate::rpc::status;
 
-/// Returns the caller if its role is allowed and its certificate is not revoked.
+/// Returns the client that sent `request`. Fails if the client's role is not in `roles`, or if its
+/// certificate is revoked.
 pub(super) fn caller<T>(keeper: &Keeper, request: &Request<T>, roles: &[Role]) -> Result<Peer, Status> {
     let certificates = request.peer_certs().unwrap_or_default();
     let Some(certificate) = certificates.first() else {

@@ -120,7 +120,8 @@ impl Conversation {
         Ok(())
     }
 
-    /// The next message. Fails if it is not from the node in the certificate.
+    /// Receives the agent's next message. Fails if the node in the message is not the node in the
+    /// agent's certificate.
     async fn next(&mut self) -> Result<Option<Said>, Status> {
         let Some(v1::AgentMessage { node, message }) = self.said.message().await? else {
             return Ok(None);

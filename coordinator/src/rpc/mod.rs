@@ -13,8 +13,9 @@ pub mod agents;
 pub mod operators;
 mod store;
 
-/// Runs `call`, which uses the keeper and may wait for the disk. `call` runs to its end even if the
-/// client disconnects. If `call` panics, only this request fails.
+/// Runs the closure `call` on a thread that may block, because the keeper may wait for the disk.
+/// The closure runs to its end even if the client disconnects. If the closure panics, only this
+/// request fails.
 async fn with_keeper<T: Send + 'static>(
     keeper: &Arc<Keeper>,
     call: impl FnOnce(&Keeper) -> Result<T, KeeperError> + Send + 'static,

@@ -471,19 +471,18 @@ fn askers(asked: &Kind) -> &'static [Role] {
     }
 }
 
-/// A client that watches a rollout, and the last state that it has received.
+/// A client that watches a rollout, and the last state of the rollout that was sent to this client.
 struct Watched {
     /// The id of the plan whose rollout the client watches. `None` until the newest rollout is
-    /// known. When the path continues to the next stop, the id changes to that of the next stop's
-    /// plan.
+    /// known. On a path, the id changes whenever the next stop begins.
     id: Option<PlanId>,
     last: Option<v1::Rollout>,
 }
 
 impl Watched {
-    /// Sends the rollout to the client if it has changed. If the rollout has reached its stop, also
-    /// sends the rollout for the next stop of the path. Returns `None` if there will be no more
-    /// changes.
+    /// Sends the rollout to the client if it has changed. If the rollout is complete and its path
+    /// has another stop, also sends the rollout of that stop. Returns `None` if there will be no
+    /// more changes.
     async fn tell(
         &mut self,
         keeper: &Arc<Keeper>,
@@ -545,7 +544,7 @@ fn newest_within(bytes: usize, mut events: Vec<v1::HistoryEvent>) -> Vec<v1::His
     events.split_off(events.len() - kept)
 }
 
-/// Parses a text of a message. An empty text means `None`.
+/// Parses a string field of a gRPC message. An empty string becomes `None`.
 fn optional<T: FromStr<Err: std::error::Error>>(text: &str) -> Result<Option<T>, Status> {
     if text.is_empty() { Ok(None) } else { text.parse().map(Some).map_err(invalid) }
 }
@@ -566,7 +565,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn history_answer_that_would_be_too_large_contains_only_the_newest_events() {
+    fn oversized_history_is_cut_to_its_newest_events() {
         let event =
             |sequence| v1::HistoryEvent { sequence, text: "x".repeat(1000), ..v1::HistoryEvent::default() };
         let all: Vec<v1::HistoryEvent> = (1..=100).map(event).collect();

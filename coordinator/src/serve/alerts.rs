@@ -14,13 +14,13 @@ use crate::core::rollout::alerts::{Alert, AnswerError, firing};
 use crate::https::{HttpsError, bearer, client, exchange};
 use crate::keeper::{Keeper, LOOK_AGAIN};
 
-/// The time limit of a request.
+/// The time limit for a request to Prometheus.
 const LIMIT: Duration = Duration::from_secs(10);
 
 /// The maximum size of an answer from Prometheus, in bytes. It is enough for thousands of alerts.
 const MAX_BYTES: usize = 8 * 1024 * 1024;
 
-/// The address of a Prometheus, and how to authenticate.
+/// The address of a Prometheus server, and the settings for authentication.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub(super) struct Prometheus {

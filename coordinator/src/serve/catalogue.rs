@@ -38,8 +38,8 @@ enum FetchError {
     File(#[from] FileError),
 }
 
-/// Tries to fetch the catalogue until a local copy exists. Does nothing if the catalogue is a local
-/// file.
+/// Downloads the catalogue of approved versions, and tries again until a local copy exists. Does
+/// nothing if the catalogue is a local file.
 pub(super) async fn keep(source: Option<CatalogueSource>) {
     let Some(CatalogueSource::Fetched(fetched)) = source else { return };
     loop {
@@ -87,8 +87,9 @@ mod tests {
     const TEXT: &str = "[[approved]]\nversion = \"v1.31.2\"\n";
 
     // Invariant: PATH-6
+    /// A stored catalogue is not fetched again.
     #[tokio::test]
-    async fn catalogue_is_fetched_once_and_stored_only_if_its_checksum_matches() {
+    async fn catalogue_is_stored_only_if_its_checksum_matches() {
         let folder = tempfile::tempdir().unwrap();
         let mut answers = [
             answer("404 Not Found", "", ""),

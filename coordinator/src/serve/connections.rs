@@ -1,9 +1,9 @@
 //! Limits the number of connections that have not made a gRPC call yet.
 //!
 //! Every connection needs a file descriptor before the coordinator knows who opened it. So a client
-//! must make its first call within [`FIRST_CALL`], and at most [`STRANGERS`] connections may be
-//! without a call. If there are more, the coordinator closes the oldest of them. If the system has
-//! no file descriptor left, the coordinator logs this and waits.
+//! must make its first call within [`FIRST_CALL`]. At most [`STRANGERS`] connections may be waiting
+//! for their first call. If there are more, the coordinator closes the oldest of them. If the
+//! system has no file descriptor left, the coordinator logs this and waits.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,7 +23,8 @@ use tonic::service::Interceptor;
 use tonic::transport::server::{Connected, TcpConnectInfo};
 use tonic::{Request, Status};
 
-/// The time limit from the opening of a connection to its first call, including TLS.
+/// The time that a client has to make its first gRPC call after it connects. The TLS handshake
+/// counts towards this time.
 const FIRST_CALL: Duration = Duration::from_secs(20);
 
 /// The maximum number of connections that have not made a gRPC call yet. Agents and operators make
@@ -110,9 +111,9 @@ impl Connections {
         Guest { stream, connections: self.clone(), number, stranger, deadline: Box::pin(sleep(FIRST_CALL)) }
     }
 
-    /// Registers that the client with this address has made its first call. Its connection no
-    /// longer counts towards [`STRANGERS`]. TLS and the services check whether the client may make
-    /// this call.
+    /// Records that the client at this address has made its first call. Its connection no longer
+    /// counts towards the limit [`STRANGERS`]. This function does not check the client's
+    /// permissions: TLS and the services do that.
     pub(super) fn spoke(&self, address: SocketAddr) {
         self.hall().strangers.retain(|_, stranger| stranger.address != address);
     }
@@ -129,8 +130,8 @@ impl Stranger {
     }
 }
 
-/// Notes when a connection makes its first gRPC call. From then on, the limits for connections
-/// without a call no longer apply to it.
+/// An interceptor that records the first gRPC call on each connection. After this call, the limits
+/// for unknown clients no longer apply to the connection.
 #[derive(Clone)]
 pub(super) struct Greeter(pub(super) Connections);
 
@@ -210,7 +211,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn connection_is_closed_unless_it_makes_a_call_in_time() {
+    async fn connection_is_closed_if_the_client_stays_silent() {
         let (listener, address) = listener().await;
         let connections = Connections::default();
         let (silent, caller) =
@@ -224,8 +225,9 @@ mod tests {
         drop(silent);
     }
 
+    /// A connection is silent until its client makes a gRPC call.
     #[tokio::test]
-    async fn oldest_connection_that_has_made_no_call_is_closed_if_too_many_connections_have_made_none() {
+    async fn oldest_silent_connection_is_closed_when_there_are_too_many() {
         let (listener, address) = listener().await;
         let connections = Connections::default();
         let mut guests = Vec::new();

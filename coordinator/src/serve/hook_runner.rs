@@ -1,5 +1,5 @@
-//! Calls hooks. Runs commands only from the coordinator's own configuration, and sends requests to
-//! URLs from this configuration or from documents.
+//! Calls hooks. A hook is a command or a URL. Commands can come only from the coordinator's own
+//! configuration. URLs can also come from `UpgradePlan` documents.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -46,7 +46,7 @@ const LINES: usize = 10;
 /// process that the command left behind can keep the output open.
 const LAST_WORDS: Duration = Duration::from_secs(1);
 
-/// The hooks that documents may use, by name.
+/// The hooks that `UpgradePlan` documents may use, by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(transparent)]
 pub(super) struct HookTargets(BTreeMap<String, HookTarget>);
@@ -115,7 +115,7 @@ impl HookTargets {
         Ok(self)
     }
 
-    /// The names of the hooks that documents may use.
+    /// The names of the hooks that `UpgradePlan` documents may use.
     pub(super) fn names(&self) -> BTreeSet<String> {
         self.0.keys().cloned().collect()
     }

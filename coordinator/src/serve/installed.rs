@@ -10,8 +10,8 @@ use super::settings::{ServeOptions, Settings};
 pub(crate) struct Installed {
     /// The URL at which agents reach the coordinator.
     pub(crate) url: String,
-    /// The folder with the operator's certificate that root uses to run `liftlock` on this machine.
-    /// The coordinator creates this folder when it starts.
+    /// The folder with the operator certificate for the user root on this machine. The coordinator
+    /// creates this folder when it starts.
     pub(crate) operator: PathBuf,
 }
 
@@ -33,7 +33,7 @@ mod tests {
     use crate::identity::files;
 
     #[test]
-    fn coordinator_url_and_operator_certificate_are_found_via_the_configuration_file() {
+    fn configuration_file_determines_the_coordinator_url_and_the_operator_folder() {
         let folder = tempfile::tempdir().unwrap();
         let config = folder.path().join("coordinator.toml");
         let text = "listen = \"0.0.0.0:8443\"\nnames = [\"lift.example\"]\nstate-dir = \"/srv/liftlock\"\n";

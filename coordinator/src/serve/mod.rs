@@ -85,7 +85,8 @@ pub enum ServeError {
     Catalogue {
         /// The address of the catalogue that was given.
         named: String,
-        /// A description of the error in the address or the checksum, and of the allowed values.
+        /// A text that says what is wrong with the catalogue's address or checksum, and which
+        /// values are allowed.
         why: String,
     },
     /// There is a checksum for the catalogue, but no catalogue.
@@ -316,8 +317,8 @@ fn open_state(settings: &Settings, bound: SocketAddr) -> Result<(Keeper, ServerT
     Ok((if settings.alerts.is_some() { keeper.asking_for_alerts() } else { keeper }, tls))
 }
 
-/// Identifies this machine by its machine-id. `None` if there is no machine-id, as in many
-/// containers. The coordinator then cannot find out on which node it runs.
+/// Identifies this machine by its machine-id. Returns `None` if there is no machine-id, as in many
+/// containers. Without a machine-id, the coordinator cannot detect which node it runs on.
 fn this_machine() -> Option<Whereabouts> {
     let id = files::read(Path::new(MACHINE_ID)).ok().flatten()?;
     mark(&id).map(Whereabouts::Marked)
@@ -373,7 +374,7 @@ async fn report_failure(keeper: Arc<Keeper>, health: HealthReporter) {
     }
 }
 
-/// Regularly checks what can change without a message from an agent ([`Keeper::look_again`]).
+/// Regularly calls [`Keeper::look_again`], which checks for changes that no agent reports.
 async fn look_again(keeper: Arc<Keeper>) {
     loop {
         tokio::time::sleep(LOOK_AGAIN).await;

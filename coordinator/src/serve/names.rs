@@ -47,8 +47,7 @@ pub(crate) fn own_name(text: &str) -> Result<String, String> {
     ))
 }
 
-/// The name without the brackets of an IPv6 address, and without the dot at the end of a complete
-/// DNS name.
+/// Removes the brackets around an IPv6 address, or the trailing dot of a fully qualified DNS name.
 pub(super) fn bare(text: &str) -> &str {
     let text = text.trim();
     let in_brackets = text.strip_prefix('[').and_then(|text| text.strip_suffix(']'));

@@ -1,5 +1,5 @@
-//! Serves the web page, if the configuration has an address for it. Connections may be unencrypted
-//! only on a loopback address.
+//! Serves the web page if an address is configured for the page. Unencrypted connections are
+//! allowed only on a loopback address.
 
 use std::error::Error;
 use std::io;
@@ -121,7 +121,8 @@ impl PageSettings {
     }
 }
 
-/// The URL as browsers write it in the header `Origin`. `None` if it has a path, or is not a URL.
+/// Converts a URL to the form that browsers send in the header `Origin`. Returns `None` if the URL
+/// is invalid or has a path.
 fn origin(url: &str) -> Option<String> {
     let parsed: Uri = url.parse().ok()?;
     let (scheme, usual_port) = match parsed.scheme_str()? {
@@ -268,8 +269,8 @@ async fn welcome(
     }
 }
 
-/// Answers the requests on a connection. Until a signed-in user sends a request, the connection
-/// counts towards the limit for unknown clients.
+/// Answers a browser's requests on one connection. The connection counts towards the limit for
+/// unknown clients until a signed-in user sends a request on it.
 async fn answer(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     address: SocketAddr,
@@ -299,7 +300,7 @@ mod tests {
     use crate::testing::keeper;
 
     #[tokio::test(start_paused = true)]
-    async fn page_opens_as_soon_as_its_port_is_free() {
+    async fn web_page_starts_as_soon_as_its_port_is_free() {
         let folder = tempfile::tempdir().unwrap();
         let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let listen = taken.local_addr().unwrap();

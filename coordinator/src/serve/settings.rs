@@ -87,7 +87,8 @@ pub struct StateArgs {
 }
 
 impl StateArgs {
-    /// The path of the configuration file. If this is the default path, the file need not exist.
+    /// Returns the path of the configuration file. The file may be missing if it has the default
+    /// path.
     pub fn config(&self) -> &Path {
         self.config.as_deref().unwrap_or(Path::new(DEFAULT_CONFIG))
     }
@@ -101,7 +102,8 @@ impl StateArgs {
     }
 }
 
-/// The state folder of a coordinator with this configuration. `None` if the text is invalid.
+/// Returns the coordinator's state folder. `configuration` is the content of the configuration
+/// file. Returns `None` if this content is invalid.
 pub fn state_dir_of(configuration: &str) -> Option<PathBuf> {
     toml::from_str::<ConfigFile>(configuration).ok().map(|file| state_dir(file.state_dir))
 }
@@ -163,7 +165,7 @@ pub(super) struct Settings {
     pub(super) on_node: Option<NodeName>,
     /// The Prometheus whose alerts block rollouts.
     pub(super) alerts: Option<Prometheus>,
-    /// The hooks that documents may use.
+    /// The hooks that `UpgradePlan` documents may use.
     pub(super) hooks: HookTargets,
     /// True if nodes that are not upgraded yet get Liftlock's taint.
     pub(super) taint_not_raised: bool,
@@ -222,7 +224,8 @@ impl Settings {
         })
     }
 
-    /// The name of this machine in notifications: the first configured one, or its host name.
+    /// Returns the name that notifications use for this machine. This is the first configured name
+    /// or, if no name is configured, the host name.
     pub(super) fn name(&self) -> String {
         self.names.first().cloned().unwrap_or_else(|| "an unnamed machine".to_owned())
     }
@@ -241,7 +244,8 @@ impl Settings {
         names
     }
 
-    /// The URL for agents. It has the first name of the coordinator and the port of `bound`.
+    /// Returns the URL at which agents reach the coordinator. It consists of the coordinator's
+    /// first name and the port of `bound`.
     pub(super) fn url(&self, bound: SocketAddr) -> String {
         let name = self.names(bound).into_iter().next().unwrap_or_default();
         let host = if name.parse::<Ipv6Addr>().is_ok() { format!("[{name}]") } else { name };
@@ -329,8 +333,9 @@ mod tests {
         Settings::of(ServeOptions { config: Some(path), ..options })
     }
 
+    /// The configuration file takes precedence over the defaults.
     #[test]
-    fn flag_overrides_the_configuration_file_and_the_file_overrides_the_default() {
+    fn flags_take_precedence_over_the_configuration_file() {
         let file = "listen = \"10.0.0.5:1\"\nstate-dir = \"/srv/liftlock\"\nnames = [\"lift.example\"]\nplans = \"/srv/plans\"\n\
                     catalogue = \"/srv/catalogue.toml\"\non-node = \"w3\"\n";
         let from_file = settings(file, ServeOptions::default()).unwrap();
@@ -356,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_configuration_is_reported_with_its_line() {
+    fn configuration_error_shows_the_line_number() {
         assert_fails(settings("listen = 7443\n", ServeOptions::default()), &["coordinator.toml", "line 1"]);
         assert_fails(settings("lisen = \"0.0.0.0:1\"\n", ServeOptions::default()), &["lisen"]);
         for (file, how) in [
@@ -397,8 +402,9 @@ mod tests {
         assert_eq!(settings(file, ServeOptions::default()).unwrap().plans, cluster);
     }
 
+    /// A checksum is refused if the catalogue is a local file.
     #[test]
-    fn catalogue_is_a_file_or_an_https_url_with_a_checksum() {
+    fn catalogue_url_requires_https_and_a_checksum() {
         let given = |catalogue: &str, sha256: Option<&str>| {
             let sha256 = sha256.map(|hex| format!("catalogue-sha256 = \"{hex}\"\n")).unwrap_or_default();
             settings(&format!("catalogue = \"{catalogue}\"\n{sha256}"), ServeOptions::default())
@@ -438,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn url_for_agents_has_the_first_configured_name_and_the_port_of_the_coordinator() {
+    fn url_for_agents_uses_the_first_configured_host_name() {
         for (name, url) in [
             ("lift.example", "https://lift.example:7443"),
             ("10.0.0.5", "https://10.0.0.5:7443"),
@@ -453,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn local_url_is_the_loopback_if_the_coordinator_listens_on_all_addresses() {
+    fn local_url_replaces_a_wildcard_address_with_the_loopback_address() {
         let url = |address: &str| local_url(address.parse().unwrap());
         assert_eq!(url("0.0.0.0:7443"), "https://127.0.0.1:7443");
         assert_eq!(url("[::]:7443"), "https://[::1]:7443");

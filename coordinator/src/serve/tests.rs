@@ -37,8 +37,8 @@ async fn open(state_dir: &Path) -> Coordinator {
     Coordinator::open(options(state_dir)).await.unwrap()
 }
 
-/// A clock that panics whenever it is used to measure a duration. The coordinator measures a
-/// duration at each regular check of the cluster, every few seconds.
+/// A clock that panics whenever it measures a duration. The coordinator triggers this panic within
+/// a few seconds, because its regular check of the cluster measures a duration.
 struct Broken;
 
 impl Clock for Broken {
@@ -65,7 +65,7 @@ async fn panic_in_a_background_task_ends_the_coordinator_with_an_error() {
 
 // Invariant: CRASH-7
 #[tokio::test]
-async fn coordinator_starts_although_the_port_of_its_page_is_in_use() {
+async fn coordinator_starts_even_if_the_web_port_is_in_use() {
     let folder = tempfile::tempdir().unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let page = format!("page-listen = \"{}\"\n", taken.local_addr().unwrap());
@@ -118,8 +118,8 @@ fn cluster() -> v1::ClusterFacts {
     }
 }
 
-/// Acts as the agents of all nodes: answers each request for facts once for every node, and refuses
-/// questions about workloads.
+/// Simulates the agents of all nodes. Every agent answers each request for facts once. The agents
+/// of control planes refuse questions, such as those about workloads.
 fn speak(keeper: &Keeper, agents: &[(NodeName, SessionId)], mut heard: mpsc::Receiver<Result<Told, Status>>) {
     let cluster = cluster();
     let mut answers = 0;

@@ -2,7 +2,7 @@
 //!
 //! sled's `flush` writes its log and ends in `sync_file_range`, which neither flushes the disk's
 //! cache nor makes the file's length durable. So each commit ends with an `fdatasync` of sled's
-//! single data file, `db`. The following makes sure that this is enough:
+//! single data file, `db`. These measures make sure that this one sync is enough:
 //! - The store writes long values and large batches in [`pieces`]. So sled never moves a page into
 //!   a file of its own under `blobs/`, and reuses a freed segment only after a later `fdatasync`.
 //! - sled's own flush thread is off, so nothing is written outside a commit.
@@ -11,11 +11,11 @@
 //! - The store counts each commit twice: in its batch, and then in the [`Witness`]. If sled has the
 //!   lower number, commits were lost. sled itself does not report this, because it mistakes a
 //!   damaged record for the end of its log.
-//! - Closing a store waits for sled's writer thread, which releases the file shortly after its last
-//!   write.
-//! - A file marks the folder until the store was opened for the first time. If this first start is
-//!   interrupted, sled refuses to open the incomplete files. They contain no data yet, so the next
-//!   start removes them.
+//! - When the store is closed, it waits for sled's writer thread. This thread releases the file
+//!   shortly after its last write.
+//! - A marker file stays in the folder until the store has been opened for the first time. If this
+//!   first start is interrupted, sled refuses to open the incomplete files. They contain no data
+//!   yet, so the next start removes them.
 //! - Incomplete files of any later interrupted start are removed before sled opens the folder
 //!   ([`leftovers`]).
 
@@ -35,7 +35,8 @@ use super::pieces::{self, Write};
 use super::witness::Witness;
 use super::{Batch, Store, StoreError, leftovers};
 
-/// The key for the number of commits. Its first byte is not valid text, so no record has this key.
+/// The key under which the number of commits is stored. No record can have this key, because its
+/// first byte is not valid UTF-8.
 const COMMITS: &[u8] = b"\xffcommits";
 
 /// The name of a marker file that exists until the store has been opened successfully for the first
@@ -203,9 +204,9 @@ fn number(folder: &Path, db: &sled::Db, key: &[u8]) -> Result<Option<u64>, Store
     number.map(Some).map_err(|_| StoreError::Corrupt { path: folder.to_owned(), why })
 }
 
-/// Returns the number of commits that sled has stored. Fails unless this number equals the count in
-/// the [`Witness`] or is higher by one. It is higher if the last commit was stored but not
-/// acknowledged.
+/// Returns the number of commits that sled has stored. This number must equal the count in the
+/// [`Witness`] file, or be higher by one. It is higher by one if the last commit was stored but not
+/// acknowledged. Any other number is an error.
 fn compare(folder: &Path, db: &sled::Db, witness: &Witness) -> Result<u64, StoreError> {
     let corrupt = |why: String| StoreError::Corrupt { path: folder.to_owned(), why };
     let known = number(folder, db, COMMITS)?.unwrap_or(0);
@@ -256,8 +257,8 @@ pub(super) fn open_data(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
 }
 
-/// Locks the store's folder with Liftlock's own lock file. sled has a lock too. But if another
-/// process holds sled's lock, Liftlock could recognize this only by the text of sled's error.
+/// Locks the store's folder with Liftlock's own lock file. sled has a lock too, but reports a
+/// conflict only in the text of an error. With its own lock, Liftlock need not parse this text.
 pub(super) fn lock(folder: &Path) -> Result<Flock<File>, StoreError> {
     let path = folder.join(LOCK);
     let file =
@@ -334,8 +335,9 @@ mod tests {
         SledStore::open(folder).err().expect("it opened")
     }
 
+    /// The key of a removed record can be used again.
     #[test]
-    fn removed_records_are_not_loaded_again_but_their_keys_can_be_reused() {
+    fn removed_records_stay_removed_after_the_store_is_reopened() {
         let folder = filled(3);
         let open = || SledStore::open(folder.path()).unwrap();
         let change = |change: &dyn Fn(&mut Batch)| {
@@ -480,8 +482,9 @@ mod tests {
         assert!(matches!(open_error(folder.path()), StoreError::Corrupt { .. }));
     }
 
+    /// The commit count is in the file `witness`, which is written after each commit.
     #[test]
-    fn commit_is_kept_if_the_process_crashes_before_the_witness_file_counts_it() {
+    fn commit_survives_a_crash_before_the_commit_count_is_updated() {
         let folder = filled(3);
         Witness::open(&folder.path().join("witness")).unwrap().write(2).unwrap();
         // The slot of commit 3 is still there. Clear it, as if it had never been written.
@@ -508,7 +511,7 @@ mod tests {
     // Invariant: CRASH-6
     /// Batches can be large, for example if thousands of nodes must be rolled back.
     #[test]
-    fn interrupted_batch_of_any_size_is_written_completely_or_not_at_all() {
+    fn interrupted_batch_is_written_completely_or_not_at_all() {
         let large = |round: u32| {
             let mut batch = Batch::default();
             for number in 0..4000 {

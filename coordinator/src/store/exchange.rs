@@ -11,7 +11,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use super::StoreError;
 use super::embedded::{LOCK, lock, sync};
 
-/// The replacement of a store: a folder for the new store, beside the existing store. The existing
+/// Replaces the existing store with a new store, which is built in a second folder. The existing
 /// store stays locked until this value is dropped, so no coordinator can open it. Dropping this
 /// value also removes the new folder, unless [`Exchange::finish`] has succeeded.
 pub struct Exchange {
@@ -22,9 +22,9 @@ pub struct Exchange {
 }
 
 impl Exchange {
-    /// Locks the existing store in the folder `present`, and creates the folder `other`, which must
-    /// not exist yet. If there is no store yet, this also creates the folder `present`, in order to
-    /// lock it.
+    /// Starts to replace a store. Locks the folder `present`, which holds the existing store, and
+    /// creates this folder first if it is missing. Then creates the folder `other` for the new
+    /// store. `other` must not exist yet.
     pub fn begin(present: &Path, other: PathBuf) -> Result<Self, StoreError> {
         let create = |path: &Path, recursive| {
             let made = DirBuilder::new().recursive(recursive).mode(0o700).create(path);
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn finished_store_exchange_installs_the_new_store_and_keeps_the_old_store() {
+    fn replacing_the_store_keeps_the_old_store_in_another_folder() {
         let folder = tempfile::tempdir().unwrap();
         let (store, other) = (folder.path().join("store"), folder.path().join("other"));
         put(&store, "old");
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn unfinished_store_exchange_leaves_the_existing_store_unchanged() {
+    fn store_is_unchanged_if_its_replacement_is_not_finished() {
         let folder = tempfile::tempdir().unwrap();
         let (store, other) = (folder.path().join("store"), folder.path().join("other"));
         put(&store, "old");
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn store_exchange_creates_only_the_new_store_if_there_was_no_old_store() {
+    fn replacing_a_missing_store_leaves_no_extra_folder() {
         let folder = tempfile::tempdir().unwrap();
         let store = folder.path().join("store");
         let exchange = Exchange::begin(&store, folder.path().join("other")).unwrap();

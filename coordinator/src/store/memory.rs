@@ -30,7 +30,7 @@ impl MemoryStore {
         self.lock().room = Some(commits);
     }
 
-    /// A copy of the present data, as a process that starts now would load it.
+    /// Returns a copy of the store with the data that a restarted coordinator would load.
     pub(crate) fn copy(&self) -> Arc<Self> {
         let entries = self.lock().entries.clone();
         Arc::new(Self { inner: Mutex::new(Inner { entries, ..Inner::default() }) })

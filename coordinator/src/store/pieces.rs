@@ -1,22 +1,24 @@
 //! Splits records and batches into pieces that sled writes atomically.
 //!
-//! A value longer than [`MAX_PIECE`] continues under more keys: the record's key, a zero byte, and
-//! a number. No record's key has a zero byte, so in the order of keys the pieces of a value follow
-//! one another. When a record is removed or becomes shorter, its surplus pieces become empty, but
-//! their keys stay. Otherwise sled could merge two of its pages into one that is too large.
+//! A value longer than [`MAX_PIECE`] is stored in several pieces. The key of each further piece
+//! consists of the record's key, a zero byte and a number. No record's key has a zero byte, so the
+//! pieces of a value are adjacent when the keys are sorted. When a record is removed or becomes
+//! shorter, its surplus pieces become empty, but their keys stay. Otherwise sled could merge two of
+//! its pages into one that is too large.
 //!
-//! A batch can be too large for one write. Then the store first sets it aside: it writes all of the
-//! batch in portions, under temporary keys. Next it writes a note that the batch is complete. Then
-//! it applies the batch: it writes the values to their own keys. After a crash before the note, the
-//! batch has no effect. After a later crash, the next start applies the whole batch.
+//! A batch can be too large for one write. The store then works in three stages. First it writes
+//! the batch in portions, under temporary keys. Next it writes a note that the batch is complete.
+//! Finally it applies the batch by copying the values to their real keys. After a crash before the
+//! note, the batch has no effect. After a later crash, the next start applies the whole batch.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::Batch;
 
-/// The maximum size of a piece in bytes. sled keeps up to 20 pieces in one page, and moves pages
-/// above 128 KiB (a quarter of a segment) out of its log.
+/// The maximum size of one piece of a record, in bytes. sled keeps up to 20 pieces in one page. A
+/// page must not exceed 128 KiB (a quarter of a segment), because sled moves larger pages out of
+/// its log into separate files.
 pub(super) const MAX_PIECE: usize = 4 * 1024;
 
 /// The maximum size of one write in bytes, well below sled's segment size of 512 KiB.
@@ -25,12 +27,12 @@ pub(super) const MAX_WRITES: usize = 192 * 1024;
 /// Separates a record's key from the number of a piece.
 const MARK: char = '\0';
 
-/// The key that stores how many writes of a large batch are set aside under temporary keys and must
-/// still be applied.
+/// The key of a counter. The counter says how many writes of a large batch are stored under
+/// temporary keys and must still be copied to their real keys.
 pub(super) const TO_TAKE_UP: &[u8] = b"\xffto-take-up";
 
-/// The prefix of the temporary keys under which the writes of a large batch are set aside. Its
-/// first byte is not valid text, so no record's key starts with it.
+/// The prefix of the temporary keys under which a large batch is stored first. No record's key
+/// starts with this prefix, because its first byte is not valid UTF-8.
 const ASIDE: &[u8] = b"\xffset-aside/";
 
 /// A key in sled and its new value.
@@ -101,8 +103,8 @@ pub(super) fn steps(writes: Vec<Write>) -> Vec<Vec<Write>> {
     steps
 }
 
-/// Splits writes into portions that are small enough for one write, in the same order. There is
-/// always at least one portion.
+/// Splits a list of writes into portions of at most [`MAX_WRITES`] bytes, and keeps their order.
+/// Always returns at least one portion.
 pub(super) fn portions(writes: Vec<Write>) -> Vec<Vec<Write>> {
     let (mut full, mut last, mut size) = (Vec::new(), Vec::new(), 0);
     for (key, value) in writes {
@@ -118,8 +120,8 @@ pub(super) fn portions(writes: Vec<Write>) -> Vec<Vec<Write>> {
     full
 }
 
-/// Makes the write that stores the key [`TO_TAKE_UP`]. Its value `count` is the number of writes of
-/// a large batch that are stored under temporary keys and must still be applied.
+/// Returns a write that sets the counter [`TO_TAKE_UP`] to `count`. The counter says how many
+/// writes of a large batch must still be copied from their temporary keys.
 pub(super) fn to_take_up(count: usize) -> Write {
     (TO_TAKE_UP.to_vec(), u64::try_from(count).unwrap_or(u64::MAX).to_be_bytes().to_vec())
 }

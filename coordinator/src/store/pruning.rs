@@ -4,12 +4,12 @@
 //! memory with every upgrade.
 //!
 //! The store always keeps the numbers of all granted leases ([`Granted`]). It also keeps the
-//! records about leases that an agent reported and that were missing in the store (`fence-raised`).
-//! If an agent later reports a lease that is in neither of them, the store was restored from an
-//! older copy.
+//! `fence-raised` records, each of which says that an agent reported a lease that the store did not
+//! know. So if an agent reports a lease that is still unknown, the store must have been restored
+//! from an older copy.
 //!
-//! The records of started `UpgradePlan` objects stay too. Otherwise an old object could start
-//! again.
+//! The store also keeps its records of the `UpgradePlan` objects that have started a rollout.
+//! Otherwise an old object could start a second rollout.
 
 use liftlock_proto::name::FencingToken;
 use serde::{Deserialize, Serialize};
@@ -23,8 +23,9 @@ pub(super) const GRANTED_KEY: &str = "granted";
 /// The limits for the old records that the store keeps.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Kept {
-    /// The store keeps the newest rollouts that together upgrade at most this many nodes. It always
-    /// keeps the newest rollout and the other rollouts of the same path.
+    /// The limit for the total number of nodes in the rollouts that the store keeps. The oldest
+    /// rollouts are removed first. The newest rollout and the other rollouts of its path are always
+    /// kept.
     pub(super) nodes: usize,
     /// Keep this many of the newest history records.
     pub(super) records: usize,
@@ -50,7 +51,8 @@ impl Granted {
         self.0.iter().any(|(first, last)| (*first..=*last).contains(&lease.0))
     }
 
-    /// Adds a lease. Its number must be higher than all numbers in the ranges.
+    /// Adds the fencing token of a lease. The token must be higher than all tokens that were added
+    /// before.
     fn push(&mut self, lease: FencingToken) {
         match self.0.last_mut() {
             Some((_, last)) if *last + 1 == lease.0 => *last = lease.0,
@@ -156,7 +158,7 @@ mod tests {
 
     // Invariant: SIZE-2
     #[test]
-    fn starting_a_rollout_removes_the_oldest_records_that_exceed_the_limits() {
+    fn starting_a_rollout_prunes_the_oldest_records() {
         let store = Arc::new(MemoryStore::default());
         let mut saved = filled(&store, &[3, 3, 4, 2]);
         saved.kept = Kept { nodes: 9, records: 5 };
@@ -173,7 +175,7 @@ mod tests {
 
     // Invariant: SIZE-2
     #[test]
-    fn store_still_knows_which_leases_were_granted_after_their_records_are_pruned() {
+    fn store_remembers_granted_leases_after_their_history_is_pruned() {
         let store = Arc::new(MemoryStore::default());
         let mut saved = filled(&store, &[1, 1, 1]);
         let found = vec![record(HistoryKind::FenceRaised, 7), record(HistoryKind::LeaseGranted, 8)];
@@ -195,7 +197,7 @@ mod tests {
 
     // Invariant: SIZE-2
     #[test]
-    fn pruning_keeps_the_newest_rollout_with_its_whole_path() {
+    fn pruning_keeps_all_rollouts_of_the_newest_upgrade_path() {
         let store = Arc::new(MemoryStore::default());
         let mut saved = filled(&store, &[5, 5, 5, 5]);
         prune(&mut saved, &store, Kept { nodes: 12, records: 99 });

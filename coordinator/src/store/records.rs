@@ -36,7 +36,7 @@ use crate::identity::token::TokenRecord;
 /// The version of the store's format. Increase it whenever older versions of Liftlock would misread
 /// a changed record.
 ///
-/// Format 1 stores the reasons why workers were skipped in the main record of a rollout. A dozen
+/// In format 1, the main record of a rollout also holds the reason for each skipped worker. A dozen
 /// reasons make that record too large to store. In format 3, old records can be missing because
 /// they are pruned.
 pub const FORMAT: u32 = 3;
@@ -58,8 +58,8 @@ pub struct Saved {
     /// The history by sequence number, counted from 1. The oldest records are removed when there
     /// are too many.
     pub history: BTreeMap<u64, HistoryRecord>,
-    /// The numbers of the history records about each lease. The coordinator needs them whenever an
-    /// agent connects, to look up the node's last lease.
+    /// For each lease, the sequence numbers of its history records. The coordinator uses this index
+    /// to look up a node's last lease whenever an agent connects.
     of_leases: BTreeMap<FencingToken, Vec<u64>>,
     /// The sequence numbers of the history records that are warnings. This is a set because pruning
     /// removes thousands of records at once, and must find each number fast.
@@ -73,10 +73,10 @@ pub struct Saved {
     pub tokens: BTreeMap<String, TokenRecord>,
     /// Nodes whose agents have a certificate.
     pub enrolled: BTreeMap<NodeName, Enrolled>,
-    /// The subjects whose earlier certificates are revoked.
+    /// The agents and users whose earlier certificates are revoked.
     pub revocations: BTreeMap<Subject, Revocation>,
-    /// The last document that the coordinator has handled in the folder of
-    /// `liftlock serve --plans`. This document has started a rollout or needed no upgrade.
+    /// The last `UpgradePlan` document that the coordinator has handled from the folder of
+    /// `liftlock serve --plans`. The document either started a rollout or needed no upgrade.
     pub acted_on: Option<ActedOn>,
     /// The `UpgradePlan` objects that the coordinator has handled, by uid. Each of them has started
     /// a rollout or needed no upgrade.
@@ -100,8 +100,8 @@ pub struct ActedOnObject {
     /// SHA-256 of the object's content at the time when the coordinator acted on it, in lower-case
     /// hexadecimal.
     pub document: String,
-    /// The number of the rollout that the object started. On a path this is the rollout to the
-    /// first stop. `None` if there was nothing to do.
+    /// The number of the rollout that the `UpgradePlan` object started. On a path, this is the
+    /// rollout of the first stop. `None` if no upgrade was needed.
     pub rollout: Option<u64>,
 }
 
@@ -142,7 +142,8 @@ struct Head {
     paused_after: Option<String>,
     #[serde(default, skip_serializing_if = "Conduct::is_default")]
     conduct: Conduct,
-    /// The reason why workers were skipped. Only stores of format 1 have the reasons here.
+    /// The skipped workers, each with the reason for skipping it. Only stores of format 1 use this
+    /// field.
     #[serde(default, skip_serializing)]
     quarantined: BTreeMap<NodeName, String>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -205,7 +206,7 @@ struct Format {
 }
 
 impl Saved {
-    /// Reads all records of a store. A new store gets the present format.
+    /// Reads all records of a store. An empty store gets the current format version.
     pub fn load(store: &dyn Store) -> Result<Self, StoreError> {
         let mut entries = Entries(store.load()?);
         let format = match entries.take::<Format>(FORMAT_KEY)? {
@@ -290,8 +291,8 @@ pub struct Change {
 }
 
 impl Saved {
-    /// Stores a change durably, and then applies it to `self`. After an error, `self` is unchanged,
-    /// except that old records may have been pruned.
+    /// Stores a change durably, and then applies it to `self`. If this fails, the change is not
+    /// applied to `self`. But old records may already have been pruned.
     pub fn commit(&mut self, store: &dyn Store, change: Change) -> Result<(), StoreError> {
         let is_new = |number: &u64| !self.rollouts.contains_key(number);
         let new: Vec<_> = change.rollouts.iter().filter(|(number, _)| is_new(number)).collect();
@@ -593,7 +594,8 @@ impl Entries {
     }
 }
 
-/// The key prefix for the nodes of a later stop. Stops are counted from 0.
+/// Returns the key prefix under which the planned nodes of a later stop are stored. `position`
+/// counts the later stops from 0.
 fn onward_key(head: &str, position: usize) -> String {
     format!("{head}/onward/{position:02}")
 }
@@ -747,7 +749,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn storing_a_change_of_a_rollout_does_not_write_the_plans_of_its_path_again() {
+    fn updating_a_rollout_does_not_rewrite_its_stored_plans() {
         let first = rollout(300);
         let path = PathProgress::first(&vec![Plan::clone(&first.plan); 17]);
         let first = first.on(path);
@@ -765,7 +767,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn storing_the_progress_of_a_node_writes_only_the_record_of_that_node() {
+    fn progress_of_a_node_changes_only_one_record() {
         let store = Arc::new(MemoryStore::default());
         let mut saved = Saved::load(&store).unwrap();
         saved.commit(&store, only(&rollout(3))).unwrap();
@@ -774,7 +776,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn files_that_kubeadm_overwrites_are_stored_with_the_state_of_their_node() {
+    fn node_record_lists_the_files_that_kubeadm_overwrites() {
         let file = RewrittenFile { sha256: "0".repeat(64), lost: ["maxPods=250".to_owned()].into() };
         let files = RewrittenFiles::from([("/var/lib/kubelet/config.yaml".to_owned(), file)]);
         let started = rollout(3);
@@ -821,7 +823,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn conversion_of_a_format_1_store_keeps_the_reasons_for_skipped_workers() {
+    fn migration_from_format_1_keeps_the_reasons_for_skipping_workers() {
         let store = Arc::new(MemoryStore::default());
         let mut saved = Saved::load(&store).unwrap();
         let mut rollout = rollout(3);
@@ -858,7 +860,7 @@ pub(super) mod tests {
     // Invariant: SIZE-1, SIZE-3
     /// All nodes change at once if, for example, an operator rolls back the whole rollout.
     #[test]
-    fn changes_of_all_5000_nodes_of_a_rollout_can_be_stored_at_once() {
+    fn one_commit_can_change_5000_nodes() {
         let mut rollout = rollout(5000);
         let mut disk = Disk::with(&rollout);
         let lease = Lease { token: FencingToken(7), granted_at_ms: 1_700_000_000_000 };

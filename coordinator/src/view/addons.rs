@@ -1,4 +1,5 @@
-//! What a plan's add-ons would change. Operators read this before they confirm the plan.
+//! Shows what a plan's add-ons would change in the cluster. Operators read this output before they
+//! confirm the plan.
 
 use std::fmt::Write as _;
 
@@ -9,8 +10,8 @@ use super::plan::word;
 use super::{said, value_name};
 use crate::view::paint::{Paint, Tone};
 
-/// The largest number of objects that the table lists for a stop. Unchanged objects are never
-/// listed.
+/// The maximum number of add-on objects that the table lists for one stop of a path. Unchanged
+/// objects are never listed.
 const SHOWN: usize = 40;
 
 /// The changes that applying the add-ons of one stop would make to the current cluster.
@@ -42,7 +43,8 @@ pub struct AddonChangeView {
     pub fields: Vec<String>,
     /// The number of changed fields that are not listed in `fields`.
     pub more_fields: u32,
-    /// The message of the API server, or why the change is unknown; null if there is none.
+    /// The API server's message about this object, or the reason why the change is unknown. Null if
+    /// there is no message.
     pub message: Option<String>,
 }
 

@@ -92,8 +92,9 @@ impl View for AgentsView {
 mod tests {
     use super::*;
 
+    /// Below the table, a line says why agents are skipped.
     #[test]
-    fn table_shows_which_agents_are_upgraded_and_why_others_are_skipped() {
+    fn agent_table_shows_the_upgrade_state_of_each_agent() {
         let skipped = || AgentState::Skipped("it is too old".to_owned());
         let agents = [
             ("w1", AgentState::Current),

@@ -41,8 +41,8 @@ pub struct BackupView {
     pub files: u32,
     /// Whether the backup contains a snapshot of etcd.
     pub etcd_snapshot: bool,
-    /// Whether the backup is complete and its index is valid. Only `backups verify` reads the other
-    /// files.
+    /// Whether the backup is complete and its index is valid. The other files of the backup are not
+    /// checked here; `liftlock backups verify` checks them.
     pub whole: bool,
     /// Whether this backup was used to roll the node back.
     pub closed: bool,
@@ -303,7 +303,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn size_is_shown_in_the_largest_fitting_unit_with_one_decimal_place() {
+    fn size_is_shown_in_the_largest_unit_that_fits() {
         let sizes = [0, 1023, 1024, 1536, 4_404_020, 5 << 30, u64::MAX].map(size);
         assert_eq!(sizes, ["0 B", "1023 B", "1.0 KiB", "1.5 KiB", "4.2 MiB", "5.0 GiB", "16777215.9 TiB"]);
     }

@@ -8,7 +8,7 @@ use crate::view::paint::Tone;
 use crate::view::rollout::{LeaseTime, RolloutNodeView, RolloutView};
 use crate::view::time::span;
 
-/// One change of a rollout or of a node, as a line for people.
+/// One human-readable line that describes a change of a rollout or of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
     /// The meaning of the line, which determines its colour.

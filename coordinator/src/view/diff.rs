@@ -14,8 +14,8 @@ use crate::view::upgrade_plan::UpgradePlanView;
 /// The result of `liftlock diff`.
 #[derive(Debug, Serialize)]
 pub struct DiffView {
-    /// The plan of the current rollout, with which the document is compared. Null if there is no
-    /// rollout; the document is then compared with the nodes.
+    /// The id of the current rollout's plan. The document is compared with this rollout. Null if
+    /// there is no rollout; the document is then compared with the nodes.
     pub rollout: Option<String>,
     /// The differences, sorted by field, then by node; empty if nothing differs.
     pub differences: Vec<DifferenceView>,
@@ -26,7 +26,7 @@ pub struct DiffView {
 pub struct DifferenceView {
     /// The path of the field in the document, such as `spec.policy.onFailure`.
     pub field: String,
-    /// The value in the document.
+    /// The value that the field has in the `UpgradePlan` document.
     pub document: Value,
     /// The actual value, which the rollout or the node has; null if it is unknown.
     pub runs: Value,
@@ -52,8 +52,8 @@ impl DiffView {
         Ok(Self { rollout: Some(rollout.status.plan.id), differences })
     }
 
-    /// Compares the target version with the versions of the cluster's nodes. Without a rollout there
-    /// is no policy to compare.
+    /// Compares the document's target version with the versions that the cluster's nodes run. The
+    /// document's policy is not compared, because only a rollout has a policy.
     pub fn beside_nodes(target: KubernetesVersion, nodes: &[NodeView]) -> Self {
         let target = target.to_string();
         let difference = |node: &NodeView, component, version: &Option<String>| {

@@ -154,8 +154,9 @@ mod tests {
         DoctorView { checks: checks.into_iter().map(|(place, check)| place.checked(check)).collect() }
     }
 
+    /// The last line names the problem to solve first.
     #[test]
-    fn doctor_lists_problems_last_and_ends_with_the_one_to_solve_first() {
+    fn doctor_lists_problems_after_the_passed_checks() {
         let w1 = || Place::Node("w1".to_owned());
         let view = view(vec![
             (w1(), Check::failed("agent", "the agent is not connected", "start it")),
@@ -174,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn doctor_summary_counts_the_warnings_or_says_that_all_checks_passed() {
+    fn doctor_summary_counts_warnings_and_passed_checks() {
         let fine = || (Place::Here, Check::passed("identity", "the identity is valid"));
         assert!(view(vec![fine(), fine()]).table(Paint::OFF).ends_with("\n\nAll 2 checks passed.\n"));
         let near = (Place::Here, Check::warning("identity", "the identity expires soon", ""));

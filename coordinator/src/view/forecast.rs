@@ -37,7 +37,8 @@ pub struct ForecastView {
     /// How long earlier leases took in this cluster, by role.
     pub leases: Vec<RoleDurationView>,
     /// The expected total duration of all leases of the path, in seconds. The estimate is based on
-    /// earlier leases of nodes with the same role. Null if one of the roles has no earlier lease.
+    /// earlier leases of nodes with the same role. Null if there is no earlier lease for one of the
+    /// roles.
     pub duration_s: Option<f64>,
     /// A text that says whether the upgrades of the nodes fit into the maintenance windows; omitted
     /// if there are no windows.

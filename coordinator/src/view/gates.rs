@@ -27,7 +27,8 @@ pub struct GateView {
     /// The condition that the gate checks.
     pub about: String,
     /// Says when an operator can override this gate with `--accept`: `always`, `never` or
-    /// `unknown`. The value `unknown` means only when the gate's check has the result `unknown`.
+    /// `unknown`. With `unknown`, the operator can override the gate only if its check could not
+    /// determine a result.
     pub consent: &'static str,
     /// Whether the gate is checked again before the upgrade of each node.
     pub between_nodes: bool,
@@ -62,7 +63,8 @@ impl GatesView {
         self.gates.iter().all(|gate| gate.rank() != Rank::Closed)
     }
 
-    /// Whether there is nothing to upgrade, because every node already runs the target version.
+    /// Returns whether there is nothing to upgrade, because every node already runs the target
+    /// version.
     pub fn nothing_to_do(&self) -> bool {
         self.gates.iter().any(|gate| gate.name == NOTHING_TO_DO.name && !gate.findings.is_empty())
     }

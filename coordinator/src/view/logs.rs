@@ -56,9 +56,10 @@ pub struct CommandView {
 }
 
 impl LogsView {
-    /// Selects the commands whose output is shown. By default, only the output of the newest
-    /// command is shown. If the user named a step (`of_step`), the view keeps only the commands
-    /// from the newest plan that ran this step, and shows the output of each.
+    /// Creates the view, and selects the commands whose output is shown. By default, this is only
+    /// the newest command. `of_step` is true if the user asked for one step. The view then shows
+    /// the output of all commands that the step ran in its newest plan, and leaves out older
+    /// commands.
     pub fn new(node: &NodeName, message: v1::Commands, of_step: bool) -> Self {
         let mut commands: Vec<CommandView> = message.commands.into_iter().map(Into::into).collect();
         if of_step && let Some(plan) = commands.last().map(|newest| newest.plan.clone()) {
@@ -116,8 +117,8 @@ impl CommandView {
     }
 }
 
-/// Shows the part of the command's output that `output` contains. If `output` is `None`, shows the
-/// summary of the command.
+/// Shows the command's output, as far as it was fetched. If `output` is `None`, shows a summary of
+/// the command instead.
 impl View for CommandView {
     fn table(&self, paint: Paint) -> String {
         match &self.output {
@@ -173,8 +174,9 @@ mod tests {
         view
     }
 
+    /// The older commands are listed without their output.
     #[test]
-    fn logs_list_all_commands_but_show_the_output_of_only_the_newest_command() {
+    fn logs_show_the_output_of_only_the_newest_command() {
         let ended = 1_767_268_861_000;
         let commands = vec![entry("pull-images", "p-1", 1, ended), entry("install-kubeadm", "p-1", 2, 0)];
         assert_eq!(
@@ -186,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn logs_of_a_step_show_all_commands_that_the_step_ran_in_the_newest_plan() {
+    fn logs_of_a_step_cover_only_the_newest_plan() {
         let commands = ["p-1", "p-2", "p-2"].map(|plan| entry("install-kubeadm", plan, 1, 1_767_268_861_000));
         let view = view(commands.into(), true);
         assert_eq!(view.commands.len(), 2);

@@ -48,12 +48,13 @@ fn said(text: String) -> Option<String> {
     Some(text).filter(|text| !text.is_empty())
 }
 
-/// An enum of the gRPC messages whose values have names in JSON and tables.
+/// An enum from the gRPC messages. Each of its values has a name for JSON and for tables.
 pub trait Named: Copy {
     /// The name in JSON, such as `between-stops` for `ROLLOUT_PHASE_BETWEEN_STOPS`.
     fn name(self) -> String;
 
-    /// The name in tables. It is the same as in JSON, but tables show `raised` as `upgraded`.
+    /// Returns the value's name for tables. This is the same name as in JSON, except that `raised`
+    /// becomes `upgraded`.
     fn shown(self) -> String {
         let name = self.name();
         if name == "raised" { "upgraded".to_owned() } else { name }

@@ -61,8 +61,8 @@ impl RolloutNodeDetails {
         text
     }
 
-    /// Makes a table of the events of the node's last lease. The start of a step is listed only if
-    /// no step has started or ended since then.
+    /// Makes a table of the events of the node's last lease. An event `step-started` is listed only
+    /// if no step has started or ended after it.
     fn steps(&self) -> Table {
         let is_of_step =
             |event: &HistoryEventView| event.kind.starts_with("step-") && event.kind != "step-remarked";

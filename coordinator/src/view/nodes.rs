@@ -38,8 +38,8 @@ pub struct NodeView {
     pub ready: Option<bool>,
     /// Whether the Node is cordoned. Null if no control plane has reported it.
     pub unschedulable: Option<bool>,
-    /// The version of the running kubelet. If the cluster does not report it, the version of the
-    /// installed package.
+    /// The version of the running kubelet, as the cluster reports it. If there is no such report,
+    /// this is the version of the installed kubelet package.
     pub kubelet_version: Option<String>,
     /// The version of the installed kubeadm.
     pub kubeadm_version: Option<String>,
@@ -48,7 +48,7 @@ pub struct NodeView {
     /// The Kubernetes versions for which the node's package repositories offer kubeadm, kubelet and
     /// kubectl, oldest first.
     pub offered_versions: Vec<String>,
-    /// Where the node gets its packages from: `apt`, `dnf, split by minor`, `files in
+    /// The source of the node's packages, such as `apt`, `dnf, split by minor` or `files in
     /// /var/lib/liftlock/offline`.
     pub packages: Option<String>,
     /// The agent's version.
@@ -63,7 +63,7 @@ pub struct NodeView {
     /// Whether the agent is not connected because its certificate was revoked.
     #[serde(skip)]
     pub revoked: bool,
-    /// Why the current rollout is stuck at this node; `None` if it is not stuck here.
+    /// The reason why the current rollout is stuck at this node; `None` if it is not stuck here.
     #[serde(skip)]
     pub stuck: Option<String>,
     /// Whether the node's agent or a control plane has reported the role.
@@ -132,8 +132,8 @@ impl NodeView {
         self.not_joined && !self.in_cluster
     }
 
-    /// Whether this machine is a node of the cluster. Until a control plane has reported the Nodes,
-    /// a machine counts as a node unless its agent reports that it has not joined.
+    /// Returns whether this machine is a node of the cluster. Until a control plane has reported
+    /// the Nodes, a machine counts as a node unless its agent reports that it has not joined.
     pub fn is_inside(&self) -> bool {
         self.in_cluster || (!self.cluster_is_known && !self.not_joined)
     }

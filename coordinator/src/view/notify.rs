@@ -30,8 +30,8 @@ pub struct DestinationView {
     pub events: Vec<String>,
     /// The number of notifications that the destination has not accepted yet.
     pub waiting: u32,
-    /// Why the destination did not accept the last notification or the test message; null if it
-    /// accepted the message.
+    /// The reason why the destination did not accept the last notification or the test message.
+    /// Null if the destination accepted it.
     pub failure: Option<String>,
     /// Whether the destination has never accepted a message.
     #[serde(skip)]

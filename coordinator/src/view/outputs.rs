@@ -4,9 +4,9 @@ use liftlock_proto::v1::{OutputText, ReadOutput};
 
 use crate::view::logs::{CommandView, LogsView};
 
-/// Fetches the output of every command whose output the view shows. `ask` sends a question to the
-/// agent. If `last` is 0, the whole output is read. Otherwise only the last lines of each output
-/// are kept, about `last` bytes.
+/// Fetches from the agent all command outputs that `view` shows. `ask` sends a question to the
+/// agent. If `last` is 0, the whole output is read. Otherwise only the final lines of each output
+/// are kept, and `last` is their approximate size in bytes.
 ///
 /// # Errors
 /// The first error of `ask`.
@@ -66,8 +66,8 @@ mod tests {
         assert_eq!(last_lines("one\ntwo\nthree", 6), "three");
     }
 
-    /// Reads a command's output of 100 lines from a fake agent. The fake agent ignores the limit
-    /// `last`, which asks for only the end of the output.
+    /// Reads an output of 100 lines from a fake agent. `last` asks for only the last bytes of the
+    /// output, but the fake agent always sends all lines.
     async fn output(last: usize) -> String {
         let commands = Commands { commands: vec![CommandEntry::default()], fencing_token: 0 };
         let mut view = LogsView::new(&"w1".parse().unwrap(), commands, false);
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn caller_can_read_the_whole_output_of_a_command_or_only_its_last_lines() {
+    async fn command_output_can_be_limited_to_its_last_lines() {
         let (whole, end) = (output(0).await, output(50).await);
         assert!(whole.starts_with("line 0\n") && whole.ends_with("line 99\n"), "{whole}");
         assert!(end.len() <= 100 && end.ends_with("line 98\nline 99\n"), "{end}");

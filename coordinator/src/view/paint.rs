@@ -5,8 +5,8 @@ use clap::builder::styling::{AnsiColor, Style};
 
 use crate::view::wrap::NO_BREAK;
 
-/// Every escape sequence that this program prints itself. Any other sequence in a text comes from
-/// another machine, and is escaped.
+/// All terminal escape sequences that this program prints itself. Any other sequence comes from
+/// another machine, so it is printed as harmless text.
 pub const SEQUENCES: [&str; 6] =
     ["\u{1b}[0m", "\u{1b}[1m", "\u{1b}[2m", "\u{1b}[31m", "\u{1b}[32m", "\u{1b}[33m"];
 
@@ -62,8 +62,8 @@ impl Paint {
         Self { columns, ..self }
     }
 
-    /// Returns a copy with the same colours for the full-screen view. Every table must then fit
-    /// into a width of `columns`.
+    /// Returns a copy of these settings for the full-screen view. The colours stay the same, and
+    /// every table must fit into a width of `columns`.
     #[must_use]
     pub fn on_screen(self, columns: usize) -> Self {
         Self { on: self.on, ..Self::OFF }.within(Some(columns))
@@ -112,8 +112,10 @@ impl Paint {
 mod tests {
     use super::*;
 
+    /// The variable `NO_COLOR` turns off this default. `--color always` and `--color never`
+    /// override it.
     #[test]
-    fn color_auto_needs_a_terminal_and_is_off_if_the_variable_no_color_is_set() {
+    fn colours_are_used_only_on_a_terminal_by_default() {
         for (choice, terminal, no_color, paint) in [
             (ColorChoice::Auto, true, false, Paint::ON),
             (ColorChoice::Auto, true, true, Paint::OFF),

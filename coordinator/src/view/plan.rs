@@ -86,8 +86,8 @@ pub struct PlanView {
     /// upgraded one at a time, in the order of their names.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pools: Vec<PoolView>,
-    /// The step after which the cluster cannot be rolled back. Null if a rollback is possible until
-    /// the end, or was impossible from the start.
+    /// The step after which the cluster cannot be rolled back. Null if there is no such step: a
+    /// rollback is then either always possible or never possible.
     pub point_of_no_return: Option<PointOfNoReturnView>,
     #[serde(skip)]
     way_back: PointOfNoReturn,
@@ -123,7 +123,8 @@ pub struct PolicyView {
     /// if 0.
     #[serde(skip_serializing_if = "is_none")]
     pub failure_budget: u32,
-    /// The node that is replaced, and the machine that replaces it; omitted in upgrades.
+    /// The node that is replaced, and the machine that replaces it. Omitted if the plan is an
+    /// upgrade.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replacement: Option<Replacement>,
     /// The nodes that will be the control planes after the upgrade; omitted if the current control
@@ -142,7 +143,7 @@ pub struct PolicyView {
     pub nodes: Vec<NodePolicy>,
 }
 
-/// A node's part of the plan.
+/// The steps that the plan has for one node.
 #[derive(Debug, Serialize)]
 pub struct PlannedNodeView {
     /// The Node's name.
@@ -172,7 +173,8 @@ pub struct StepView {
     pub step: &'static str,
     /// The commands that the step runs, each as a program and its arguments.
     pub commands: Vec<Argv>,
-    /// The work that the step does itself, not with a command; null if it only runs commands.
+    /// A description of the work that the agent does in this step without a command. Null if the
+    /// step only runs commands.
     pub asks: Option<String>,
     /// How the step can be undone in this plan.
     pub reversal: Reversal,
@@ -676,8 +678,8 @@ fn out_of_directory(step: &Step, source: &PackageSource) -> Option<String> {
     }
 }
 
-/// Describes the work that a step does itself, not with a command. `None` if the step only runs
-/// commands.
+/// Describes the work that the agent does in a step without a command. Returns `None` if the step
+/// only runs commands.
 fn asks(step: &Step) -> Option<String> {
     Some(match step {
         Step::RefreshPackages {}

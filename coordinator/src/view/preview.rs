@@ -180,8 +180,8 @@ impl Preview {
     }
 
     /// Whether the rollback undoes every change of the rollout. If so, the rollout ends when the
-    /// rollback is complete. Returns false if the rollback covers only workers that could not be
-    /// drained.
+    /// rollback is complete. Returns false if only workers that could not be drained are rolled
+    /// back.
     fn leaves_no_change(&self) -> bool {
         use NodePhase::{Gone, Leased, Quarantined, RolledBack, ToRollBack};
         let is_undone = |node: &RolloutNodeView| {
@@ -215,8 +215,8 @@ impl Preview {
         text
     }
 
-    /// Why the whole cluster cannot be rolled back. `None` if a rollback was possible when the
-    /// rollout started.
+    /// Returns the reason why the cluster as a whole cannot be rolled back. Returns `None` if the
+    /// plan allowed a rollback when the rollout started.
     fn rollback_refusal(&self) -> Option<String> {
         why_not_the_cluster(&self.plan)
     }
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn preview_of_a_rollback_lists_the_last_changed_node_first() {
+    fn rollback_preview_lists_nodes_in_reverse_order() {
         use NodePhase::{Prepared, Raised, ToRollBack};
         let all = preview(RolloutPhase::RollingBack, [ToRollBack; 3]);
         let text = "Rolls back 3 nodes, v1.31.2 → v1.30.4\n   1  w2, worker\n   2  w1, worker\n   3  cp1, \
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn preview_of_resuming_a_rollback_first_lists_the_node_that_holds_a_lease() {
+    fn preview_of_a_resumed_rollback_starts_with_the_leased_node() {
         use NodePhase::{Leased, Prepared, Raised, ToRollBack};
         let one = preview(RolloutPhase::RollingBack, [Raised, Leased, Prepared]).continuation(Paint::OFF);
         assert!(one.starts_with("Rolls back 1 node, v1.31.2 → v1.30.4\n   1  w1, worker\n"), "{one}");
@@ -308,8 +308,9 @@ mod tests {
         assert!(blocked.starts_with("Rolls back 1 node, ") && blocked.contains("halts until"), "{blocked}");
     }
 
+    /// The preview also shows the point of no return.
     #[test]
-    fn preview_of_resume_lists_the_next_nodes_and_point_of_no_return() {
+    fn preview_of_resume_shows_which_nodes_are_upgraded_next() {
         use NodePhase::{Failed, Prepared, Raised};
         let begins = preview(RolloutPhase::Running, [Prepared; 3]).continuation(Paint::OFF);
         assert!(begins.contains("\n   3  w2, worker\nPoint of no return: "), "{begins}");

@@ -21,7 +21,8 @@ pub struct ProtectedPathsView {
     pub node: String,
     /// The protected paths, sorted by path.
     pub paths: Vec<ProtectedPathView>,
-    /// The newest record of the state of these paths; `None` if there is none yet.
+    /// The newest recorded state of the protected paths; `None` if the agent has not recorded their
+    /// state yet.
     pub seal: Option<SealView>,
 }
 
@@ -46,7 +47,7 @@ pub struct ProtectedPathView {
     pub copied: bool,
 }
 
-/// The state of the protected paths at the start of a lease.
+/// The state of the protected paths that the agent recorded at the start of a lease.
 #[derive(Debug, Serialize)]
 pub struct SealView {
     /// The name of the backup that contains the recorded state.

@@ -58,9 +58,9 @@ pub struct StageView {
 pub struct InstructionView {
     /// The command with its arguments.
     pub run: Option<Vec<String>>,
-    /// The condition until which the operator repeats the command. `succeeds` means until the
-    /// command succeeds. `prints-nothing` means until it succeeds without output. Null if the
-    /// command runs once.
+    /// Says how long the operator must repeat the command. `succeeds` means until the command
+    /// succeeds. `prints-nothing` means until it succeeds without output. Null if the command runs
+    /// only once.
     pub until: Option<&'static str>,
     /// The description of a manual task; null if the instruction is a command.
     pub r#do: Option<String>,
@@ -95,7 +95,8 @@ impl RestorationView {
         }
     }
 
-    /// The output for the replacement of one etcd member, which copies its data from the others.
+    /// Creates the instructions for replacing one etcd member. The new member copies its data from
+    /// the other members.
     pub fn replacement(node: &NodeName, stages: Vec<Stage>) -> Self {
         Self {
             way: "replace-member",

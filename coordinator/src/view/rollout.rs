@@ -71,8 +71,8 @@ pub struct RolloutView {
     /// restored files; omitted if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// The time of the rollout's last progress or of the last operator command for the rollout,
-    /// whichever is later; `None` if this time is unknown.
+    /// The time at which the rollout last made progress or last received an operator's command.
+    /// `None` if this time is unknown.
     #[serde(skip)]
     pub progressed_at: Option<Timestamp>,
     /// What the rollout waits for; `None` if it does not wait, or if an older coordinator does not
@@ -124,8 +124,8 @@ pub struct RolloutNodeView {
     pub leased_at: Option<Timestamp>,
     /// The time at which the node's last lease ended; null while the node still holds it.
     pub lease_ended_at: Option<Timestamp>,
-    /// The duration of the node's last lease, and its parts. All values are null until the lease
-    /// ends.
+    /// The duration of the node's last lease, and how this time was spent. All values are null
+    /// until the lease ends.
     #[serde(flatten)]
     pub time: LeaseTime,
     /// Whether the node's agent is connected.
@@ -147,7 +147,8 @@ pub struct RolloutNodeView {
 /// How long a lease took, and how this time was spent, in seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
 pub struct LeaseTime {
-    /// The time from the arrival of the lease at the agent to the end of the last step, in seconds.
+    /// The duration of the lease, in seconds. It starts when the agent receives the lease, and ends
+    /// with the last step.
     pub lease_s: Option<f64>,
     /// The part of the lease during which commands such as kubeadm ran, in seconds.
     pub child_s: Option<f64>,
@@ -304,9 +305,9 @@ impl RolloutView {
         self.raised() == self.total()
     }
 
-    /// Whether nothing more happens without an operator: the rollout has ended, or it has halted
-    /// and no node is changing. Returns false between two stops, because the next stop starts by
-    /// itself.
+    /// Returns whether the rollout will do nothing more by itself. This is true if it has ended, or
+    /// if it has halted and no node holds a lease. It is false between two stops of a path, because
+    /// the next stop starts automatically.
     pub fn is_at_rest(&self) -> bool {
         match self.phase {
             // A worker that still holds a lease will finish.
@@ -317,8 +318,8 @@ impl RolloutView {
         }
     }
 
-    /// Whether this node holds a lease or still waits for one. This is false after the rollout has
-    /// halted or ended.
+    /// Returns whether this node holds a lease or still waits for one. Always returns false if the
+    /// rollout will do nothing more by itself ([`Self::is_at_rest`]).
     pub(crate) fn is_unfinished(&self, node: &str) -> bool {
         use NodePhase::{Leased, Pending, Prepared, ToRetry, ToRollBack};
         let node = self.nodes.iter().find(|one| one.name == node);
@@ -375,9 +376,9 @@ impl RolloutView {
         Some(format!("{what} {}{left}", clock(Some(end))))
     }
 
-    /// Whether `liftlock retry` is useful for this node. This is true if the node has failed or was
-    /// rolled back. It is also true if the node waits because its upgrade would lose settings that
-    /// an operator has changed.
+    /// Returns whether `liftlock retry` is useful for this node. This is true if the node has
+    /// failed or was rolled back. It is also true if the node waits because its upgrade would lose
+    /// settings that an operator has changed.
     pub fn can_retry(&self, node: &RolloutNodeView) -> bool {
         use NodePhase::{Failed, Quarantined, RolledBack};
         // A rollback that has failed at another node has not ended.
@@ -514,7 +515,8 @@ impl RolloutNodeView {
         }
     }
 
-    /// How long the last lease took, or how long the current one has lasted, in seconds.
+    /// Returns the duration of the node's last lease, in seconds. If the node still holds the
+    /// lease, the duration is counted up to `now`.
     pub fn lease_seconds(&self, now: Timestamp) -> Option<f64> {
         let since = self.leased_at.filter(|_| self.phase == NodePhase::Leased);
         let so_far = since.map(|since| now.duration_since(since).as_secs_f64().max(0.0));

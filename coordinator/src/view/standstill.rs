@@ -21,8 +21,8 @@ const ABSENT: SignedDuration = SignedDuration::from_mins(5);
 /// budgets block a drain only briefly, until the replacements of the evicted pods are ready.
 const BLOCKED: SignedDuration = SignedDuration::from_mins(2);
 
-/// The time after which an unfinished step makes the rollout count as stuck. For nearly every
-/// command, the agent has a shorter time limit.
+/// The time for which a step may run before the rollout counts as stuck. The agent's own time
+/// limits are shorter for nearly all commands.
 const STEP: SignedDuration = SignedDuration::from_mins(30);
 
 /// Why a rollout makes no progress.
@@ -62,7 +62,7 @@ impl Standstill {
 }
 
 impl RolloutView {
-    /// Why the rollout makes no progress; `None` if it makes progress or has ended.
+    /// The reason why the rollout makes no progress; `None` if it makes progress or has ended.
     pub fn standstill(&self, now: Timestamp) -> Option<Standstill> {
         match self.phase {
             RolloutPhase::Raised | RolloutPhase::Aborted | RolloutPhase::RolledBack => None,
@@ -78,8 +78,8 @@ impl RolloutView {
         }
     }
 
-    /// Describes the standstill of a rollout whose coordinator cannot write to its store. Such a
-    /// coordinator refuses every change of the rollout.
+    /// Describes why a rollout is stuck when the coordinator cannot write to its store. The
+    /// coordinator then refuses every change of the rollout.
     fn without_store(&self) -> Standstill {
         Standstill {
             stuck: true,
@@ -233,7 +233,7 @@ mod tests {
         }
     }
 
-    /// A node that has been at a step for some minutes.
+    /// Returns a node that has been running `step` for this many minutes.
     fn at(step: &str, minutes: u64) -> v1::RolloutNode {
         let progressed_at_ms = minutes_ago(minutes);
         v1::RolloutNode { step: step.to_owned(), progressed_at_ms, ..node("w1", v1::NodePhase::Leased) }
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn node_with_a_lease_counts_as_stuck_only_after_a_time_limit() {
+    fn slow_node_counts_as_stuck_only_after_a_time_limit() {
         let running = |node| line(v1::RolloutPhase::Running, "", node);
         assert_eq!(running(at("kubeadm-upgrade-node", 29)), "");
         assert_eq!(
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn if_a_command_still_runs_after_its_lease_has_ended_the_status_names_its_systemd_unit() {
+    fn status_shows_the_unit_of_a_command_that_outlives_its_lease() {
         let waits = |minutes| {
             let last_output = left_running("liftlock-kubeadm.service");
             line(v1::RolloutPhase::Running, "", v1::RolloutNode { last_output, ..at("", minutes) })
@@ -317,8 +317,9 @@ mod tests {
         }
     }
 
+    /// The rollback is on hold only if the coordinator reports that it waits for something.
     #[test]
-    fn automatic_rollback_is_shown_as_on_hold_only_if_the_coordinator_reports_a_cause_for_waiting() {
+    fn running_automatic_rollback_is_not_shown_as_on_hold() {
         let rollout = |waits_for: &str| v1::Rollout {
             phase: v1::RolloutPhase::RollingBack.into(),
             reason: "w2: step drain: a budget allows none".to_owned(),
@@ -335,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn time_spent_waiting_for_an_agent_is_counted_from_when_the_agent_disconnected() {
+    fn wait_for_an_agent_is_measured_from_its_disconnection() {
         let rollout = v1::Rollout {
             phase: v1::RolloutPhase::Running.into(),
             reason: "w1 is next, but no agent is connected there".to_owned(),
@@ -350,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn if_a_nodes_certificate_was_revoked_the_status_says_so_and_shows_how_to_enrol_again() {
+    fn status_explains_how_to_enrol_again_after_a_certificate_is_revoked() {
         let revoked = |phase| v1::RolloutNode { revoked: true, ..absent(6, node("w1", phase)) };
         let enrols = "Run the command on w1 that `liftlock token create --nodes w1` prints";
         let next = line(v1::RolloutPhase::Running, "", revoked(v1::NodePhase::Prepared));
@@ -362,8 +363,9 @@ mod tests {
         assert!(failed.ends_with(&format!("{enrols}, then run `liftlock retry w1`.")), "{failed}");
     }
 
+    /// The status says what an operator can do.
     #[test]
-    fn halted_rollout_is_stuck_and_shows_what_an_operator_can_do() {
+    fn halted_rollout_counts_as_stuck() {
         let failed = v1::RolloutNode {
             phase: v1::NodePhase::Failed.into(),
             lease_ended_at_ms: minutes_ago(125),
@@ -380,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn if_the_coordinators_disk_is_full_the_status_names_the_disk_and_not_the_failed_node() {
+    fn full_coordinator_disk_is_reported_instead_of_a_failed_node() {
         let why = "the store /var/lib/liftlock/store cannot be written: No space left on device; make room";
         let halted = v1::Rollout {
             phase: v1::RolloutPhase::Halted.into(),
@@ -400,8 +402,9 @@ mod tests {
         assert!(!halted.text(Timestamp::UNIX_EPOCH, Paint::OFF).contains("liftlock retry"));
     }
 
+    /// A rollout that waits for a maintenance window does not count as stuck either.
     #[test]
-    fn rollout_that_waits_for_a_window_or_is_paused_is_not_stuck() {
+    fn paused_rollout_does_not_count_as_stuck() {
         let prepared = || node("w1", v1::NodePhase::Prepared);
         assert_eq!(
             line(v1::RolloutPhase::Running, "waits for the window", prepared()),

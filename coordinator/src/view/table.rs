@@ -70,7 +70,8 @@ impl Cell {
         words.max().unwrap_or(0).max(READABLE.min(self.width()))
     }
 
-    /// Fits the text into a column of this width: wraps it if it is `full`, otherwise shortens it.
+    /// Fits the text into a column of this width. A text that is too wide is wrapped if the cell is
+    /// marked as `full`, and shortened otherwise.
     fn lines(&self, width: usize) -> Vec<Cow<'_, str>> {
         if self.width() <= width {
             vec![Cow::Borrowed(&self.text)]

@@ -208,8 +208,9 @@ fn status_of_a_waiting_rollout_shows_why_it_waits() {
     assert!(table.contains("pool others: the soak time of the canaries ends in 3 min 10 s"), "{table}");
 }
 
+/// The rollout is not shown as on hold, and the progress log reports the failure only once.
 #[test]
-fn failed_taint_update_is_reported_once_and_does_not_block_the_rollout() {
+fn status_reports_a_failed_taint_update() {
     let taint = "liftlock.dev/not-raised could not be brought up to date by cp1".to_owned();
     let before = RolloutView::from(running());
     let now = RolloutView::from(v1::Rollout { taint: taint.clone(), ..running() });
@@ -237,8 +238,9 @@ fn halted_rollout_is_still_active_while_a_node_has_a_lease() {
     assert!(!RolloutView::from(halted).is_at_rest());
 }
 
+/// A node also stops counting as unfinished if the rollout has halted and no node holds a lease.
 #[test]
-fn node_is_unfinished_until_its_lease_ends_or_the_rollout_halts() {
+fn node_counts_as_unfinished_until_its_lease_ends() {
     let running = RolloutView::from(running());
     assert_eq!(
         ["cp1", "cp2", "w1", "w9"].map(|node| running.is_unfinished(node)),
@@ -341,7 +343,8 @@ fn plan_says_that_microsoft_windows_nodes_must_be_upgraded_by_hand() {
     assert!(text.contains(excluded), "{text}");
 }
 
-/// A forecast with a blocked drain, workloads that go down, and a pod without room.
+/// Returns a forecast with a blocked drain, workloads that have downtime, and a pod that fits on no
+/// node.
 fn forecast() -> v1::Forecast {
     let finding = |kind: v1::ForecastKind, node: &str, message: &str| v1::ForecastFinding {
         kind: kind.into(),
@@ -398,7 +401,7 @@ fn forecast_table_lists_blocked_drains_first() {
 }
 
 #[test]
-fn summary_of_a_forecast_says_whether_a_blocked_drain_is_skipped_or_forced_or_halts_the_rollout() {
+fn forecast_summary_says_how_a_blocked_drain_is_handled() {
     let verdict = |words: &[v1::OnBlocked]| {
         let blocked = forecast().findings.pop().unwrap();
         let of = |word: &v1::OnBlocked| v1::ForecastFinding { on_blocked: (*word).into(), ..blocked.clone() };
@@ -453,7 +456,7 @@ fn rollout_on_a_path_shows_current_and_next_stops() {
 }
 
 #[test]
-fn progress_log_says_when_a_stop_is_reached_and_the_next_one_begins() {
+fn progress_log_reports_each_stop_of_an_upgrade_path() {
     let reached = RolloutView::from(on_the_way(v1::RolloutPhase::BetweenStops, ""));
     let mut next = on_the_way(v1::RolloutPhase::Preparing, "");
     next.plan = Some(v1::Plan {
@@ -595,8 +598,9 @@ fn rollout_json_contains_lease_times() {
     assert_snapshot!(render(&RolloutView::from(running()), Format::Json, Paint::OFF).unwrap());
 }
 
+/// The overhead is the time that Liftlock itself needs.
 #[test]
-fn overhead_of_a_lease_is_the_time_that_liftlock_itself_needs() {
+fn rollout_view_shows_the_overhead_of_each_finished_lease() {
     let view = RolloutView::from(running());
     let time = view.nodes.first().unwrap().time;
     assert_eq!((time.lease_s, time.overhead_s), (Some(61.2), Some(0.45)));
@@ -636,8 +640,9 @@ fn saturday_nights() -> Conduct {
     }
 }
 
+/// The progress log gives the reason only once.
 #[test]
-fn status_shows_why_and_how_long_a_rollout_waits_and_the_log_gives_the_reason_once() {
+fn status_shows_why_and_how_long_a_rollout_waits() {
     let until = Timestamp::now() + SignedDuration::from_secs(3 * 3600 + 10 * 60 - 5);
     let reason = "waits for the window that opens Sat 2026-11-28 22:00 Europe/Berlin".to_owned();
     let held_until_ms = until.as_millisecond().try_into().unwrap();
@@ -657,7 +662,7 @@ fn status_shows_why_and_how_long_a_rollout_waits_and_the_log_gives_the_reason_on
 }
 
 #[test]
-fn plan_shows_maintenance_windows_and_whether_all_leases_fit_into_them() {
+fn plan_shows_whether_the_upgrade_fits_into_the_maintenance_windows() {
     let windows =
         "the upgrade of the first node can start now, and the upgrades of all nodes fit into one window"
             .to_owned();

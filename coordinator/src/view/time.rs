@@ -52,8 +52,9 @@ pub fn elapsed(duration: SignedDuration) -> String {
 mod tests {
     use super::*;
 
+    /// The timestamp 0 means "never".
     #[test]
-    fn time_is_shown_in_utc_and_zero_means_never() {
+    fn time_is_shown_in_utc() {
         assert_eq!(clock(moment(1_767_268_800_123)), "2026-01-01T12:00:00Z");
         assert_eq!(moment(0), None);
     }
@@ -65,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn short_durations_have_more_decimal_places() {
+    fn short_durations_have_more_decimal_places_than_long_durations() {
         assert_eq!(span(0.447), "0.45 s");
         assert_eq!(span(61.23), "61.2 s");
         assert_eq!(span(725.9), "12 min 5 s");

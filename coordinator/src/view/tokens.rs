@@ -49,12 +49,12 @@ pub struct NewTokenView {
 #[serde(transparent)]
 pub struct JoinCommandsView(pub Vec<JoinCommandView>);
 
-/// A new token for a node, and the command that connects the node's agent with it.
+/// A new join token for a node, and the command that enrols the node's agent with this token.
 #[derive(Debug, Serialize)]
 pub struct JoinCommandView {
     /// The node's name.
     pub node: String,
-    /// A command for the shell of root on this node. It contains the token.
+    /// The command that an operator runs as root on the node. It contains the join token.
     pub command: String,
     /// The token's id, for `liftlock token revoke`.
     pub id: String,

@@ -1,5 +1,5 @@
-//! All known Kubernetes versions: which nodes run them, which nodes can install them, and whether
-//! the catalogue, the operator's list of versions, approves them.
+//! Shows all known Kubernetes versions, and which nodes run them or can install them. Also shows
+//! which versions the operator has approved in the catalogue.
 
 use std::fmt::Write as _;
 
@@ -21,7 +21,8 @@ pub struct VersionsView {
     /// The file that lists the approved versions. Null if there is none: then every available
     /// version is allowed.
     pub catalogue: Option<String>,
-    /// Why the catalogue cannot be read. Until it is fixed, no upgrade is planned.
+    /// The reason why the catalogue cannot be read. The coordinator plans no upgrade until the
+    /// catalogue is fixed.
     pub catalogue_flaw: Option<String>,
     /// The total number of nodes, including those whose agents did not answer.
     pub nodes: u32,

@@ -20,8 +20,8 @@ impl PackageCommands for Apt {
         argv(&["apt-get", "update", "--quiet", "--option=APT::Update::Error-Mode=any"])
     }
 
-    /// Downloads the newest build that matches the pattern `1.36.2-*`. apt stores it in its own
-    /// archive folder, so the command does not use `_folder`.
+    /// Downloads the newest build of `version`, with a pattern such as `1.36.2-*`. The command does
+    /// not use `_folder`, because apt has its own folder for downloads.
     fn fetch(&self, packages: &[&str], version: KubernetesVersion, _folder: &str) -> Argv {
         let install = argv(&["apt-get", "install", "--download-only"]);
         [install, apt_options(), with_version(packages, "=", &format!("{}-*", version.bare()))].concat()
@@ -128,8 +128,8 @@ pub struct AptSources<'a> {
     pub lists: &'a str,
 }
 
-/// Makes an apt command use other package sources. The command neither uses nor changes apt's own
-/// caches.
+/// Makes an apt command use `sources` instead of the machine's package sources. The command neither
+/// uses nor changes apt's own caches.
 pub fn apt_with_sources(mut argv: Argv, sources: &AptSources<'_>) -> Argv {
     argv.extend([
         format!("--option=Dir::Etc::SourceList={}", sources.list),

@@ -14,7 +14,7 @@ pub fn etcd_rehearse(program: &str, snapshot: &str, data_dir: &str) -> Argv {
     argv(&[program, "snapshot", "restore", snapshot, &format!("--data-dir={data_dir}")])
 }
 
-/// The folder to which an operator moves the control plane's manifests while they restore etcd.
+/// The folder to which an operator moves the static pod manifests during a restore of etcd.
 pub const RESTORE_ASIDE: &str = "/etc/kubernetes/liftlock-restore";
 
 /// `ctr … images list`: prints the image's name if the image is in containerd's namespace for the
@@ -89,8 +89,8 @@ pub fn etcd_restore(program: &str, snapshot: &str, member: &RestoredMember<'_>) 
     argv
 }
 
-/// `etcdctl` with the arguments `words`, for the member on the same node, which listens at
-/// `client_url`. The command uses kubeadm's own certificates in the folder `certificates`. Liftlock
+/// Returns an `etcdctl` command with the arguments `words`. The command connects to the local etcd
+/// member at `client_url`, and uses kubeadm's certificates in the folder `certificates`. Liftlock
 /// prints this command and does not run it.
 pub fn etcdctl_local(client_url: &str, certificates: &str, words: &[&str]) -> Argv {
     let mut argv = argv(&[

@@ -37,8 +37,8 @@ fn and(ignored: &[String], checks: &[&str]) -> Vec<String> {
 /// The first minor in which `kubeadm upgrade apply` has phases that can be skipped.
 pub const PHASES: u16 = 32;
 
-/// The preflight checks that fail if the cluster's `CoreDNS` is newer than the one that kubeadm
-/// installs, even with `--force`.
+/// The preflight checks that fail if the cluster runs a newer `CoreDNS` than kubeadm would install.
+/// The option `--force` does not skip these checks.
 const NEWER_COREDNS: [&str; 2] = ["CoreDNSUnsupportedPlugins", "CoreDNSMigration"];
 
 /// The command that rolls back to an earlier version. It must run with the kubeadm of that version.
@@ -78,16 +78,18 @@ pub fn kubeadm_upgrade_static_pods() -> Argv {
     argv(&["kubeadm", "upgrade", "node", "phase", "control-plane"])
 }
 
-/// `kubeadm join` with a configuration file. The file has secrets that must not appear in the list
-/// of processes. Ignores errors of the preflight checks in `ignored`.
+/// `kubeadm join` with a configuration file. A file is used because secrets in arguments would
+/// appear in the list of processes. The command ignores errors of the preflight checks in
+/// `ignored`.
 pub fn kubeadm_join(configuration: &str, ignored: &[String]) -> Argv {
     let join = argv(&["kubeadm", "join", &format!("--config={configuration}")]);
     [join, ignore_preflight_errors(ignored)].concat()
 }
 
 /// `kubeadm reset --force`, which asks no questions. On a worker it skips the phase
-/// `remove-etcd-member`. In this phase newer releases of kubeadm empty /var/lib/etcd, although an
-/// etcd that kubeadm did not install may have its data there (kubernetes/kubeadm issue 3225).
+/// `remove-etcd-member`. In newer releases of kubeadm, this phase deletes everything in
+/// /var/lib/etcd. On a worker, that folder may hold the data of an etcd that kubeadm did not
+/// install (kubernetes/kubeadm issue 3225).
 pub fn kubeadm_reset(role: Role) -> Argv {
     let mut argv = argv(&["kubeadm", "reset", "--force"]);
     if !role.is_control_plane() {
@@ -109,10 +111,11 @@ pub fn kubeadm_upload_certs(configuration: &str) -> Argv {
     ])
 }
 
-/// The file with kubeadm's configuration while a machine joins, in the agent's state folder.
+/// The name of the configuration file for `kubeadm join`. The file is in the agent's state folder
+/// while the machine joins.
 pub const JOIN_CONFIGURATION: &str = "join.yaml";
 
-/// Whether the text can be the name of a preflight check: only letters, digits and dashes.
+/// Returns whether the text can be the name of a preflight check: only letters, digits and dashes.
 pub fn preflight_check_name(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
 }
@@ -141,8 +144,8 @@ fn ignore_preflight_errors(names: &[String]) -> Argv {
     }
 }
 
-/// `kubeadm config images list` for a cluster's configuration. `kubeadm` is the path of a program
-/// that was unpacked from its package, but not installed.
+/// `kubeadm config images list` for a cluster's configuration. The parameter `kubeadm` is the path
+/// of a kubeadm binary that was unpacked from its package, but not installed.
 pub fn kubeadm_images(kubeadm: &str, configuration: &str) -> Argv {
     argv(&[kubeadm, "config", "images", "list", &format!("--config={configuration}")])
 }

@@ -36,8 +36,8 @@ fn with_version(packages: &[&str], separator: &str, version: &str) -> Argv {
     packages.iter().map(|package| format!("{package}{separator}{version}")).collect()
 }
 
-/// The command of a hook in the node's own configuration. Its environment has only the variables in
-/// `environment` and `PATH`.
+/// Returns the command line that runs a hook from the node's configuration. The hook gets only
+/// `PATH` and the variables in `environment`.
 pub fn hook(environment: &[(&str, String)], command: &[String]) -> Argv {
     let mut argv =
         argv(&["/usr/bin/env", "-i", "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"]);
@@ -70,14 +70,15 @@ pub const KUBERNETES_PACKAGES: [&str; 3] = ["kubeadm", "kubelet", "kubectl"];
 pub trait PackageCommands: Send + Sync {
     /// Updates the package lists of the repositories.
     fn refresh(&self) -> Argv;
-    /// Downloads packages of a version without installing them. The folder is for package managers
-    /// that have no download folder of their own.
+    /// Downloads packages of a version without installing them. A package manager without a
+    /// download folder of its own stores them in `folder`.
     fn fetch(&self, packages: &[&str], version: KubernetesVersion, folder: &str) -> Argv;
     /// Installs packages of a version. Accepts any build of this version.
     fn install(&self, packages: &[&str], version: KubernetesVersion) -> Argv;
 }
 
-/// The commands of a package manager. `None` if the node's programs belong to no package.
+/// Returns the commands of a package manager. Returns `None` if kubeadm, kubelet and kubectl are
+/// installed as plain files.
 pub fn package_commands(manager: PackageManager) -> Option<&'static dyn PackageCommands> {
     match manager {
         PackageManager::Apt => Some(&Apt),
@@ -142,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn agent_upgrade_respects_apt_holds_and_dnf_excludes() {
+    fn agent_upgrade_does_not_override_held_or_excluded_packages() {
         let by_apt = apt_upgrade("liftlock-agent", "0.2.0-1");
         assert_eq!(by_apt.last().map(String::as_str), Some("liftlock-agent=0.2.0-1"));
         assert!(!by_apt.iter().any(|word| word.contains("held")), "{by_apt:?}");
@@ -175,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn format_for_dpkg_query_has_escaped_tabs_and_line_ends() {
+    fn dpkg_query_format_escapes_tabs_and_newlines() {
         let query = dpkg_query("kube*");
         assert_eq!(query[2], "--showformat=${Package}\\t${Version}\\t${db:Status-Abbrev}\\n");
     }

@@ -7,7 +7,7 @@ use crate::version::KubernetesVersion;
 #[derive(Debug, Clone, Copy)]
 pub struct Zypper;
 
-/// A folder that never exists, so that zypper finds no repository.
+/// The option that makes zypper find no repository. It names a folder that never exists.
 const NO_REPOSITORIES: &str = "--reposd-dir=/var/lib/liftlock/no-repositories";
 
 /// The start of every `zypper install`. It contains `--oldpackage`, because without this option
@@ -39,8 +39,8 @@ impl RpmCommands for Zypper {
     }
 
     /// Makes zypper read the repository files in `folder`. zypper names each cache after its
-    /// repository. The repositories of all minors have the same name, so the command gets a cache
-    /// folder of its own.
+    /// repository. The repositories of all minor versions have the same name and would share one
+    /// cache. So the command uses the separate cache folder `cache`.
     fn with_repositories(&self, mut argv: Argv, folder: &str, cache: &str) -> Argv {
         argv.splice(1..1, [format!("--reposd-dir={folder}"), format!("--cache-dir={cache}")]);
         argv

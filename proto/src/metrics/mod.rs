@@ -32,8 +32,8 @@ impl Metrics {
         self.0.register(name, "The version of the program", Info::new(labels));
     }
 
-    /// Adds a metric with a value for each combination of labels. Without values, the metric is
-    /// left out. The end of the name, `_seconds` or `_bytes`, is the unit.
+    /// Adds a gauge with one value for each combination of labels. If `values` is empty, the gauge
+    /// is left out. The suffix of `name`, `_seconds` or `_bytes`, sets the unit.
     pub fn gauge(&mut self, name: &str, help: &str, values: impl IntoIterator<Item = (Labels, f64)>) {
         let family = Family::<Labels, Gauge<f64, AtomicU64>>::default();
         for (labels, value) in values {
@@ -74,13 +74,13 @@ pub struct Durations {
 }
 
 impl Durations {
-    /// Creates an empty histogram with separate counts for each value of the label.
+    /// Creates an empty histogram. It counts durations separately for each value of `label`.
     pub fn by(label: &'static str) -> Self {
         let measured = Family::<Labels, Histogram>::new_with_constructor(|| Histogram::new(LIMITS));
         Self { label, measured }
     }
 
-    /// Counts a duration in seconds for a value of the label.
+    /// Records a duration in seconds. `value` is the value of the histogram's label.
     pub fn add(&self, value: &str, seconds: f64) {
         self.measured.get_or_create(&vec![(self.label, value.to_owned())]).observe(seconds);
     }

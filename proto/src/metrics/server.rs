@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn metrics_server_answers_404_unless_the_url_path_is_slash_metrics() {
+    async fn metrics_server_answers_404_for_unknown_paths() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(serve_on(listener, || async { "x 1\n# EOF\n".to_owned() }));
@@ -137,8 +137,9 @@ mod tests {
         assert!(get(address, "/").await.starts_with("HTTP/1.1 404 Not Found\r\n"));
     }
 
+    /// The server disconnects clients that send nothing.
     #[tokio::test(start_paused = true)]
-    async fn clients_that_send_nothing_are_disconnected_so_that_other_clients_can_get_metrics() {
+    async fn silent_clients_cannot_block_the_metrics_server() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(serve_on(listener, || async { "x 1\n".to_owned() }));

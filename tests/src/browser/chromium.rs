@@ -126,7 +126,7 @@ impl Chromium {
         }
     }
 
-    /// Presses Tab until the element with this ID has the focus, and then Enter.
+    /// Presses Tab until the element with this ID has the focus. Then presses Enter.
     pub async fn choose(&self, id: &str) -> Result<()> {
         self.until(&format!("document.getElementById({id:?}) !== null")).await?;
         for _ in 0..TABS {

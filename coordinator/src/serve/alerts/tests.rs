@@ -38,8 +38,9 @@ async fn error_says_what_is_wrong_with_the_answer_from_prometheus() {
     assert_fails(prometheus(&format!("http://{closed}")).ask().await, &["refused"]);
 }
 
+/// A URL with `http://` is invalid if a bearer token is configured.
 #[test]
-fn prometheus_url_must_be_valid_and_use_https_if_there_is_a_token() {
+fn invalid_prometheus_urls_are_refused() {
     let with_token = |url: &str| {
         let bearer_token_file = Some("/etc/liftlock/token".into());
         Prometheus { bearer_token_file, ..prometheus(url) }.checked()
@@ -54,8 +55,9 @@ fn prometheus_url_must_be_valid_and_use_https_if_there_is_a_token() {
     assert_fails(with_token("http://prometheus.example"), &["http:// would send the token unencrypted"]);
 }
 
+/// The error names the file.
 #[tokio::test]
-async fn error_about_a_token_names_its_file_but_hides_the_token() {
+async fn error_about_a_token_file_never_shows_the_token() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("token");
     let asked = Prometheus { bearer_token_file: Some(file.clone()), ..prometheus("http://127.0.0.1:9") };

@@ -18,9 +18,9 @@ fn before_w1(target: Target) -> HookOrder {
     order(target, Moment::BeforeNode("w1".parse().unwrap()), 30)
 }
 
-/// A configuration with a single hook, which passes this script to `/bin/sh`. The test does not
-/// execute the script itself: another test could start a child process while the script is still
-/// open for writing, and then the system would refuse to execute the script.
+/// Returns a configuration with a single hook, which runs `/bin/sh` with this script as its
+/// argument. Executing the script file directly could fail. The system refuses to execute a file
+/// that is open for writing, and a child process of another test may have inherited the open file.
 fn program(folder: &Path, script: &str) -> HookTargets {
     let path = folder.join("hook");
     files::write(&path, script).unwrap();
@@ -37,8 +37,9 @@ fn by_name() -> Target {
 }
 
 // Invariant: HOOK-4
+/// The command gets only the variables that Liftlock sets for it.
 #[tokio::test]
-async fn hook_command_gets_only_the_environment_variables_that_liftlock_sets_for_it() {
+async fn hook_command_does_not_inherit_the_coordinators_environment() {
     let folder = tempfile::tempdir().unwrap();
     let seen = folder.path().join("seen");
     let hooks = program(folder.path(), &format!("env > {0}; echo \"$#:$1\" >> {0}", seen.display()));
@@ -86,15 +87,16 @@ async fn failed_command_is_reported_with_its_status_and_last_output() {
 }
 
 #[tokio::test]
-async fn hook_command_that_exceeds_its_time_limit_is_killed_with_its_child_processes() {
+async fn timeout_kills_a_hook_and_its_child_processes() {
     let folder = tempfile::tempdir().unwrap();
     let hooks = program(folder.path(), "echo begun; sleep 600 & sleep 600; echo never");
     let failed = hooks.call(&order(by_name(), Moment::BeforePlan, 1)).await;
     assert_fails(failed, &["did not end within 1 s and was killed; its last output: begun"]);
 }
 
+/// The hook's output is reported although the background process keeps the output stream open.
 #[tokio::test]
-async fn output_of_a_hook_is_reported_even_if_a_child_process_keeps_the_output_stream_open() {
+async fn background_process_of_a_hook_cannot_block_the_result() {
     let folder = tempfile::tempdir().unwrap();
     let hooks = program(folder.path(), "echo why; sleep 600 & echo $! > $0.left; exit 7");
     let failed = hooks.call(&before_w1(by_name())).await;
@@ -106,7 +108,7 @@ async fn output_of_a_hook_is_reported_even_if_a_child_process_keeps_the_output_s
 // Invariant: HOOK-3
 #[tokio::test]
 #[expect(clippy::disallowed_methods, reason = "the test starts the command of an earlier coordinator")]
-async fn leftover_processes_of_a_hook_are_killed_before_the_hook_is_called_again() {
+async fn repeating_a_hook_first_kills_its_leftover_processes() {
     let folder = tempfile::tempdir().unwrap();
     let id = folder.path().display().to_string();
     let left = |id: &str| {
@@ -187,7 +189,7 @@ async fn call_url(answer: String) -> Result<(), HookError> {
 }
 
 #[tokio::test]
-async fn post_request_of_a_hook_contains_the_details_of_its_call() {
+async fn http_hook_receives_the_details_of_the_call_as_json() {
     let (told, asked) = std::sync::mpsc::channel();
     let address = http(move |request| {
         told.send(request.to_owned()).unwrap();
@@ -211,8 +213,9 @@ async fn hook_succeeds_with_status_2xx_even_if_the_answer_is_too_long() {
     }
 }
 
+/// In this test, the server repeats the secret in its answer.
 #[tokio::test]
-async fn error_hides_the_url_of_a_hook_even_if_the_server_repeats_it() {
+async fn hook_error_never_shows_the_secret_part_of_the_url() {
     for words in ["Cannot POST /T0/s3cret", "no such hook: s3cret", "/T0/s3cret?"] {
         let error = call_url(answer("404 Not Found", "", words)).await.unwrap_err().to_string();
         assert!(
@@ -236,8 +239,9 @@ fn hook_is_told_what_the_plan_does_to_its_node() {
     assert_eq!(of(&order), None);
 }
 
+/// The error shows the status and the first line of the answer.
 #[tokio::test]
-async fn error_shows_the_status_and_the_first_line_of_the_answer_if_the_status_is_not_2xx() {
+async fn http_hook_fails_unless_the_status_is_2xx() {
     for status in ["302 Found", "409 Conflict", "500 Internal Server Error"] {
         let answer = answer(status, "location: /else\r\n", "not now\nmore");
         let error = call_url(answer).await.unwrap_err().to_string();
@@ -253,7 +257,7 @@ async fn error_shows_the_status_and_the_first_line_of_the_answer_if_the_status_i
 }
 
 #[tokio::test]
-async fn https_hook_succeeds_only_if_the_ca_of_the_servers_certificate_is_trusted() {
+async fn https_hook_fails_if_the_server_certificate_is_not_trusted() {
     let folder = tempfile::tempdir().unwrap();
     let (url, certificate) = https(|_| answer("200 OK", "", "")).await;
     let ca_file = folder.path().join("ca.pem");

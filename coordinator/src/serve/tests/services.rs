@@ -307,7 +307,7 @@ async fn agent_renews_its_certificate_over_its_session() {
     assert_code(Code::Aborted, [end(&mut agent.heard).await]);
 }
 
-/// Upgrades a cluster with one control plane, up to the first lease.
+/// The test upgrades a cluster with one control plane until the first lease is granted.
 #[tokio::test]
 async fn lease_survives_a_restart_of_the_coordinator() {
     let served = Served::start().await;
@@ -404,8 +404,8 @@ async fn answered<T>(agent: &mut Agent, call: impl Future<Output = T>) -> (T, Ve
     }
 }
 
-/// Waits for the lease. It arrives after the gates were checked with new facts and the taint was
-/// updated.
+/// Waits until the agent receives a lease. The coordinator first checks the gates with new facts
+/// and updates the taint of the nodes.
 async fn granted(agent: &mut Agent) -> v1::Grant {
     loop {
         match heard(agent).await {
@@ -438,7 +438,7 @@ async fn second_coordinator_on_the_same_folder_or_port_is_refused() {
 }
 
 #[tokio::test]
-async fn coordinator_writes_its_address_to_a_file_for_commands_on_its_machine() {
+async fn coordinator_writes_its_url_to_a_file_for_local_clients() {
     let served = Served::start().await;
     // The file is written before the first call is answered.
     served.dial(&served.local()).await;
@@ -447,7 +447,7 @@ async fn coordinator_writes_its_address_to_a_file_for_commands_on_its_machine() 
 }
 
 #[tokio::test]
-async fn page_uses_the_certificate_in_the_configuration() {
+async fn web_page_uses_the_configured_certificate() {
     let state_dir = tempfile::tempdir().unwrap();
     let made = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
     let (certificate, key) = (state_dir.path().join("page.pem"), state_dir.path().join("page-key.pem"));
