@@ -86,7 +86,7 @@ fn readme_of_the_cluster_tests_lists_every_scenario() {
 }
 
 #[test]
-fn agents_count_objects_of_every_api_kind_that_kubernetes_removes() {
+fn agent_counts_the_objects_of_every_removed_api_kind() {
     let table = liftlock::core::plan::minors::minors();
     let vanishing: BTreeSet<&str> = table
         .removed(0, u16::MAX, liftlock::core::plan::minors::Removed::Kind)

@@ -13,9 +13,8 @@ use camino::{Utf8Path, Utf8PathBuf};
 use syn::visit::{self, Visit};
 use syn::{Attribute, Ident, Item, ItemMod, ItemUse, UseTree};
 
-/// Maps each module to the sibling modules that it imports. For each import, the map has a
-/// description that names a file in which the import occurs. Modules are written as paths, such as
-/// `host/real`.
+/// Maps each module to the sibling modules that it imports. Each import has a description, which
+/// names a file that contains the import. Modules are written as paths, such as `host/real`.
 type Imports = BTreeMap<Utf8PathBuf, BTreeMap<Utf8PathBuf, String>>;
 
 /// The modules that a source file declares, and the paths that it uses. Test code and the arguments
@@ -26,7 +25,7 @@ struct Code {
     module: Utf8PathBuf,
     /// The modules that have files of their own.
     declared: Vec<Utf8PathBuf>,
-    /// The paths in the code, from the top of the crate: `host/real/files/found`.
+    /// The paths that the code uses, relative to the crate root, such as `host/real/files/found`.
     used: BTreeSet<Utf8PathBuf>,
 }
 
@@ -86,8 +85,8 @@ fn is_for_tests(attribute: &Attribute) -> bool {
     attribute.path().is_ident("cfg") && attribute.parse_args::<Ident>().is_ok_and(|when| when == "test")
 }
 
-/// Continues a module's path with the next name in the code. The names `crate`, `self` and `super`
-/// have the same meaning as in Rust.
+/// Appends `name` to the module path `path`. The names `crate`, `self` and `super` are resolved as
+/// in Rust.
 fn follow(path: Utf8PathBuf, name: &Ident) -> Utf8PathBuf {
     match name.to_string().as_str() {
         "crate" => Utf8PathBuf::new(),

@@ -49,7 +49,8 @@ use serde_json::json;
 const ORDER: &str = "LIFTLOCK_POWER_CUT_CHILD";
 const PLAN: &str = "p-0123456789ab";
 
-/// Not a test: the tests below start this as a child process and trace its writes.
+/// This function is not a test. The other tests in this file run it in a child process and trace
+/// its writes.
 #[test]
 #[ignore = "the other tests start it as a child"]
 fn not_a_test_but_a_child_process() {
@@ -204,7 +205,7 @@ fn check_journals(state: &State) {
 
 // Invariant: CRASH-3
 #[test]
-fn power_cut_loses_no_stored_journal_record_or_fencing_token() {
+fn journal_records_and_fencing_tokens_survive_a_power_cut() {
     // `Disk` requires a file system that keeps the order of appended bytes. On any other one, the
     // journal may report that it is damaged.
     let states = Recording { appended_in_order: true, ..recorded("journal") }.states(20, 4000);
@@ -292,8 +293,9 @@ fn store_is_whole(state: &State) -> Result<(), String> {
 }
 
 // Invariant: CRASH-6
+/// A power cut must also never leave a partial commit in the store.
 #[test]
-fn power_cut_loses_no_stored_commit_and_leaves_no_partial_one() {
+fn stored_commits_survive_a_power_cut() {
     let states = recorded("store").states(3, 200);
     assert!(states.len() > 100, "{} states", states.len());
     for state in &states {
@@ -302,7 +304,7 @@ fn power_cut_loses_no_stored_commit_and_leaves_no_partial_one() {
 }
 
 #[test]
-fn no_commit_is_lost_if_the_power_fails_while_the_store_is_being_opened() {
+fn commits_survive_a_power_cut_while_the_store_is_being_opened() {
     let states = recorded("restarted-store").states(3, 600);
     assert!(states.iter().any(|state| state.has_file(".generating")), "no state has an interrupted start");
     let failures: Vec<String> = states
@@ -314,7 +316,7 @@ fn no_commit_is_lost_if_the_power_fails_while_the_store_is_being_opened() {
 
 // Invariant: CRASH-6
 #[test]
-fn power_cut_test_detects_a_store_that_does_not_sync_its_writes_to_disk() {
+fn power_cut_test_detects_a_store_that_never_syncs() {
     let recording = recorded("flush-only");
     let last = recording.state(recording.calls.len(), Mixture::Nothing);
     assert_eq!(last.acknowledged.len(), 1 + usize::try_from(COMMITS).unwrap());
@@ -434,8 +436,9 @@ fn check_backup(state: &State) {
 }
 
 // Invariant: BACKUP-2
+/// After a power cut, a partial backup must also never look complete.
 #[test]
-fn power_cut_loses_no_finished_backup_and_no_partial_backup_looks_complete() {
+fn finished_backups_survive_a_power_cut() {
     let states = recorded("backup").states(2, 150);
     assert!(states.len() > 100, "{} states", states.len());
     states.iter().for_each(check_backup);

@@ -24,7 +24,8 @@ const NEXT: KubernetesVersion = KubernetesVersion::new(1, 32, 0);
 
 const LIMIT: Duration = Duration::from_mins(3);
 
-/// The path of a released program. It stays in memory until the test ends.
+/// Returns the path of a program of the last release. The path is leaked, so that it has a
+/// `'static` lifetime.
 fn released(program: &str) -> Result<&'static Utf8Path> {
     let folder = env::var("LIFTLOCK_RELEASED_DIR").context("start this test with tests/released/run")?;
     Ok(Box::leak(Utf8PathBuf::from(folder).join(program).into_boxed_path()))
@@ -63,7 +64,7 @@ async fn agents_of_the_last_release_work_with_the_current_coordinator() -> Resul
 
 #[tokio::test]
 #[ignore = "it needs the programs of the last release: run tests/released/run"]
-async fn new_coordinator_continues_an_upgrade_that_a_coordinator_of_the_last_release_started() -> Result<()> {
+async fn new_coordinator_continues_an_upgrade_started_by_the_last_release() -> Result<()> {
     let terms = Terms { coordinator: Some(released("liftlock")?), ..Terms::default() };
     let mut fleet = Fleet::start_on(&Shape::new(1, 2), terms).await?;
     let node = fleet.cluster.machine("w1")?.tree.clone();
@@ -75,9 +76,10 @@ async fn new_coordinator_continues_an_upgrade_that_a_coordinator_of_the_last_rel
     upgraded(&fleet).await
 }
 
+/// The agents of the last release are too old for `liftlock upgrade-agents`.
 #[tokio::test]
 #[ignore = "it needs the programs of the last release: run tests/released/run"]
-async fn liftlock_says_how_to_upgrade_agents_of_the_last_release_by_hand() -> Result<()> {
+async fn liftlock_explains_how_to_upgrade_old_agents_manually() -> Result<()> {
     let terms = Terms { agent: Some(released("liftlock-agent")?), ..Terms::default() };
     let fleet = Fleet::start_on(&Shape::new(1, 0), terms).await?;
     let refused = fleet.cli(&["upgrade-agents", "--dry-run"]).await?;
@@ -90,7 +92,7 @@ async fn liftlock_says_how_to_upgrade_agents_of_the_last_release_by_hand() -> Re
 /// coordinator as with the released coordinator. Users' programs read these fields.
 #[tokio::test]
 #[ignore = "it needs the programs of the last release: run tests/released/run"]
-async fn old_command_line_prints_the_same_json_fields_with_a_new_coordinator() -> Result<()> {
+async fn old_cli_prints_the_same_json_fields_with_a_new_coordinator() -> Result<()> {
     let terms = Terms { coordinator: Some(released("liftlock")?), ..Terms::default() };
     let shape = Shape { offered: vec![TO, NEXT], ..Shape::new(1, 2) };
     let mut fleet = Fleet::start_on(&shape, terms).await?;

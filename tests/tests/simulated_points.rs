@@ -53,8 +53,9 @@ fn node_replacement_succeeds_after_a_crash_at_any_journal_record() {
 }
 
 // Invariant: WORKER-1
+/// The coordinator crashes before and after each commit to its store, with one crash per run.
 #[test]
-fn max_unavailable_is_never_exceeded_after_a_coordinator_crash_at_any_commit() {
+fn max_unavailable_is_respected_after_any_coordinator_crash() {
     let pool = PoolTerms {
         name: "others".to_owned(),
         max_unavailable: Share::Nodes(2),

@@ -24,7 +24,7 @@ fn random_faults_break_no_invariant() {
 
 // Invariant: CRASH-1
 #[test]
-fn rollout_ends_without_an_operator_after_a_crash_at_any_point() {
+fn rollout_recovers_automatically_from_a_crash_at_any_point() {
     // This tests some of the points. `cargo simulate --points` tests all of them.
     let report = every_point(23, JOBS, &authority().unwrap());
     if let Some((schedule, violation)) = &report.broken {

@@ -93,8 +93,8 @@ impl RealShape {
         similar(&format!("{name}: standard error"), &stderr, &transcript.stderr);
     }
 
-    /// Like [`Self::compare`], but runs the program in a folder. On standard error it compares only
-    /// the errors, because the other lines are a log.
+    /// Like [`Self::compare`], but runs the program in `folder`. From the standard error, only the
+    /// lines that start with `Error: ` are compared, because the other lines are log messages.
     async fn compare_in(&self, folder: &Utf8Path, node: &str, transcript: &str) {
         let Transcript { name, argv, status, stdout, stderr } = Transcript::read(transcript).unwrap();
         let (code, printed, said) = self.run_in(folder, node, &argv).await;
@@ -287,8 +287,9 @@ fn left_in_tmp(paths: impl Iterator<Item = String>) -> BTreeSet<String> {
         .collect()
 }
 
+/// The test compares kubeadm's decisions and the folders that kubeadm leaves behind.
 #[tokio::test]
-async fn fake_kubeadm_1_36_makes_the_same_decisions_and_leaves_the_same_folders_as_the_real_one() {
+async fn fake_kubeadm_1_36_behaves_like_the_real_one() {
     let real = started(Shape::new(3, 1), [(35, 3), (36, 2)]).await;
     for node in ["cp1", "cp2", "cp3", "w1"] {
         for command in
@@ -326,8 +327,9 @@ async fn fake_kubeadm_1_36_makes_the_same_decisions_and_leaves_the_same_folders_
 }
 
 // Invariant: TEST-1
+/// The test covers package holds, installations and refused installations.
 #[tokio::test]
-async fn fake_apt_holds_installs_and_refuses_packages_like_the_real_one() {
+async fn fake_apt_handles_packages_like_the_real_one() {
     let real = recorded_shape().await;
     let update = ["apt-get", "update"].map(str::to_owned);
     assert_eq!(real.run("cp1", &update).await.0, 0);
@@ -386,8 +388,9 @@ fn said_by_dnf(stdout: &str, stderr: &str) -> Vec<String> {
 }
 
 // Invariant: TEST-1
+/// The test covers package lists, installations and refused installations.
 #[tokio::test]
-async fn fake_dnf_and_rpm_list_install_and_refuse_packages_like_the_real_ones() {
+async fn fake_dnf_and_rpm_handle_packages_like_the_real_ones() {
     let real = shape_of_rpms().await;
     let tree = real.cluster.machine("cp1").unwrap().tree.clone();
     rpm::install_by_dnf(&tree, 30).unwrap();
@@ -434,8 +437,9 @@ async fn fake_dnf_and_rpm_list_install_and_refuse_packages_like_the_real_ones() 
     assert_eq!(rpm::RpmDatabase::read(&tree).unwrap().of("kubectl"), ["1.31.2-1.1"]);
 }
 
+/// The test covers package lists, installations and refused installations.
 #[tokio::test]
-async fn fake_zypper_lists_installs_and_refuses_packages_like_the_real_one() {
+async fn fake_zypper_handles_packages_like_the_real_one() {
     let real = shape_of_rpms().await;
     let tree = real.cluster.machine("cp1").unwrap().tree.clone();
     rpm::install_by_zypper(&tree, 30).unwrap();
@@ -520,8 +524,9 @@ async fn fake_apt_waits_for_locks_and_gives_up_like_the_real_one() {
 }
 
 // Invariant: TEST-1
+/// systemd keeps finished units, and refuses a second unit with the same name.
 #[tokio::test]
-async fn fake_systemd_keeps_finished_units_and_refuses_duplicate_unit_names_like_the_real_one() {
+async fn fake_systemd_handles_units_like_the_real_one() {
     let real = recorded_shape().await;
     let root = real.cluster.machine("cp1").unwrap().tree.root();
     let path = std::env::var("PATH").unwrap();

@@ -1,5 +1,5 @@
-//! Looks at the coordinator's web page as operators do: with a headless Chromium, or only with the
-//! requests that a browser would send.
+//! Opens the coordinator's web page in tests. A test either uses a headless Chromium, or only sends
+//! the HTTP requests that a browser would send.
 
 pub mod chromium;
 pub mod requests;

@@ -87,8 +87,8 @@ async fn hold(narrator: &Narrator, releases: Releases, tempo: Tempo) -> ExitCode
     })
 }
 
-/// Checks the options, and returns the tempo of the simulated nodes. If an option is invalid,
-/// prints an error and returns `None`.
+/// Checks the demo's options, and returns the durations of operations on the simulated nodes. If an
+/// option is invalid, prints an error and returns `None`.
 fn checked(pace: f64, releases: Releases) -> Option<Tempo> {
     if !(0.1..=100.0).contains(&pace) {
         eprintln(&"error: --pace must be a number from 0.1 to 100");
@@ -107,7 +107,7 @@ fn was_interrupted(narrator: &Narrator) -> ExitCode {
     ExitCode::from(130)
 }
 
-/// Waits for Ctrl-C, SIGTERM, or the end of the terminal.
+/// Waits for Ctrl-C, SIGTERM or SIGHUP. SIGHUP arrives when the terminal is closed.
 async fn interrupted() {
     use tokio::signal::unix::{SignalKind, signal};
     let (Ok(mut terminate), Ok(mut hangup)) = (signal(SignalKind::terminate()), signal(SignalKind::hangup()))

@@ -47,7 +47,8 @@ pub(super) struct Releases {
 }
 
 impl Releases {
-    /// Refuses minors that Liftlock does not know, and a target that is not newer.
+    /// Fails if Liftlock does not know the minor version of `from` or `to`, or if `to` is not newer
+    /// than `from`.
     pub(super) fn check(self) -> Result<()> {
         let Self { from, to } = self;
         for version in [from, to] {
@@ -121,9 +122,9 @@ fn must_be_free(port: u16) -> Result<()> {
     Ok(())
 }
 
-/// The line that the user copies into a shell. The line lets the shell find `liftlock`. It also
-/// makes `liftlock` connect to the demo's coordinator, even if the user has configured another
-/// coordinator.
+/// Returns an `export` command that the user copies into a shell. The command adds `liftlock` to
+/// `PATH`. It also makes `liftlock` connect to the demo's coordinator, even if the user has
+/// configured another coordinator.
 fn environment(programs: &str, identity: &str, coordinator: &str) -> String {
     format!(
         "export PATH={}:\"$PATH\" LIFTLOCK_IDENTITY={} LIFTLOCK_COORDINATOR={coordinator}",
@@ -167,14 +168,15 @@ mod tests {
     }
 
     #[test]
-    fn demo_cluster_can_be_upgraded_to_every_minor_up_to_the_target() {
+    fn demo_offers_every_minor_version_up_to_the_target() {
         let offered: Vec<String> =
             releases("v1.33.5", "v1.36.2").offered().iter().map(ToString::to_string).collect();
         assert_eq!(offered, ["v1.34.0", "v1.35.0", "v1.36.2"]);
     }
 
+    /// A target is invalid if its minor version is unknown, or if it is not newer than the cluster.
     #[test]
-    fn demo_refuses_an_unknown_minor_version_and_a_target_that_is_not_newer_than_the_cluster() {
+    fn demo_refuses_an_invalid_target_version() {
         releases("v1.33.4", "v1.33.5").check().unwrap();
         for (from, to, named) in [
             ("v1.31.2", "v1.31.2", "--to"),

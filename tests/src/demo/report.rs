@@ -30,8 +30,8 @@ pub(super) struct NodeReport {
     pub(super) lease_s: f64,
     /// The time for which kubeadm, the package manager and systemctl ran, in seconds.
     pub(super) child_s: f64,
-    /// The time of the lease that was not spent in child processes, in waits for Kubernetes, or on
-    /// the snapshot of etcd.
+    /// The duration of the lease, minus the time for child processes, for waiting on Kubernetes,
+    /// and for the snapshot of etcd.
     pub(super) overhead_s: f64,
 }
 

@@ -120,7 +120,7 @@ struct Told {
     killed: Option<Killed>,
 }
 
-/// Follows the rollout to its end, and kills an agent during it.
+/// Follows the rollout to its end, and kills one agent while the rollout runs.
 async fn follow(narrator: &Narrator, fleet: &mut Fleet, fault: &Fault) -> Result<(Rollout, Option<Killed>)> {
     let mut operator = fleet.operator().await?;
     let mut stream = operator.client.watch(GetRequest::default()).await?.into_inner();

@@ -28,10 +28,12 @@ pub struct Binaries {
 }
 
 impl Binaries {
-    /// Finds the programs under test. If `LIFTLOCK_BIN_DIR` is set, they are in the folder that it
-    /// names. Otherwise they are in the folder of the running program, and under cargo the function
-    /// first runs `cargo build`, because `cargo test` builds only the tested package's programs. An
-    /// installed playground uses the installed programs and builds nothing.
+    /// Finds the programs under test. They are in the folder that `LIFTLOCK_BIN_DIR` names or, by
+    /// default, next to the running program.
+    ///
+    /// In the default case under cargo, the function first runs `cargo build`, because `cargo test`
+    /// builds only the programs of the tested package. An installed playground uses the installed
+    /// programs and builds nothing.
     pub fn find() -> Result<&'static Self> {
         static FOUND: OnceLock<Result<Binaries, String>> = OnceLock::new();
         let found = FOUND.get_or_init(|| Self::build_and_find().map_err(|error| format!("{error:#}")));

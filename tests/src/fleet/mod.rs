@@ -1,5 +1,5 @@
-//! Runs Liftlock itself on stand-in nodes: the processes of a coordinator, of agents and of the
-//! command line.
+//! Runs Liftlock's real programs on stand-in nodes: a coordinator, the agents, and `liftlock`
+//! commands.
 
 pub mod binaries;
 pub mod journals;
@@ -46,8 +46,8 @@ const ROLE: &str = include_str!("../../../deploy/kubernetes/rbac.yaml");
 /// The user that has the roles in [`ROLE`].
 const PLANS_ACCOUNT: &str = "system:serviceaccount:kube-system:liftlock-plans";
 
-/// A coordinator and an agent for each node of a stand-in cluster. All processes end when the fleet
-/// is dropped.
+/// The Liftlock processes of a stand-in cluster: one coordinator, and one agent per node. All
+/// processes end when the fleet is dropped.
 #[derive(Debug)]
 pub struct Fleet {
     // The fields are dropped in this order: Liftlock, the cluster, the folder.
@@ -73,11 +73,11 @@ pub const METRICS_PORT: u16 = 7445;
 /// Settings of a fleet that a test can change.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Terms {
-    /// How many seconds a lease lasts without renewal. Set a short time if the test waits until a
-    /// lease expires.
+    /// The number of seconds after which a lease expires unless it is renewed. Set a short time if
+    /// the test waits for a lease to expire.
     pub lease_ttl: Option<u32>,
-    /// How many seconds an agent waits for an unavailable API. Set a short time if the test waits
-    /// until a step fails because of this.
+    /// The number of seconds for which an agent waits for an unavailable Kubernetes API. Set a
+    /// short time if the test expects a step to fail with this timeout.
     pub api_timeout: Option<u32>,
     /// Each agent's configuration has a command that replaces the whole system of its node.
     pub redeploy: bool,
@@ -371,8 +371,8 @@ impl Fleet {
         Process::start(self.binaries, &self.binaries.agent, &command, &[], &self.log(node))
     }
 
-    /// Waits until a node's system is replaced, which ends its agent. Then starts the programs of
-    /// the new system: the import, and the agent with the imported configuration.
+    /// Waits until a node's system has been replaced and its old agent has exited. Then imports the
+    /// node's saved data, and starts a new agent with the imported configuration.
     pub async fn start_new_system(&mut self, node: &str, limit: Duration) -> Result<()> {
         if let Some(mut agent) = self.agents.remove(node) {
             agent.ended(limit).await?;
@@ -399,8 +399,8 @@ impl Fleet {
         Ok(())
     }
 
-    /// Restarts the coordinator and the agents that have ended, as systemd does. Waits until the
-    /// coordinator answers.
+    /// Restarts every process of the fleet that has exited, as systemd does. If the coordinator is
+    /// restarted, waits until it answers.
     pub async fn restart_ended(&mut self) -> Result<()> {
         if self.coordinator.as_mut().is_some_and(|coordinator| !coordinator.runs()) {
             self.start_coordinator().await?;
@@ -451,7 +451,8 @@ impl Fleet {
         self.cli_reading(&self.operator_identity(), arguments, input).await
     }
 
-    /// Runs `liftlock` as the local operator on a terminal, on which this text is typed.
+    /// Runs `liftlock` as the local operator on a terminal, and types the text `typed` on that
+    /// terminal.
     pub async fn cli_on_terminal(&self, arguments: &[&str], typed: &str) -> Result<Output> {
         let (identity, home) = (self.operator_identity(), self.folder().join("home"));
         let environment = environment(&identity, &home);

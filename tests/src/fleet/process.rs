@@ -17,7 +17,7 @@ use crate::fleet::binaries::Binaries;
 use crate::standin::programs::LAUNCHER;
 
 /// A long-running process in its own process group. The group is killed when this value is dropped.
-/// The kernel kills the process if its parent dies.
+/// If the parent process dies, the kernel kills the long-running process too.
 #[derive(Debug)]
 pub struct Process {
     child: Child,

@@ -19,8 +19,8 @@ use crate::standin::manifest::registry;
 use crate::standin::packages::Dpkg;
 use crate::standin::release::{Release, STATIC_PODS};
 
-/// Checks that every control-plane container, kubelet and package has this version, and that
-/// kubeadm-config names it.
+/// Checks that every control-plane container, kubelet and package is at `version`. Also checks the
+/// version in the `ConfigMap` kubeadm-config.
 pub fn everything_runs(fleet: &Fleet, version: KubernetesVersion) -> Result<String> {
     let cluster = &fleet.cluster;
     let release = Release(version);

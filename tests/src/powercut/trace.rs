@@ -1,4 +1,5 @@
-//! Follows all threads of a child with ptrace, and records what they change below a folder.
+//! Traces all threads of a child process with ptrace, and records their changes to the files below
+//! a folder.
 
 #![expect(unsafe_code, reason = "ptrace returns a union")]
 
@@ -24,8 +25,8 @@ pub fn acknowledgements(folder: &Path) -> PathBuf {
     folder.with_extension("acknowledged")
 }
 
-/// Waits until [`record`] follows this process. The child must call this function before its first
-/// change.
+/// Stops this process until [`record`] traces it. The child process must call this function before
+/// it changes any file.
 pub fn wait_to_be_followed() -> Result<()> {
     ptrace::traceme()?;
     raise(Signal::SIGSTOP)?;
@@ -254,7 +255,8 @@ impl Tracer {
         self.files.get(&status.ino()).map(|file| Call::SyncFile(*file))
     }
 
-    /// The file behind a descriptor, if it is a recorded file or the file [`acknowledgements`].
+    /// Returns the file to which a file descriptor refers. Returns `None` unless the file is part
+    /// of the recording or is the file [`acknowledgements`].
     fn open_file(&self, thread: Pid, descriptor: u64) -> Option<OpenFile> {
         let link = descriptor_link(thread, descriptor);
         let path = fs::read_link(&link).ok()?;

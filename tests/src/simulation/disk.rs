@@ -41,8 +41,8 @@ struct State {
     /// cache.
     durable: BTreeMap<Utf8PathBuf, usize>,
     full: bool,
-    /// True if the agent has ended while it appended to a journal. Later writes of the old process
-    /// have no effect.
+    /// True if the agent crashed in the middle of an append to a journal. Later writes by the
+    /// crashed process have no effect.
     dead: bool,
 }
 

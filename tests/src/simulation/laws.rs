@@ -41,7 +41,8 @@ pub(super) struct State {
     wanted: Option<Wanted>,
     /// How often each kind of fault has occurred.
     pub(super) struck: BTreeMap<&'static str, u64>,
-    /// The faults that occur when an agent changes its node, appends to its journal or waits.
+    /// The planned faults that are triggered by an agent's action: a change to its node, an append
+    /// to its journal, or a wait.
     pub(super) misfortunes: Vec<Misfortune>,
     /// The agents and machines that a fault has hit, and that the simulation must stop next.
     pub(super) ended: Vec<(String, End, Duration)>,
@@ -168,9 +169,9 @@ impl Laws {
         }
     }
 
-    /// Records the leases that the store has after a commit, and checks the fencing tokens of new
-    /// leases. `before` has the leases before the commit. Both maps go from a node's position in
-    /// the plan to its fencing token.
+    /// Records the leases that are in the store after a commit, and checks the fencing tokens of
+    /// the new leases. `leases` is the state after the commit, and `before` is the state before it.
+    /// Each maps a node's position in the plan to the node's fencing token.
     pub(super) fn leased(&self, leases: &BTreeMap<usize, u64>, before: &BTreeMap<usize, u64>) {
         let mut state = self.lock();
         for (node, token) in leases.iter().filter(|(node, token)| before.get(node) != Some(token)) {
@@ -431,8 +432,8 @@ impl State {
         self.ledger.bounds()
     }
 
-    /// During the replacement of a node, checks that etcd has a quorum, and that the new node is
-    /// Ready before the old one leaves.
+    /// Checks two invariants during the replacement of a node: etcd must have a quorum, and the new
+    /// node must be Ready before the old node leaves.
     fn check_membership(&mut self, world: &World, node: &str, change: &str) {
         let Some(Wanted::Replacement { old, .. }) = &self.wanted else { return };
         let (old, members) = (old.clone(), &world.cluster.etcd_members);

@@ -31,8 +31,8 @@ pub(super) struct Bounds {
     /// Whether the rollout replaces nodes instead of upgrading them. If so, workers may get leases
     /// before control planes.
     replaces: bool,
-    /// Whether a fault changes the coordinator's clock. Then the times of this clock cannot be
-    /// compared with real time.
+    /// True if a fault changes the coordinator's clock. In that case the checks cannot use this
+    /// clock to measure how much time has passed.
     clock_is_set: bool,
 }
 
@@ -61,8 +61,8 @@ pub(super) struct Ledger {
     lines: Vec<Line>,
     goes_on: bool,
     passed_over: BTreeSet<String>,
-    /// The finished pools that require a pause, and after which no operator has resumed the rollout
-    /// yet.
+    /// The finished pools with the setting `pause_after` for which the rollout must stay paused.
+    /// The set is cleared when an operator resumes the rollout.
     owed: BTreeSet<usize>,
     /// The time at which the simulation started.
     began: Duration,
@@ -72,8 +72,8 @@ pub(super) struct Ledger {
     hooked: BTreeSet<String>,
     /// The hooks that have succeeded in any rollout.
     ever_hooked: BTreeSet<String>,
-    /// The roles for which the coordinator has already upgraded a node, and so knows how long an
-    /// upgrade takes. Each role is stored as the first letter of its nodes' names: `c` or `w`.
+    /// The node roles whose upgrade duration the coordinator knows, because it has already upgraded
+    /// a node with that role. `c` stands for control plane and `w` for worker.
     known: BTreeSet<char>,
 }
 
@@ -145,8 +145,8 @@ impl Bounds {
         node != other && worker.is_some() && worker == beside && self.at_once(node) > 1
     }
 
-    /// The largest number of nodes that may have a lease while this node has one, including this
-    /// node.
+    /// The maximum number of simultaneous leases while `node` holds a lease. The number includes
+    /// the lease of `node`.
     pub(super) fn at_once(&self, node: &str) -> usize {
         self.pool(node).and_then(|pool| pool.limit).unwrap_or(1)
     }
@@ -173,8 +173,8 @@ impl Ledger {
         (self.edited, self.hooked) = (false, BTreeSet::new());
     }
 
-    /// Records that a hook has succeeded. `about` is the moment of its call, such as
-    /// `before-node:w1`.
+    /// Records that a hook has succeeded. `about` names the point in the rollout at which the hook
+    /// ran, such as `before-node:w1`.
     pub(super) fn hook_ended_well(&mut self, about: &str) {
         self.hooked.insert(about.to_owned());
         self.ever_hooked.insert(about.to_owned());
@@ -314,7 +314,7 @@ impl Ledger {
         self.lines.iter().filter(own)
     }
 
-    /// The canaries of a pool: its first workers, without those that were skipped.
+    /// The canaries of a pool, which are its first workers. Skipped workers do not count.
     fn canaries(&self, pool: usize) -> impl Iterator<Item = &Line> {
         let canary = self.bounds.pools.get(pool).and_then(|bound| bound.canary);
         let count = canary.map_or(0, |canary| usize::try_from(canary.nodes).unwrap_or(usize::MAX));
@@ -383,8 +383,8 @@ fn is_away(state: &NodeState) -> bool {
     matches!(state, NodeState::Leased { .. } | NodeState::Failed { .. } | NodeState::ToRetry { .. })
 }
 
-/// Whether the node is rolled back or has failed. For a node in a rollback, both states mean that
-/// the rollback has ended.
+/// Returns whether a node's rollback has ended, which means that the node is rolled back or has
+/// failed.
 fn settled(state: &NodeState) -> bool {
     matches!(state, NodeState::RolledBack { .. } | NodeState::Failed { .. })
 }

@@ -1,5 +1,5 @@
-//! Simulates the coordinator's calls to other systems: it runs hooks and queries Prometheus. The
-//! real coordinator does this work outside its keeper.
+//! Simulates the coordinator's hooks and its queries to Prometheus. The real coordinator makes
+//! these calls outside of its module `keeper`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,8 +21,8 @@ pub(super) struct Outside {
     laws: Laws,
     began: Duration,
     call: Option<Call>,
-    /// The number of finished calls of the hook, for each moment at which the hook runs, such as
-    /// `before-node:w1`.
+    /// Counts the finished calls of the hook. The key is the point in the rollout at which the hook
+    /// runs, such as `before-node:w1`.
     called: BTreeMap<String, u32>,
     /// The time at which Prometheus will answer.
     answers_at: Option<Duration>,

@@ -47,7 +47,8 @@ const PATIENCE: Duration = Duration::from_hours(6);
 /// arrive, and the kubelets finish their work.
 const AFTERMATH: Duration = Duration::from_secs(90);
 
-/// After this time, the kernel has written all data to the disk, even without a sync by a program.
+/// The time after which the kernel has written cached data to the disk, even if no program has
+/// synced the data.
 const WRITE_BACK: Duration = Duration::from_secs(35);
 
 /// How long the deliberate bug [`Sabotage::OldFirst`] is active.
@@ -111,7 +112,8 @@ struct Simulation<'a> {
     events: u64,
     /// The state of each node at the start.
     pictures: BTreeMap<String, Picture>,
-    /// The state of the nodes at the start of each later stop of a path, by the rollout's number.
+    /// The state of the nodes at the start of each stop of a path, except the first stop. The key
+    /// is the number of the stop's rollout.
     at_stops: BTreeMap<u64, AtStop>,
     seen_commits: u64,
 }
@@ -401,7 +403,8 @@ impl<'a> Simulation<'a> {
         self.laws.tell(|| format!("{name}: {what:?} has ended, and starts again after {away:?}"));
     }
 
-    /// The manifest that was moved last, if a power cut can still undo the move.
+    /// Returns the static pod manifest that was moved last on the node `name`. Returns `None` if
+    /// all moves are durable, so that a power cut cannot undo them.
     fn manifest_in_flight(&self, name: &str) -> Option<String> {
         let world = self.twin.world();
         let unsynced = world.machine(name)?.unsynced.iter();
@@ -735,7 +738,8 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    /// Interrupts a disk, an agent, a network or the API until this time.
+    /// Starts an outage of a disk, an agent, a network or the API. The outage lasts until the time
+    /// `until`.
     fn interrupt(&mut self, of: &Outage, until: Duration) {
         match of {
             Outage::Disk(node) => {
@@ -781,8 +785,8 @@ impl<'a> Simulation<'a> {
         taken
     }
 
-    /// The operator edits the rollout so that upgrades of nodes start only in maintenance windows.
-    /// The edit must change nothing else.
+    /// Simulates an operator who adds maintenance windows to the rollout with `liftlock edit`.
+    /// Checks that the edit changes nothing else.
     fn edit(&mut self) -> bool {
         let Some(keeper) = &self.keeper else { return false };
         let before = keeper.rollout(None);
@@ -873,7 +877,8 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    /// Whether the skipped nodes have had time to start again. True if no node was skipped.
+    /// Returns whether the containers of the skipped nodes have had enough time to restart. Also
+    /// returns true if no node was skipped.
     fn has_settled(&mut self) -> bool {
         if self.laws.passed_over().is_empty() {
             return true;
@@ -900,8 +905,8 @@ impl<'a> Simulation<'a> {
         true
     }
 
-    /// The rollout waits for a decision. The operator retries a node, rolls the cluster back, or
-    /// aborts.
+    /// Makes the simulated operator's decision for a halted rollout: retry a node, roll the cluster
+    /// back, or abort.
     fn decide(&mut self, rollout: &v1::Rollout) -> bool {
         if self.operator.rest.is_none() {
             self.operator.rest = Some(Outcome::Asks);
@@ -1000,7 +1005,8 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    /// Checks that every skipped node is as it was before, and is reported as skipped.
+    /// Checks that every skipped node is back in its original state, and that the rollout reports
+    /// the node as skipped.
     fn look_at_the_passed_over(&self, rollout: &v1::Rollout) {
         for name in self.laws.passed_over() {
             let told = rollout.nodes.iter().find(|node| node.name == name);
@@ -1028,8 +1034,8 @@ impl<'a> Simulation<'a> {
         marked.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Checks the state of the node `name` after it has done its part in replacing the node `old`.
-    /// Returns the problems found.
+    /// Checks the final state of the node `name` in a rollout that replaces the node `old`. Returns
+    /// a description of each problem.
     fn why_not_replaced(&self, name: &str, old: &str) -> Vec<String> {
         let world = self.twin.world();
         let mut why = Vec::new();
@@ -1112,8 +1118,9 @@ impl<'a> Simulation<'a> {
     }
 }
 
-/// Gives the workers the labels, zones and annotations of their pools, and adds a disruption budget
-/// that blocks a drain.
+/// Sets the labels and zones that the schedule gives the workers. If the schedule has a blocked
+/// drain, also adds the disruption budget that blocks it, and the Node's annotation for blocked
+/// drains.
 fn stand_in_pools(world: &mut World, schedule: &Schedule) {
     let Some(pools) = schedule.wanted.pools() else { return };
     for (position, standing) in pools.workers.iter().enumerate() {

@@ -1,5 +1,5 @@
-//! Simulated faults in Liftlock's code, which the simulation must find. Liftlock itself does not
-//! contain them: for each fault, a part of the simulated world behaves as broken code would.
+//! Deliberate bugs that the simulation must detect. Liftlock's own code does not contain these
+//! bugs. Instead, a part of the simulation behaves as if Liftlock had the bug.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! The faults of a simulated rollout and their times. They follow from a seed.
+//! The schedule of a simulated rollout: which faults occur, and when. A schedule is generated from
+//! a random seed.
 
 use std::fmt;
 use std::time::Duration;
@@ -93,8 +94,8 @@ pub enum Misfortune {
         /// The time until the coordinator starts again.
         away: Duration,
     },
-    /// The store is full from this commit on. Later an operator makes room and restarts the
-    /// coordinator.
+    /// The coordinator's store becomes full at a given commit. Later an operator frees space and
+    /// restarts the coordinator.
     StoreFull {
         /// The number of the commit, counted from 1.
         commit: u64,

@@ -17,7 +17,8 @@ use super::schedule::{Commit, Misfortune};
 
 type Entries = BTreeMap<String, Vec<u8>>;
 
-/// The durable data. It survives the coordinator. Clones share it.
+/// The coordinator's simulated store. Its data survives a crash of the coordinator. Clones share
+/// the data.
 #[derive(Clone)]
 pub(super) struct SimulatedStore {
     laws: Laws,
@@ -94,7 +95,8 @@ impl SimulatedStore {
         lock(&self.state).commits
     }
 
-    /// The fencing tokens of the leased nodes, by their position in the newest rollout's plan.
+    /// Maps the position of each leased node in the newest rollout's plan to the node's fencing
+    /// token.
     pub(super) fn leases(&self) -> BTreeMap<usize, u64> {
         lock(&self.state).leases()
     }
@@ -185,7 +187,8 @@ impl State {
         Some(struck)
     }
 
-    /// Ends the coordinator if the schedule ends it at this commit. Returns whether it has ended.
+    /// Crashes the coordinator if the schedule plans a crash at this commit. Returns whether the
+    /// coordinator is down.
     fn ends_at(&mut self, laws: &Laws, commit: Commit) -> bool {
         let ends = |one: &Misfortune| matches!(one, Misfortune::CoordinatorEnds { at, .. } if *at == commit);
         if let Some(Misfortune::CoordinatorEnds { away, .. }) = self.strike(laws, ends) {

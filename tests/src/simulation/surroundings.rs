@@ -38,7 +38,8 @@ pub struct Surroundings {
     pub add_ons: bool,
     /// Whether hosts are replaced as a whole.
     pub redeploy: bool,
-    /// The hook that the coordinator calls before and after the plan and each node.
+    /// The behaviour of the coordinator's hook, if there is one. The hook runs before and after the
+    /// whole plan, and also before and after each node.
     pub hooks: Option<HookTerms>,
     /// The offset by which the coordinator's clock is ahead when the simulation starts. The offset
     /// decides whether a maintenance window is open at the start.

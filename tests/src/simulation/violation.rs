@@ -27,11 +27,12 @@ pub enum Law {
     PauseKept,
     /// A node gets a lease although the failures exceed the failure budget.
     FailuresBorne,
-    /// A node gets a lease before a node with a blocked drain is rolled back.
+    /// A node was skipped because its drain was blocked, and another node gets a lease before the
+    /// skipped node is rolled back.
     PutBackFirst,
     /// A node gets a lease outside of the maintenance windows.
     InWindow,
-    /// A node gets a lease, but a hook that must succeed first has not succeeded.
+    /// A node gets a lease before its `before-node` hook or the `before-plan` hook has succeeded.
     HookFirst,
     /// A node gets a lease while an alert fires or Prometheus does not answer.
     AlertsHeard,
@@ -46,8 +47,8 @@ pub enum Law {
     Quorum,
     /// A node leaves before its replacement is Ready.
     NewBeforeOld,
-    /// The fencing token of a new lease is not higher than the tokens of all started leases, or two
-    /// leases have the same token.
+    /// Fencing tokens do not increase: a new lease's token is not higher than that of a lease that
+    /// has already started. Two leases with the same token also break this invariant.
     TokensRise,
     /// The coordinator sends a lease that it has never stored.
     LeaseDurable,

@@ -48,7 +48,8 @@ struct State {
     partitions: Vec<Partition>,
     connections: BTreeMap<u64, Connection>,
     numbers: u64,
-    /// The messages on their way, by arrival time. Each one has the number of its connection.
+    /// The messages in transit, ordered by arrival time. Each message is stored with the number of
+    /// its connection.
     under_way: BTreeMap<(Duration, u64), (u64, Delivery)>,
 }
 
@@ -58,8 +59,8 @@ struct Partition {
     until: Duration,
 }
 
-/// The agent's requests to renew its lease: the fencing token and the time of each request. The
-/// checks of the invariants use them.
+/// The agent's requests to renew its lease. Each entry has the fencing token and the time of one
+/// request. The invariant checks read these entries.
 type Renewals = Arc<Mutex<VecDeque<(u64, Duration)>>>;
 
 /// A stream between an agent and the coordinator.
@@ -416,7 +417,8 @@ impl State {
 }
 
 impl Connection {
-    /// The next message of the agent; `Some(None)` if the agent has closed the stream.
+    /// Takes the agent's next message. Returns `None` if no message is waiting, and `Some(None)` if
+    /// the agent has just closed the stream.
     #[expect(clippy::option_option, reason = "there is no message yet, the end, or a message")]
     fn take_said(&mut self) -> Option<Option<Said>> {
         match self.said.try_recv() {

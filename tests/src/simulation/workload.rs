@@ -27,7 +27,7 @@ pub(super) const NEW: &str = "n1";
 /// The label with which pools select their workers.
 pub(super) const POOL_LABEL: &str = "pool";
 
-/// The name that plans give the pool of all workers that no other pool selects.
+/// The name of the default pool, which contains the workers that no other pool selects.
 const OTHERS: &str = "others";
 
 /// How long each maintenance window is open.
@@ -119,8 +119,8 @@ pub(super) fn inside(unix_ms: u64) -> bool {
     u128::from(unix_ms % every) < WINDOW.as_millis()
 }
 
-/// Whether a maintenance window is open at this time, and stays open long enough for a lease of
-/// unknown duration.
+/// Returns whether a maintenance window is open at `unix_ms` and stays open for at least
+/// [`UNKNOWN_LEASE`].
 pub(super) fn ends_inside(unix_ms: u64) -> bool {
     let lasts = u64::try_from(UNKNOWN_LEASE.as_millis()).unwrap_or(u64::MAX);
     inside(unix_ms) && inside(unix_ms.saturating_add(lasts))

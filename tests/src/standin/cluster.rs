@@ -46,7 +46,8 @@ pub struct Shape {
     pub version: KubernetesVersion,
     /// The other versions in the package repository.
     pub offered: Vec<KubernetesVersion>,
-    /// How many machines have the Kubernetes packages but have not joined the cluster: `n1`, …
+    /// The number of machines that have the Kubernetes packages but have not joined the cluster.
+    /// Their names are `n1`, `n2`, …
     pub machines: usize,
     /// How long operations take.
     pub tempo: Tempo,
@@ -241,7 +242,8 @@ impl Cluster {
         self.objects.remove(&Key::new("poddisruptionbudgets", "default", workload));
     }
 
-    /// Runs a pod in the namespace `default` on a node. No controller would start it again.
+    /// Runs a pod without a controller on `node`, in the namespace `default`. If the pod is
+    /// deleted, nothing recreates it.
     pub fn add_unmanaged_pod(&self, name: &str, node: &str) {
         self.add_pod(name, node, &json!([]));
     }
@@ -255,8 +257,8 @@ impl Cluster {
         self.objects.put(&Key::new("pods", "default", name), pod);
     }
 
-    /// Runs a pod in the namespace `default` on a node. It belongs to a `DaemonSet`, so a drain
-    /// leaves it there.
+    /// Runs a `DaemonSet` pod on `node`, in the namespace `default`. A drain does not evict such a
+    /// pod.
     pub fn add_daemon_pod(&self, name: &str, node: &str) {
         let owner = json!({"apiVersion": "apps/v1", "kind": "DaemonSet", "name": name, "uid": name, "controller": true});
         self.add_pod(name, node, &json!([owner]));
@@ -305,7 +307,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// A kubeconfig for this user. It names the load balancer in front of the API servers.
+    /// Returns a kubeconfig for `user`. Its server address is that of the load balancer in front of
+    /// the API servers.
     pub fn kubeconfig(&self, user: &str) -> Result<String> {
         let first = self.machines().find(|machine| machine.facts.control_plane);
         let first = first.context("the stand-in cluster has no control plane")?;
@@ -390,8 +393,8 @@ impl Cluster {
         self.lock().controllers.lowest_ready(workload)
     }
 
-    /// Prevents a static pod of a node from running, even if its manifest is valid, or allows it to
-    /// run again.
+    /// If `broken` is true, prevents a static pod on `node` from running, even if its manifest is
+    /// valid. If `broken` is false, allows the pod to run again.
     pub fn set_broken(&self, node: &str, component: &str, broken: bool) {
         if let Some(kubelet) = self.lock().kubelets.get_mut(node) {
             kubelet.set_broken(component, broken);

@@ -12,7 +12,8 @@ use crate::standin::objects::{Key, Objects, text};
 /// A Deployment, reduced to what a drain needs.
 #[derive(Debug, Clone)]
 pub struct Workload {
-    /// The workload's name. It is also its pods' label `app` and the name of their container.
+    /// The workload's name. The pods use the same name for their label `app` and for their
+    /// container.
     pub name: String,
     /// The workload's namespace.
     pub namespace: String,

@@ -78,8 +78,8 @@ impl Ensemble {
         self.lock().members.clone()
     }
 
-    /// Sets the running version of the member at an address; `None` if the member does not run. A
-    /// new member gets its name when it first starts.
+    /// Records which version the etcd member at `address` runs. A `version` of `None` means that
+    /// the member is stopped. A new member gets the name `node` when it first starts.
     pub fn set_running(&self, node: &str, address: Ipv4Addr, version: Option<&str>) {
         let mut state = self.lock();
         for member in state.members.iter_mut().filter(|member| member.address == address) {

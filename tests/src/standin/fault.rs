@@ -64,8 +64,8 @@ impl Fault {
         Self { armed: folder.join(format!("{point:?}")), reached: folder.join(format!("{point:?}.reached")) }
     }
 
-    /// Arms a fault. Until it is disarmed, every program of this node that reaches the point
-    /// carries out this action.
+    /// Arms a fault. Every program on `node` that reaches `point` then carries out `action`, until
+    /// the fault is disarmed.
     pub fn arm(node: &NodeTree, point: &Point, action: &Action) -> Result<Self> {
         let fault = Self::at(node, point);
         fs::create_dir_all(node.faults())?;

@@ -54,9 +54,9 @@ pub struct Kubelet {
     noticed: Option<Noticed>,
     /// The minor version of the kubelet that has started the running static pods.
     minor: Option<u16>,
-    /// The time at which this kubelet will stop the containers that a kubelet of another minor
-    /// version started. The `u32` counts how often the kubelet had started when the time was set.
-    /// After a restart of the kubelet the count differs, so the time is set again.
+    /// The time at which this kubelet will stop the containers of its predecessor, which had
+    /// another minor version. The `u32` is the kubelet's start count when the time was set. If the
+    /// kubelet restarts, the count no longer matches, and a new time is set.
     looks_at: Option<(u32, Instant)>,
 }
 
@@ -120,8 +120,8 @@ impl Kubelet {
         }
     }
 
-    /// Prevents a static pod's container from running, even if its manifest is valid, or allows it
-    /// to run again.
+    /// If `broken` is true, prevents a static pod's container from running, even if its manifest is
+    /// valid. If `broken` is false, allows the container to run again.
     pub fn set_broken(&mut self, component: &str, broken: bool) {
         self.broken.retain(|known| known != component);
         if broken {
@@ -166,7 +166,7 @@ impl Kubelet {
         changed || starting || begun || !self.api_pods.is_empty()
     }
 
-    /// One turn of the kubelet's loop. `api` is true if an API server can be reached.
+    /// Runs one iteration of the kubelet's loop. `api` is true if an API server can be reached.
     pub fn sync(&mut self, api: bool) -> Result<()> {
         let now = Instant::now();
         if self.systemd.kubelet().running.is_none() && !self.has_joined() {
@@ -211,8 +211,8 @@ impl Kubelet {
         self.tree.at("/etc/kubernetes/kubelet.conf").exists()
     }
 
-    /// The key of the object with the kubelet's own list of pods. While the kubelet runs, the API
-    /// server passes this list on to clients.
+    /// The key under which the kubelet stores its own list of pods. While the kubelet runs, clients
+    /// can read this list through the Node subresource `proxy`.
     fn own_answer(&self) -> Key {
         Key::new("nodes/proxy", "", &self.facts.name)
     }
@@ -403,7 +403,7 @@ impl Kubelet {
         }
     }
 
-    /// Reports the version of a restarted kubelet after a short time.
+    /// Writes the kubelet's version into its Node, a short time after the kubelet has restarted.
     fn report(&mut self, now: Instant) {
         let service = self.systemd.kubelet();
         let Some(version) = service.running.as_deref().and_then(version_of_package) else {

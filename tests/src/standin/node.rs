@@ -201,7 +201,8 @@ impl NodeTree {
         self.at("/var/lib/containerd/images")
     }
 
-    /// Creates a machine that has the packages of a release and has not joined.
+    /// Creates the files of a machine that has not joined the cluster. The Kubernetes packages of
+    /// `release` are installed on the machine.
     pub(crate) fn create(&self, program: &Utf8Path, facts: &NodeFacts, release: Release) -> Result<()> {
         self.lay_system(program)?;
         for folder in [
@@ -350,8 +351,8 @@ impl NodeTree {
         write_secret(&self.at(KUBELET_CONF), &kubeconfig(server, &authority, "default-auth", &user))
     }
 
-    /// Issues a certificate or a kubeconfig of a control plane again, from the authorities on the
-    /// node.
+    /// Renews one certificate or kubeconfig of a control plane. A certificate authority on the node
+    /// signs the new certificate.
     fn issue_certificate(&self, facts: &NodeFacts, certificate: &str) -> Result<()> {
         let (authority, user, group) = match certificate {
             "apiserver" => ("ca", "kube-apiserver", ""),

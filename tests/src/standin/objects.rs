@@ -61,8 +61,8 @@ struct State {
     revision: u64,
     noticed: u64,
     uids: u64,
-    /// The deprecated API versions that a client asked for, such as `batch/v1beta1/cronjobs`, and
-    /// the release that removes each.
+    /// The deprecated API versions that clients have requested, such as `batch/v1beta1/cronjobs`.
+    /// Each entry also has the Kubernetes release that removes the version.
     deprecated: Vec<(String, String)>,
 }
 
@@ -198,8 +198,8 @@ impl Objects {
         state.changes.iter().skip(known).cloned().collect()
     }
 
-    /// Creates or replaces an object. It sets the name, namespace, uid and resourceVersion in its
-    /// metadata.
+    /// Creates or replaces an object, and sets the name, namespace, uid and resourceVersion in the
+    /// object's metadata.
     pub fn put(&self, key: &Key, object: Value) -> Value {
         let Ok(put) = self.decide(key, |_| Ok::<_, Infallible>(Decision::Put(object)));
         put
@@ -299,8 +299,9 @@ mod tests {
         assert_eq!(objects.revision(), 1001, "each change has its own revision");
     }
 
+    /// The test also covers an update that is refused.
     #[test]
-    fn update_that_is_refused_or_has_no_effect_creates_no_new_revision() {
+    fn revision_stays_the_same_if_an_update_changes_nothing() {
         let objects = Objects::default();
         let key = Key::new("pods", "default", "a");
         assert_eq!(objects.update(&key, |_| {}), None);

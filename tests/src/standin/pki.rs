@@ -18,16 +18,16 @@ use rustls::{RootCertStore, ServerConfig};
 /// A certificate authority. As with kubeadm, its certificate and its key are in two files.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
-    /// The authority's certificate, PEM.
+    /// The authority's certificate in PEM format.
     pub certificate: String,
 }
 
-/// A certificate and its key, PEM.
+/// A certificate and its key in PEM format.
 #[derive(Debug, Clone)]
 pub struct Identity {
-    /// The certificate, PEM.
+    /// The certificate in PEM format.
     pub certificate: String,
-    /// The private key of the certificate, PEM.
+    /// The certificate's private key in PEM format.
     pub key: String,
 }
 
@@ -55,8 +55,8 @@ impl Authority {
         Ok(Self { issuer: Issuer::from_ca_cert_pem(&certificate, key)?, certificate })
     }
 
-    /// Issues a certificate for a client. If it is for a server too, `names` has the server's DNS
-    /// names and IP addresses.
+    /// Issues a client certificate. To use the certificate for a server too, pass the server's DNS
+    /// names and IP addresses in `names`.
     pub fn issue(&self, common_name: &str, organization: &str, names: &[String]) -> Result<Identity> {
         let key = KeyPair::generate()?;
         let mut params = CertificateParams::new(names)?;
@@ -89,7 +89,7 @@ pub fn write_secret(path: &Utf8Path, content: &str) -> Result<()> {
     Ok(fs::set_permissions(path, fs::Permissions::from_mode(0o600))?)
 }
 
-/// The configuration of a TLS server from PEM files. Clients need a certificate from
+/// Builds the configuration of a TLS server from PEM files. Clients need a certificate signed by
 /// `client_authority`, unless `anonymous` is true.
 pub fn server_config(
     certificate: &Utf8Path,

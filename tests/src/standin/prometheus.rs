@@ -21,7 +21,8 @@ pub struct Prometheus {
 }
 
 impl Prometheus {
-    /// Starts a Prometheus on which only the alert `Watchdog` fires, as it always does.
+    /// Starts a stand-in Prometheus. At first, the only firing alert is `Watchdog`, which always
+    /// fires.
     pub fn start() -> Result<Self> {
         let listener = bind(Ipv4Addr::LOCALHOST, 0)?;
         let url = format!("http://{}", listener.local_addr()?);

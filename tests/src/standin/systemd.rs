@@ -129,7 +129,8 @@ struct Unit {
     started_us: u64,
 }
 
-/// The kubelet's service. It has no process of its own, but the state that systemd would report.
+/// The state of the kubelet's service, as systemd would report it. The stand-in kubelet has no
+/// process of its own.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KubeletService {
     /// The package version of the running binary; `None` if the kubelet does not run.

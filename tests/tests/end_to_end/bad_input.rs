@@ -190,7 +190,7 @@ async fn agent_that_claims_to_be_another_node_is_disconnected() {
 
 // Invariant: ACCESS-1
 #[tokio::test]
-async fn operator_service_refuses_agents_and_agent_service_refuses_operators() {
+async fn agents_and_operators_cannot_use_each_others_grpc_service() {
     let fleet = Fleet::start(&Shape::new(1, 1)).await.unwrap();
     let agent = channel(&fleet, &identity_of(&fleet, "w1")).await.unwrap();
     let mut as_operator = liftlock_proto::v1::operator_service_client::OperatorServiceClient::new(agent);
@@ -275,8 +275,9 @@ async fn plan_is_refused_if_a_disk_has_no_room_for_a_backup() {
 }
 
 // Invariant: NODE-6
+/// The option `--accept drift` does not override this refusal.
 #[tokio::test]
-async fn unreadable_manifest_prevents_a_plan_even_if_the_loss_of_edits_is_accepted() {
+async fn plan_is_refused_if_a_manifest_is_unreadable() {
     let fleet = small_fleet().await;
     let manifest = tree(&fleet, "cp1").manifest("kube-scheduler");
     let whole = fs::read_to_string(&manifest).unwrap();

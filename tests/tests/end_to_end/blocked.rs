@@ -75,8 +75,9 @@ async fn pod_with_two_disruption_budgets_blocks_the_drain_of_its_node() {
     raised(&fleet, TO).await;
 }
 
+/// The setting and the annotation both say what happens if the node's drain is blocked.
 #[tokio::test]
-async fn per_node_setting_for_blocked_drains_overrides_the_annotation_on_the_node() {
+async fn node_setting_in_the_plan_overrides_the_annotation_on_the_node() {
     let fleet = protected_on_w1().await;
     fleet.cluster.objects.update(&Key::new("nodes", "", "w1"), |node| {
         node["metadata"]["annotations"][ON_BLOCKED] = json!("force");
@@ -115,8 +116,9 @@ async fn blocked_drain_halts_the_rollout_by_default() {
 }
 
 // Invariant: DRAIN-1
+/// The pods are deleted when the drain reaches its time limit.
 #[tokio::test]
-async fn forced_drain_deletes_pods_despite_their_disruption_budget_after_the_time_limit() {
+async fn forced_drain_deletes_pods_despite_their_disruption_budget() {
     let fleet = protected_on_w1().await;
     apply(&fleet, with(OnBlocked::Force)).await;
     raised(&fleet, TO).await;

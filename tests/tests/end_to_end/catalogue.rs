@@ -13,7 +13,7 @@ use crate::{FROM, Printed, TO, ends, fails, policy_for_one_worker, run, run_json
 /// catalogue of approved versions, the path would stop at [`FROM`].
 const STOP: KubernetesVersion = KubernetesVersion::new(1, 30, 3);
 
-/// Another release of the target's minor, which the catalogue does not name.
+/// Another release of the target's minor version. The catalogue does not list this release.
 const OTHER: KubernetesVersion = KubernetesVersion::new(1, 31, 1);
 
 const CATALOGUE: &str = r#"[[approved]]
@@ -29,8 +29,9 @@ version = "v1.31.2"
 "#;
 
 // Invariant: PATH-5
+/// The test also checks that an edit of the catalogue takes effect at once.
 #[tokio::test]
-async fn only_approved_versions_are_installed_and_an_edit_of_the_catalogue_takes_effect_at_once() {
+async fn only_versions_approved_in_the_catalogue_are_installed() {
     let shape = Shape { offered: vec![STOP, FROM, OTHER, TO], ..two_stops(1, 1) };
     let fleet = Fleet::start_on(&shape, Terms { catalogue: true, ..Terms::default() }).await.unwrap();
     let consents = ["--accept", "api-outage", "--accept", "drain-only-node"];

@@ -33,8 +33,8 @@ async fn machines(terms: Terms, install: fn(&NodeTree, u16) -> anyhow::Result<()
     fleet
 }
 
-/// Checks that every node has each package once, at this version. Its repository file must name
-/// this minor version and be otherwise unchanged.
+/// Checks that every node has the Kubernetes packages at `version` and at no other version. Each
+/// node's repository file must name the minor version of `version`, and be otherwise unchanged.
 fn has(fleet: &Fleet, version: KubernetesVersion) {
     for machine in fleet.cluster.machines() {
         let database = RpmDatabase::read(&machine.tree).unwrap();
@@ -67,7 +67,7 @@ async fn interrupted_dnf_transaction_is_completed() {
 }
 
 /// Checks that `liftlock versions` lists a release of the next minor version, although the nodes
-/// use the repository of the current one. The nodes must stay unchanged.
+/// use the repository of the current minor version. The command must not change the nodes.
 async fn finds_the_next_minor(fleet: &Fleet) {
     run(fleet, &["versions", "-o", "json"]).await.must_contain(&["v1.31.2"]);
     has(fleet, FROM);

@@ -56,7 +56,7 @@ async fn liftlock_diff_compares_a_document_with_the_running_upgrade_or_the_clust
 
 // Invariant: PLAN-1
 #[tokio::test]
-async fn document_printed_by_liftlock_get_gives_the_same_plans_as_the_original() {
+async fn output_of_liftlock_get_reproduces_the_original_plans() {
     let fleet = Fleet::start(&two_stops(1, 2)).await.unwrap();
     // Until the window opens, the nodes are prepared, but none is upgraded.
     let document =

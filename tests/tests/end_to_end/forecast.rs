@@ -61,8 +61,9 @@ async fn plan_names_the_disruption_budget_that_will_block_a_drain() {
     run(&fleet, &["abort"]).await;
 }
 
+/// The forecast reports downtime, pods that fit on no other node, and unmanaged pods.
 #[tokio::test]
-async fn forecast_reports_downtime_and_unmanaged_pods_and_pods_that_fit_on_no_other_node() {
+async fn forecast_warns_about_pods_that_a_drain_would_harm() {
     let fleet = small_fleet().await;
     workload_on(&fleet, "w2", "w1", 1).await;
     let names: Vec<String> = fleet.cluster.objects.list("pods", Some("default")).iter().map(name).collect();
@@ -101,7 +102,7 @@ async fn forecast_reads_disruption_budgets_of_policy_v1beta1() {
 
 // Invariant: FORECAST-2
 #[tokio::test]
-async fn forecast_counts_the_free_room_on_machines_that_join() {
+async fn forecast_includes_the_capacity_of_new_machines() {
     let fleet = Fleet::start(&Shape { machines: 2, ..Shape::new(1, 2) }).await.unwrap();
     workload_on(&fleet, "w2", "w1", 2).await;
     for name in fleet.cluster.objects.list("pods", Some("default")).iter().map(name) {

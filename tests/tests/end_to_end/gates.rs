@@ -62,8 +62,9 @@ async fn plan_is_refused_until_the_loss_of_a_manifest_edit_is_accepted() {
 }
 
 // Invariant: HOLD-7
+/// The test edits the manifest after the rollout has started.
 #[tokio::test]
-async fn upgrade_of_a_node_waits_if_it_would_overwrite_a_manifest_edit_made_during_the_rollout() {
+async fn node_waits_if_its_upgrade_would_overwrite_a_manifest_edit() {
     let fleet = Fleet::start(&Shape::new(3, 2)).await.unwrap();
     let edit = |node: &str, from: &str, to: &str| {
         let manifest = tree(&fleet, node).manifest("kube-scheduler");
@@ -96,7 +97,7 @@ async fn upgrade_of_a_node_waits_if_it_would_overwrite_a_manifest_edit_made_duri
 }
 
 #[tokio::test]
-async fn liftlock_gates_and_liftlock_plan_name_the_same_reasons_for_a_refusal() {
+async fn gates_command_reports_the_same_refusals_as_the_plan_command() {
     let fleet = small_fleet().await;
     let named = async |arguments: &[&str], list: &str, reason: &str| -> BTreeSet<String> {
         let printed = fleet.cli(arguments).await.unwrap();
@@ -118,8 +119,9 @@ async fn liftlock_gates_and_liftlock_plan_name_the_same_reasons_for_a_refusal() 
     }
 }
 
+/// Both `liftlock gates` and `liftlock plan` must report the gate.
 #[tokio::test]
-async fn liftlock_gates_and_liftlock_plan_report_that_an_upgrade_is_running() {
+async fn running_upgrade_is_reported_as_a_closed_gate() {
     let fleet = small_fleet().await;
     // Until the window opens, nothing changes.
     apply_document(&fleet, &document(&window(2))).await;
@@ -145,8 +147,9 @@ async fn plan_is_refused_while_no_coredns_pod_is_ready() {
     raised(&fleet, TO).await;
 }
 
+/// The cluster's configuration sets a feature gate that the target version has removed.
 #[tokio::test]
-async fn upgrade_succeeds_although_the_target_version_has_removed_a_kubeadm_feature_gate() {
+async fn obsolete_kubeadm_feature_gate_does_not_break_the_upgrade() {
     let (from, to) = (KubernetesVersion::new(1, 32, 4), KubernetesVersion::new(1, 33, 2));
     let fleet = fleet_between(from, to, Shape::new(1, 1)).await;
     fleet.cluster.objects.update(&Key::new("configmaps", "kube-system", "kubeadm-config"), |map| {

@@ -32,7 +32,7 @@ pub(crate) fn window(opens_in_hours: i64) -> String {
 
 // Invariant: HOLD-4
 #[tokio::test]
-async fn rollout_waits_for_its_window_even_after_a_coordinator_restart() {
+async fn rollout_still_waits_for_its_maintenance_window_after_a_coordinator_restart() {
     let mut fleet = small_fleet().await;
     // The window opens at a whole minute that leaves time to prepare the nodes.
     let opens = Timestamp::now() + SignedDuration::from_secs(80);
@@ -59,8 +59,9 @@ async fn rollout_waits_for_its_window_even_after_a_coordinator_restart() {
     assert!(granted.iter().all(|at_ms| *at_ms >= held.held_until_ms), "{granted:?}, {}", held.held_until_ms);
 }
 
+/// One window in this test is too short. The other window has an unknown time zone.
 #[tokio::test]
-async fn maintenance_window_is_refused_if_it_is_too_short_or_has_an_unknown_time_zone() {
+async fn invalid_maintenance_window_is_refused() {
     let fleet = small_fleet().await;
     let window = |to: &str, zone: &str| {
         document(&format!(
@@ -84,8 +85,9 @@ async fn maintenance_window_is_refused_if_it_is_too_short_or_has_an_unknown_time
 }
 
 // Invariant: HOLD-5
+/// The next node also waits while Prometheus is unavailable.
 #[tokio::test]
-async fn alert_or_unavailable_prometheus_blocks_the_next_node() {
+async fn next_node_waits_while_an_alert_fires() {
     let mut fleet = small_fleet().await;
     let document = document("  alerts: {ignore: [Known]}\n");
     fails_with(&fleet, 3, &["plan", "-f", "-"], &document).await.must_contain(&["alerts-not-configured"]);
@@ -111,7 +113,7 @@ async fn alert_or_unavailable_prometheus_blocks_the_next_node() {
 
 // Invariant: HOLD-6
 #[tokio::test]
-async fn waiting_rollout_continues_at_once_if_an_edit_opens_its_maintenance_window() {
+async fn rollout_continues_when_an_edit_opens_its_maintenance_window() {
     let fleet = small_fleet().await;
     // Neither window opens or closes during the test.
     let (shut, open) = (document(&window(2)), document(&window(-1)));

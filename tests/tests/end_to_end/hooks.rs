@@ -14,7 +14,7 @@ use crate::{
     restart_agent, restart_coordinator, run, run_with, see, small_fleet, until, until_reason,
 };
 
-/// A document with these hooks.
+/// Returns an `UpgradePlan` document with these hooks.
 fn with_hooks(hooks: &str) -> String {
     document(&format!("  hooks:\n{hooks}"))
 }
@@ -105,8 +105,9 @@ async fn hook_interrupted_by_a_coordinator_crash_is_called_again() {
 }
 
 // Invariant: HOOK-3
+/// The coordinator then calls the hook again.
 #[tokio::test]
-async fn restarted_coordinator_stops_a_leftover_hook_process_and_then_calls_the_hook_again() {
+async fn restarted_coordinator_stops_a_leftover_hook_process() {
     let mut fleet = small_fleet().await;
     let folder = fleet.folder();
     let script = format!(

@@ -69,7 +69,8 @@ async fn liftlock_init_configures_and_starts_the_coordinator_and_can_run_again()
     created.unwrap().success().unwrap().stdout.must_contain(&[&format!("join w1 --coordinator {url}")]);
 }
 
-/// Runs a line that `liftlock token create` has printed, as root does on this node.
+/// Runs a join command on `node`, as if root had pasted it into a shell. `line` is the command, as
+/// printed by `liftlock token create`.
 async fn paste(fleet: &Fleet, node: &str, line: &str) -> Output {
     let tree = tree(fleet, node);
     let folder = fleet.folder().join("join").join(node);
@@ -87,7 +88,7 @@ async fn paste(fleet: &Fleet, node: &str, line: &str) -> Output {
 }
 
 #[tokio::test]
-async fn join_command_works_only_on_the_node_for_which_it_was_created() {
+async fn join_command_works_only_on_its_intended_node() {
     let mut fleet = Fleet::without_agents(&Shape::new(1, 1)).await.unwrap();
     let lines =
         run_with(&fleet, &["token", "create", "--nodes-file", "-"], "\u{feff}\"CP1\"\r\nnode/w1\r\n").await;
@@ -130,8 +131,9 @@ async fn error_for_an_invalid_list_of_nodes_says_what_to_do() {
     assert!(!run(&fleet, &["token", "list"]).await.contains("cp1"), "a token was created");
 }
 
+/// An upgrade of the package must not enable the service.
 #[tokio::test]
-async fn deb_package_enables_the_agent_service_when_installed_but_not_when_upgraded() {
+async fn deb_package_enables_the_agent_service_only_on_installation() {
     let own = scratch::folder().unwrap();
     let own = Utf8Path::from_path(own.path()).unwrap();
     let (programs, calls) = fake_systemctl(own);

@@ -48,18 +48,18 @@ async fn the_agent_is_killed_and_the_lease_goes_on(node: &str, point: &Point) {
 }
 
 #[tokio::test]
-async fn lease_continues_if_the_agent_is_killed_while_kubeadm_replaces_a_manifest() {
+async fn upgrade_survives_an_agent_crash_while_kubeadm_replaces_a_manifest() {
     let point = Point::KubeadmBetweenRenames("kube-apiserver".to_owned());
     the_agent_is_killed_and_the_lease_goes_on("cp1", &point).await;
 }
 
 #[tokio::test]
-async fn lease_continues_if_the_agent_is_killed_while_dpkg_installs_kubeadm() {
+async fn upgrade_survives_an_agent_crash_while_dpkg_installs_kubeadm() {
     the_agent_is_killed_and_the_lease_goes_on("cp1", &Point::AptUnpacked("kubeadm".to_owned())).await;
 }
 
 #[tokio::test]
-async fn lease_continues_if_the_agent_is_killed_while_dpkg_installs_the_kubelet() {
+async fn upgrade_survives_an_agent_crash_while_dpkg_installs_the_kubelet() {
     the_agent_is_killed_and_the_lease_goes_on("w1", &Point::AptUnpacked("kubelet".to_owned())).await;
 }
 
@@ -78,7 +78,7 @@ async fn restarted_coordinator_continues_the_same_lease() {
 }
 
 #[tokio::test]
-async fn coordinator_and_agent_killed_together_continue_the_same_lease() {
+async fn lease_survives_a_simultaneous_crash_of_coordinator_and_agent() {
     let mut fleet = small_fleet().await;
     let point = Point::KubeadmManifestReplaced("kube-controller-manager".to_owned());
     let fault = upgrade_until(&fleet, "cp1", &point).await;
@@ -94,7 +94,7 @@ async fn coordinator_and_agent_killed_together_continue_the_same_lease() {
 /// The agent tests a snapshot by restoring it with etcdctl. If etcdctl is killed, the agent must
 /// not conclude that the snapshot is invalid.
 #[tokio::test]
-async fn trial_restore_of_an_etcd_snapshot_runs_again_after_etcdctl_was_killed() {
+async fn etcd_snapshot_is_tested_again_if_etcdctl_was_killed() {
     let fleet = small_fleet().await;
     let fault = upgrade_until(&fleet, "cp1", &Point::EtcdctlRestoring).await;
     kill(fault.process().unwrap(), Signal::SIGKILL).unwrap();
@@ -105,7 +105,7 @@ async fn trial_restore_of_an_etcd_snapshot_runs_again_after_etcdctl_was_killed()
 
 // Invariant: LEASE-5
 #[tokio::test]
-async fn no_node_gets_a_lease_while_another_node_with_a_lease_is_disconnected() {
+async fn next_node_waits_while_the_lease_holder_is_disconnected() {
     let terms = Terms { lease_ttl: Some(4), ..Terms::default() };
     let mut fleet = Fleet::start_on(&Shape::new(1, 2), terms).await.unwrap();
     let fault = upgrade_until(&fleet, "w1", &Point::AptUnpacked("kubeadm".to_owned())).await;
@@ -186,7 +186,7 @@ async fn upgrade_continues_after_the_kubelet_was_killed_twice() {
 /// The coordinator's state is copied while cp1 holds the first lease. The copy is restored while w1
 /// holds the second lease, so the restored coordinator does not know w1's fencing token.
 #[tokio::test]
-async fn coordinator_restored_from_an_old_backup_reuses_no_fencing_token() {
+async fn restored_coordinator_does_not_reuse_a_fencing_token() {
     let mut fleet = small_fleet().await;
     let point = Point::KubeadmBetweenRenames("etcd".to_owned());
     let fault = upgrade_until(&fleet, "cp1", &point).await;

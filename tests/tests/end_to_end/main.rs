@@ -171,7 +171,7 @@ async fn apply_document(fleet: &Fleet, document: &str) {
     run_with(fleet, &["apply", "-f", "-", "--yes", "--detach"], document).await;
 }
 
-/// Follows the rollout until it ends or halts. It must be in this phase then.
+/// Follows the rollout until it ends or halts, and checks that the rollout is then in `phase`.
 async fn ends(fleet: &Fleet, phase: RolloutPhase) -> Rollout {
     let mut operator = fleet.operator().await.unwrap();
     match operator.watch_to_the_end(LIMIT).await {

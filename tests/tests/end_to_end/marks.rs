@@ -51,8 +51,9 @@ fn marks_fitted(fleet: &Fleet, order: &[&str]) {
 }
 
 // Invariant: DRAIN-5
+/// The test also checks that Liftlock keeps the taints that an operator has set.
 #[tokio::test]
-async fn evicted_pods_move_to_upgraded_nodes_and_taints_set_by_an_operator_are_kept() {
+async fn evicted_pods_move_to_upgraded_nodes() {
     let fleet = Fleet::start(&Shape::new(1, 3)).await.unwrap();
     let valued = json!({"key": KEY, "effect": EFFECT, "value": "theirs"});
     let other = json!({"key": "shop", "effect": "PreferNoSchedule"});
@@ -137,8 +138,9 @@ async fn taint_that_cannot_be_removed_is_reported_and_removed_later() {
 }
 
 // Invariant: NODE-5
+/// The test kills the agent of the control plane, which must remove the taints of the workers.
 #[tokio::test]
-async fn taint_is_removed_even_if_the_agent_that_must_remove_it_is_killed() {
+async fn taint_is_removed_after_a_killed_agent_restarts() {
     let mut fleet = small_fleet().await;
     let fault = until_w1_is_in_hand(&fleet).await;
     fleet.kill_agent("cp1").unwrap();

@@ -59,8 +59,9 @@ async fn all_metrics(webhook: &Webhook) -> [String; 2] {
     [get(&coordinator, "/metrics"), get(&format!("{address}:{METRICS_PORT}"), "/metrics")]
 }
 
+/// The test also checks that the dashboard and the alert rules use only metrics that exist.
 #[tokio::test]
-async fn every_metric_is_documented_and_the_dashboard_and_alerts_use_only_existing_metrics() {
+async fn every_metric_is_documented() {
     let [coordinator, agent] = all_metrics(&Webhook::start().unwrap()).await;
     coordinator.must_contain(&[
         "liftlock_rollout_phase{phase=\"raised\"} 1.0\n",

@@ -6,7 +6,7 @@ use liftlock_tests::standin::cluster::Shape;
 use crate::{Printed, fails, fails_at_the_drain_of, run, small_fleet};
 
 #[tokio::test]
-async fn first_line_of_status_says_that_the_rollout_is_stuck_and_what_to_do() {
+async fn first_line_of_liftlock_status_explains_a_stuck_rollout() {
     let fleet = small_fleet().await;
     run(&fleet, &[]).await.must_contain(&["Kubernetes v1.30.4 on 3 nodes", "`liftlock versions`"]);
     fails_at_the_drain_of(&fleet, "w1").await;
@@ -21,7 +21,7 @@ async fn first_line_of_status_says_that_the_rollout_is_stuck_and_what_to_do() {
 }
 
 #[tokio::test]
-async fn status_and_history_can_show_a_single_node() {
+async fn status_and_history_commands_can_show_a_single_node() {
     let fleet = small_fleet().await;
     fails_at_the_drain_of(&fleet, "w1").await;
     let status = run(&fleet, &["status", "w1"]).await;

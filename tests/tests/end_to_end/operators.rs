@@ -25,8 +25,9 @@ async fn paused_rollout_finishes_the_leased_node_and_starts_no_other() {
     raised(&fleet, TO).await;
 }
 
+/// A new plan then upgrades the remaining nodes.
 #[tokio::test]
-async fn aborted_rollout_finishes_the_leased_node_and_a_new_plan_upgrades_the_rest() {
+async fn aborted_rollout_finishes_only_the_current_node() {
     let fleet = small_fleet().await;
     let fault = upgrade_until(&fleet, "cp1", &Point::KubeadmStarted).await;
     run(&fleet, &["abort"]).await;
@@ -70,8 +71,9 @@ async fn retry_after_a_failed_step_skips_completed_steps() {
 }
 
 // Invariant: LEASE-5
+/// The required option of `liftlock token revoke` is `--fenced`.
 #[tokio::test]
-async fn certificate_of_a_leased_node_is_revoked_only_with_the_option_fenced() {
+async fn revoking_the_certificate_of_a_leased_node_requires_an_extra_option() {
     let fleet = small_fleet().await;
     let fault = pause_at(&fleet, "cp1", &Point::KubeadmStarted);
     run(&fleet, &[&APPLY[..], &["--on-failure", "roll-back-cluster"]].concat()).await;
@@ -152,7 +154,7 @@ async fn altered_plan_is_refused_and_no_plan_is_applied_twice() {
 }
 
 #[tokio::test]
-async fn plan_is_refused_if_nodes_have_no_agent_and_the_error_names_these_nodes() {
+async fn refusal_of_a_plan_names_the_nodes_without_an_agent() {
     let mut fleet = Fleet::without_agents(&Shape::new(1, 2)).await.unwrap();
     fleet.start_agent("cp1").await.unwrap();
     fleet.operator().await.unwrap().wait_for_facts(&["cp1".to_owned()], LIMIT).await.unwrap();

@@ -1,5 +1,5 @@
-//! Package sources: repositories for one minor each, and folders of packages for nodes without a
-//! network.
+//! Tests package sources: repositories that each offer one minor version, and folders of packages
+//! for nodes without a network.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -155,7 +155,8 @@ pub(crate) fn put_offline(fleet: &Fleet, called: fn(&str, &str) -> String) {
     fs::remove_dir_all(&fleet.cluster.machine("cp1").unwrap().facts.repository).unwrap();
 }
 
-/// Starts all agents, and checks that they report this source of packages.
+/// Starts all agents, and checks that `liftlock nodes` reports `packages` as the source of
+/// packages.
 pub(crate) async fn start_agents(fleet: &mut Fleet, packages: &str) {
     let names = fleet.nodes();
     for name in &names {

@@ -23,8 +23,9 @@ async fn fleet_with_page() -> Fleet {
     fleet
 }
 
+/// A user with the role `viewer` cannot pause the upgrade.
 #[tokio::test]
-async fn operator_can_pause_an_upgrade_on_the_web_page_and_viewer_cannot() {
+async fn web_page_lets_only_operators_pause_an_upgrade() {
     let fleet = fleet_with_page().await;
     let operator = Visitor::sign_in(&run(&fleet, &["page"]).await).await.unwrap();
     let page = async |visitor: &Visitor, path: &str| {

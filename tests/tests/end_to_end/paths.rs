@@ -1,4 +1,4 @@
-//! Upgrades over several minors.
+//! Tests upgrades over several minor versions.
 
 use liftlock_proto::v1::{GetRequest, HistoryEvent, OnFailure, Policy, RolloutPhase};
 use liftlock_proto::version::KubernetesVersion;

@@ -13,7 +13,8 @@ use crate::{LIMIT, TO, appliers, ends, pause_at, raised, reached, restart_coordi
 const DOCUMENT: &str =
     "apiVersion: liftlock.dev/v1\nkind: UpgradePlan\nmetadata: {name: autumn}\nspec:\n  toVersion: v1.31.2\n";
 
-/// Changes all mounted documents at once, as a `ConfigMap` volume does: with one symbolic link.
+/// Replaces all documents in the watched folder at once. Like a `ConfigMap` volume, the function
+/// does this by replacing one symbolic link.
 fn mount(fleet: &Fleet, revision: &str, documents: &[(&str, &str)]) {
     let folder = fleet.plans().join(format!("..{revision}"));
     fs::create_dir_all(&folder).unwrap();

@@ -33,8 +33,9 @@ async fn in_the_middle(fleet: &Fleet) -> Fault {
 }
 
 // Invariant: PROTECT-1
+/// The agent keeps a change that the upgrade cannot have caused.
 #[tokio::test]
-async fn protected_file_that_the_upgrade_may_have_changed_is_restored_but_unrelated_edits_are_kept() {
+async fn agent_restores_a_protected_file_that_the_upgrade_may_have_changed() {
     let fleet = small_fleet().await;
     let fault = in_the_middle(&fleet).await;
     let tree = tree(&fleet, "w1");

@@ -36,8 +36,9 @@ async fn upgrade_of_three_control_planes_keeps_the_app_available() {
 }
 
 // Invariant: NODE-4
+/// This test also covers the upgrade of a cluster with only one control plane.
 #[tokio::test]
-async fn cluster_with_one_control_plane_is_upgraded_and_a_node_cordoned_by_an_operator_stays_cordoned() {
+async fn node_cordoned_by_an_operator_stays_cordoned_after_the_upgrade() {
     let fleet = small_fleet().await;
     fleet.cluster.cordon("w1", true);
     apply(&fleet, policy_for_one_worker()).await;
@@ -68,8 +69,8 @@ async fn upgrade_between(from: KubernetesVersion, to: KubernetesVersion) {
     proofs::only_cordoned(&fleet, &[]).unwrap();
 }
 
-/// This cluster has CRI v1alpha2, policy/v1beta1, the master label and kubelet-config-1.19, and its
-/// etcd is not upgraded.
+/// A cluster at 1.19 uses CRI v1alpha2, policy/v1beta1, the node label `master` and the `ConfigMap`
+/// kubelet-config-1.19. The upgrade to 1.20 does not change the version of etcd.
 #[tokio::test]
 async fn old_cluster_is_upgraded_from_1_19_to_1_20() {
     upgrade_between(KubernetesVersion::new(1, 19, 7), KubernetesVersion::new(1, 20, 2)).await;

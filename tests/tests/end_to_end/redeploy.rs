@@ -28,7 +28,7 @@ fn replacing() -> Policy {
     Policy { redeploy: true, ..policy_for_one_worker() }
 }
 
-/// Waits until a host's system is replaced, and starts the new one.
+/// Waits until a host's system is replaced, and starts the programs of the new system.
 async fn start_new_system(fleet: &mut Fleet, name: &str) {
     if let Err(error) = fleet.start_new_system(name, LIMIT).await {
         panic!("{error:#}\n{}\n{}", status(fleet).await, fleet.last_words());
@@ -96,7 +96,7 @@ async fn replaced_hosts_keep_their_protected_paths() {
 
 // Invariant: HOST-2
 #[tokio::test]
-async fn interrupted_replacement_of_a_host_continues() {
+async fn host_replacement_continues_after_an_interruption() {
     let mut fleet = fleet(&Shape::new(1, 1)).await;
     let (control_plane, worker) = (tree(&fleet, "cp1"), tree(&fleet, "w1"));
     put(&worker, DATA, &"one line of many\n".repeat(4 << 20));
@@ -132,8 +132,9 @@ async fn interrupted_replacement_of_a_host_continues() {
 }
 
 // Invariant: HOST-2
+/// The node must still work after its replacement command has failed.
 #[tokio::test]
-async fn failed_replacement_of_a_host_halts_the_rollout_and_the_node_still_works() {
+async fn failed_host_replacement_halts_the_rollout() {
     let mut fleet = fleet(&Shape::new(1, 1)).await;
     let (control_plane, worker) = (tree(&fleet, "cp1"), tree(&fleet, "w1"));
     let kubelet = |fleet: &Fleet, name: &str| fleet.cluster.machine(name).unwrap().systemd.kubelet().running;

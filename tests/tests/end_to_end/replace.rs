@@ -152,8 +152,9 @@ async fn kubeadm_reset_continues_after_the_agent_was_killed() {
     replaced(&fleet, "w1").await;
 }
 
+/// `liftlock nodes` lists such a machine as "not joined".
 #[tokio::test]
-async fn machine_outside_the_cluster_is_listed_as_not_joined_and_left_out_of_upgrade_plans() {
+async fn upgrade_plan_omits_a_machine_that_has_not_joined() {
     let fleet = fleet(1, 1).await;
     let nodes = run(&fleet, &["nodes"]).await;
     let line = nodes.lines().find(|line| line.starts_with("n1")).unwrap();

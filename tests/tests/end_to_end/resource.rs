@@ -47,8 +47,9 @@ fn condition(object: &Value, kind: &str) -> Option<(String, String, String)> {
     Some((text("status")?, text("reason")?, text("message")?))
 }
 
-/// Waits until this condition of an object has this status and reason, and belongs to the object's
-/// current spec. Returns the condition's message.
+/// Waits until the `UpgradePlan` object `name` has the condition `kind`, with the status `is` and
+/// the reason `reason`. The condition must describe the object's current spec. Returns the
+/// condition's message.
 async fn until(fleet: &Fleet, name: &str, kind: &str, is: &str, reason: &str) -> String {
     let what = format!("upgradeplan {name} to have the condition {kind}={is} ({reason})");
     let so = |object: &Value| {

@@ -30,8 +30,9 @@ fn has_addons_of(fleet: &Fleet, version: KubernetesVersion) {
     }
 }
 
+/// After the rollback, `liftlock retry` upgrades the worker.
 #[tokio::test]
-async fn only_the_failed_worker_is_rolled_back_and_a_retry_then_upgrades_it() {
+async fn rollback_of_one_worker_does_not_affect_other_nodes() {
     let fleet = small_fleet().await;
     fails_at_the_drain_of(&fleet, "w1").await;
     run(&fleet, &["rollback", "--node", "w1"]).await;
@@ -119,8 +120,8 @@ async fn rollback_continues_after_its_agent_was_killed() {
     assert_eq!(leases_of(&fleet, "cp1").await.len(), 2, "the rollback keeps its lease");
 }
 
-/// kubeadm applies its add-ons when it upgrades the last control plane, and an older kubeadm
-/// refuses a newer `CoreDNS`.
+/// kubeadm upgrades `CoreDNS` and kube-proxy together with the last control plane. The rollback is
+/// difficult because the older kubeadm refuses to work with the newer `CoreDNS`.
 #[tokio::test]
 async fn rollback_from_v1_36_restores_coredns_and_kube_proxy() {
     let (from, to) = (KubernetesVersion::new(1, 35, 3), KubernetesVersion::new(1, 36, 2));

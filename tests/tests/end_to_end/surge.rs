@@ -70,7 +70,7 @@ async fn until_n1_is_missed(fleet: &Fleet) -> Rollout {
     until_reason(fleet, "n1 has joined but its Node was deleted").await
 }
 
-/// Restarts the kubelet of n1, which registers its Node again, and waits for the end of the
+/// Restarts the kubelet of n1, so that n1 registers its Node again. Then waits for the end of the
 /// upgrade.
 async fn n1_returns(fleet: &Fleet) {
     let machine = fleet.cluster.machine("n1").unwrap();
@@ -80,7 +80,7 @@ async fn n1_returns(fleet: &Fleet) {
 }
 
 #[tokio::test]
-async fn machine_of_a_replaced_worker_joins_again_to_replace_the_next_worker() {
+async fn replaced_worker_rejoins_to_replace_the_next_worker() {
     let fleet = fleet(2, 1).await;
     let wanted = ["v1.31.2", "--accept", "api-outage", "--strategy", "surge", "--drain-timeout", "1m"];
     run(&fleet, &[&["plan"], &wanted[..]].concat()).await.must_contain(&[
@@ -180,7 +180,7 @@ async fn rollback_is_refused_after_kubeadm_reset_has_started_on_a_worker() {
 }
 
 #[tokio::test]
-async fn blue_green_moves_all_pods_before_the_old_nodes_leave() {
+async fn blue_green_upgrade_moves_all_pods_before_the_old_nodes_leave() {
     let fleet = fleet(2, 2).await;
     add_shop(&fleet, 2).await;
     apply(&fleet, by(Strategy::BlueGreen, Some(3))).await;

@@ -69,10 +69,10 @@ async fn workers_of_the_same_zone_are_upgraded_in_parallel() {
 }
 
 // Invariant: WORKER-2
-/// w2 is the canary. w3 fails, which the failure budget allows. The coordinator runs on w1, so w1
-/// comes last.
+/// w2 is the canary. w3 fails, but the failure budget allows one failure. w1 is upgraded last,
+/// because the coordinator runs on w1.
 #[tokio::test]
-async fn rollout_continues_if_the_failure_budget_allows_the_failed_worker() {
+async fn rollout_continues_after_a_failure_within_the_failure_budget() {
     let terms = Terms { on_node: Some("w1"), ..Terms::default() };
     let fleet = Fleet::start_on(&Shape::new(1, 4), terms).await.unwrap();
     fleet.cluster.add_unmanaged_pod("debug", "w3");

@@ -199,8 +199,9 @@ async fn restarted_agent_waits_for_a_running_command_and_does_not_start_it_again
 }
 
 // Invariant: CRASH-5
+/// A leftover command is a command that still runs after its agent was killed.
 #[tokio::test]
-async fn node_counts_as_idle_only_after_the_commands_of_a_killed_agent_have_ended() {
+async fn node_is_idle_only_after_leftover_commands_have_ended() {
     let place = Place::new(1, 0).await;
     let (host, folder) = (place.host("cp1"), place.scratch("cp1"));
     let abandoned = begin(&host, &child(&folder, 0), &Said::default()).await;
@@ -239,7 +240,7 @@ async fn restarted_agent_reads_the_result_of_an_ended_command() {
 }
 
 #[tokio::test]
-async fn at_startup_the_agent_removes_only_the_logs_of_systemd_units_that_no_longer_exist() {
+async fn restarted_agent_removes_only_the_logs_of_vanished_systemd_units() {
     let place = Place::new(1, 0).await;
     let (host, tree) = (place.host("cp1"), place.tree("cp1"));
     let folder = place.scratch("cp1");
@@ -254,7 +255,7 @@ async fn at_startup_the_agent_removes_only_the_logs_of_systemd_units_that_no_lon
 }
 
 #[tokio::test]
-async fn restarted_agent_stops_downloads_from_before_the_restart() {
+async fn restarted_agent_stops_leftover_downloads() {
     let place = Place::new(1, 0).await;
     let (host, tree) = (place.host("cp1"), place.tree("cp1"));
     let folder = place.scratch("cp1");
@@ -300,8 +301,9 @@ async fn command_does_not_start_after_the_lease_was_lost() {
     assert_released(&host, "liftlock-7-x").await;
 }
 
+/// The error contains the command, its exit status and the last lines of its output.
 #[tokio::test]
-async fn error_names_the_failed_command_its_exit_status_and_last_lines() {
+async fn error_describes_the_failed_command() {
     let place = Place::new(1, 0).await;
     let host = place.host("cp1");
     for (script, expected) in
@@ -323,8 +325,9 @@ async fn error_names_the_failed_command_its_exit_status_and_last_lines() {
     assert_released(&host, "liftlock-7-x").await;
 }
 
+/// One limit is for the total run time. The other limit is for the time without any output.
 #[tokio::test]
-async fn command_that_is_silent_or_runs_for_too_long_is_stopped_and_reported() {
+async fn command_is_stopped_when_it_exceeds_a_time_limit() {
     let place = Place::new(1, 0).await;
     let host = place.host("cp1");
     let short = Duration::from_millis(400);
@@ -368,7 +371,7 @@ async fn command_is_refused_if_its_systemd_unit_already_runs_another_command() {
 
 // Invariant: PKG-10
 #[tokio::test]
-async fn held_package_is_held_again_after_its_installation() {
+async fn package_hold_is_restored_after_an_installation() {
     let place = Place::new(1, 0).await;
     let packages = place.host("cp1").packages;
     let said = Said::default();
@@ -389,7 +392,7 @@ async fn held_package_is_held_again_after_its_installation() {
 }
 
 #[tokio::test]
-async fn package_that_was_not_held_is_not_held_after_its_installation() {
+async fn installation_does_not_put_a_package_on_hold_unless_asked() {
     let place = Place::new(1, 0).await;
     let packages = place.host("cp1").packages;
     packages.refresh(&Said::default()).await.unwrap();
@@ -403,7 +406,7 @@ async fn package_that_was_not_held_is_not_held_after_its_installation() {
 
 // Invariant: PKG-10
 #[tokio::test]
-async fn package_is_held_again_after_a_crash_during_its_installation() {
+async fn package_hold_is_restored_after_an_interrupted_installation() {
     let place = Place::new(1, 0).await;
     let (packages, tree) = (place.host("cp1").packages, place.tree("cp1"));
     let said = Said::default();
@@ -578,7 +581,7 @@ async fn worker_reads_and_cordons_its_node_with_the_credentials_of_its_kubelet()
 }
 
 #[tokio::test]
-async fn agent_that_waits_for_the_api_server_continues_when_the_server_answers_again() {
+async fn waiting_agent_continues_when_the_api_server_is_back() {
     let place = Place::new(1, 1).await;
     let (control_plane, worker) = (place.host("cp1").kube, place.host("w1").kube);
     let version = KubernetesVersion::new(1, 30, 4);
@@ -624,7 +627,7 @@ async fn agent_lists_containers_and_pulls_missing_images() {
 }
 
 #[tokio::test]
-async fn agent_reports_facts_and_what_it_could_not_read() {
+async fn facts_include_an_error_if_something_cannot_be_read() {
     let place = Place::new(1, 1).await;
     place.host("cp1").packages.refresh(&Said::default()).await.unwrap();
     let report = facts::as_json(&facts::gather(&place.host("cp1"), &Resources::default()).await);

@@ -159,8 +159,9 @@ fn seal_shop(node: &NodeTree) {
     put(&node.at("/etc/liftlock/protect.d/shop.conf"), b"/etc/default/shop\n", 0o644);
 }
 
+/// An edit is unrelated if the upgrade cannot have caused it.
 #[tokio::test]
-async fn change_to_a_protected_file_is_kept_if_the_upgrade_cannot_have_caused_it() {
+async fn unrelated_edit_of_a_protected_file_is_kept() {
     let node = Sealed::new(|tree| put(&tree.at("/root/notes"), b"before", 0o600)).await;
     fs::write(node.at("/root/notes"), "after").unwrap();
     fs::write(node.at("/root/new"), "").unwrap();
@@ -171,8 +172,9 @@ async fn change_to_a_protected_file_is_kept_if_the_upgrade_cannot_have_caused_it
 }
 
 // Invariant: PROTECT-1
+/// The properties include links, sparse regions, attributes and timestamps.
 #[tokio::test]
-async fn protected_files_are_restored_with_their_links_sparse_regions_attributes_and_timestamps() {
+async fn protected_files_are_restored_with_all_their_properties() {
     type Change = fn(&Sealed);
     let changes: [(&str, Change); 12] = [
         ("content", |node| fs::write(node.at("/etc/cni/net.d/10-flannel.conflist"), "{...}").unwrap()),
@@ -239,8 +241,9 @@ async fn changed_owner_of_a_protected_file_is_restored() {
     assert_eq!(node.picture(), before);
 }
 
+/// The backup has no copy of the file, but the other hard link still has the old content.
 #[tokio::test]
-async fn replaced_protected_file_is_restored_from_its_other_hard_link_if_the_backup_has_no_copy() {
+async fn protected_file_is_restored_from_its_other_hard_link() {
     let node = Sealed::new(|tree| {
         seal_shop(tree);
         put(&tree.at("/etc/default/shop/large"), &vec![1; 17 << 20], 0o600);
@@ -273,8 +276,9 @@ async fn replaced_protected_file_is_restored_from_its_other_hard_link_if_the_bac
     );
 }
 
+/// The folder has the protection class `live`, so its contents may change.
 #[tokio::test]
-async fn protected_folder_of_the_class_live_may_change_its_contents_but_must_not_be_replaced() {
+async fn verification_fails_if_a_protected_folder_was_replaced() {
     let node = Sealed::new(|tree| put(&tree.at("/var/lib/cni/cache/x"), b"1", 0o600)).await;
     fs::remove_dir_all(node.at("/var/lib/cni/cache")).unwrap();
     fs::set_permissions(node.at("/var/lib/cni"), fs::Permissions::from_mode(0o711)).unwrap();

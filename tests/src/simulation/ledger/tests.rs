@@ -99,7 +99,7 @@ impl Forged {
 }
 
 #[test]
-fn only_workers_of_one_pool_and_zone_may_have_leases_at_the_same_time() {
+fn only_workers_in_the_same_pool_and_zone_may_hold_leases_together() {
     let mut forged = Forged::under(bounds());
     assert_eq!(forged.then(1, leased(2)), []);
     assert_eq!(forged.would(2, leased(3)), []);
@@ -107,8 +107,9 @@ fn only_workers_of_one_pool_and_zone_may_have_leases_at_the_same_time() {
     assert_eq!(forged.would(4, leased(3)), [Law::OneLease], "w4 is in another pool");
 }
 
+/// The same rule applies to the upgrade of a canary and to a rollback.
 #[test]
-fn no_other_node_may_get_a_lease_during_a_rollback_or_the_upgrade_of_a_canary_or_control_plane() {
+fn control_plane_upgrade_must_not_overlap_with_another_lease() {
     let mut forged = Forged::under(bounds());
     assert_eq!(forged.then(1, going_back(2)), []);
     assert_eq!(forged.would(2, leased(3)), [Law::OneLease]);
@@ -138,7 +139,7 @@ fn failed_workers_count_as_unavailable() {
 }
 
 #[test]
-fn worker_lease_before_the_canary_soak_is_over_breaks_an_invariant() {
+fn lease_during_the_soak_time_breaks_an_invariant() {
     let mut canary = bounds();
     canary.pools[0].canary = Some(Canary { nodes: 1, soak_seconds: 60 });
     let mut forged = Forged::under(canary);
@@ -151,7 +152,7 @@ fn worker_lease_before_the_canary_soak_is_over_breaks_an_invariant() {
 }
 
 #[test]
-fn lease_in_the_next_pool_during_a_pause_breaks_an_invariant() {
+fn lease_during_the_pause_between_pools_breaks_an_invariant() {
     let mut pause = bounds();
     pause.pools[0].pause_after = true;
     let mut forged = Forged::under(pause);
@@ -166,7 +167,7 @@ fn lease_in_the_next_pool_during_a_pause_breaks_an_invariant() {
 }
 
 #[test]
-fn lease_after_too_many_failed_nodes_breaks_an_invariant() {
+fn lease_breaks_an_invariant_if_the_failure_budget_is_exceeded() {
     let mut forged = Forged::under(bounds());
     assert_eq!(forged.then(3, failed()), []);
     assert_eq!(forged.would(1, leased(2)), [Law::FailuresBorne], "the budget allows no failure");
@@ -185,7 +186,7 @@ fn lease_after_too_many_failed_nodes_breaks_an_invariant() {
 }
 
 #[test]
-fn starting_an_upgrade_before_a_node_with_a_blocked_drain_is_rolled_back_breaks_an_invariant() {
+fn skipped_node_must_be_rolled_back_before_the_next_upgrade() {
     let mut forged = Forged::under(bounds());
     assert_eq!(forged.then(1, leased(2)), []);
     let waits = NodeState::ToRollBack { lease: lease(2), progress: Progress::default() };

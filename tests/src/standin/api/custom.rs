@@ -30,7 +30,7 @@ impl Custom {
         })
     }
 
-    /// Creates an object. A status in it is dropped.
+    /// Creates an object. The field `status` of the given object is ignored.
     pub fn create(&self, objects: &Objects, key: &Key, mut object: Value) -> Result<Value, Failure> {
         self.prune(&mut object);
         if let Some(fields) = object.as_object_mut() {

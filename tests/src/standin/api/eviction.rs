@@ -56,8 +56,8 @@ pub fn delete(
     Ok(objects.get(&key).unwrap_or(pod))
 }
 
-/// Finds the pod that a client wants to evict or delete. Fails if the request names another uid, or
-/// if a kubelet asks for a pod of another node.
+/// Finds the pod that a client wants to evict or delete. Fails if the uid in the request differs
+/// from the pod's uid. Also fails if the client is a kubelet and the pod is on another node.
 fn own_pod(
     objects: &Objects,
     subject: Option<&Subject>,

@@ -107,8 +107,8 @@ fn lock_folder(call: &Call, folder: &str) -> Result<File> {
     }
 }
 
-/// The name and the exact version of each of these packages. Each is given as a file, a name or
-/// `name=pattern`.
+/// Resolves each of apt's arguments to a package name and an exact version. An argument is a
+/// package file, a name, or `name=pattern`.
 fn selected(call: &Call, packages: &[&str]) -> Result<Vec<(String, String)>> {
     let lists = apt_sources::known(call)?;
     let select = |package: &&str| {

@@ -1,5 +1,6 @@
-//! The repositories in apt's sources: either one for all versions, or several, each for one minor
-//! version. If apt has no source files, there is one repository for all versions.
+//! Reads the repositories from apt's source files. A node has either one repository for all
+//! Kubernetes versions, or a separate repository per minor version. A node without source files
+//! uses the repository for all versions.
 
 use anyhow::Result;
 use camino::Utf8PathBuf;

@@ -1,5 +1,5 @@
-//! `dnf`, which installs Kubernetes' packages from repositories for one minor version each, or from
-//! files.
+//! The stand-in `dnf`. It installs Kubernetes packages from files or from repositories. Each
+//! repository offers one minor version.
 
 use std::fs;
 

@@ -33,7 +33,8 @@ const LIMIT: Duration = Duration::from_mins(5);
 pub(super) struct Run<'a> {
     call: &'a Call,
     pub(super) facts: NodeFacts,
-    /// The host of the etcd member that kubeadm asks to add or remove a member.
+    /// The host of an etcd member. kubeadm sends its requests to add or remove members to this
+    /// host.
     pub(super) etcd: String,
     api: Option<Api>,
     /// The hashes of the static pods before their upgrade.
@@ -155,7 +156,8 @@ impl<'a> Run<'a> {
         Ok(self.api()?.get(&path)?)
     }
 
-    /// Calls `look` with an API client until it returns a value, and returns that value.
+    /// Calls `look` repeatedly with an API client until `look` returns a value. Returns that value,
+    /// or fails after the time [`LIMIT`].
     fn wait<T>(&mut self, what: &str, look: impl Fn(&Api) -> Option<T>) -> Result<T> {
         let end = Instant::now() + LIMIT;
         loop {

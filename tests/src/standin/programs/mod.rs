@@ -73,9 +73,9 @@ impl Call {
         None
     }
 
-    /// The Kubernetes release of a package. Normally this is the release of the installed package.
-    /// If the running program is in a package that was only unpacked into a folder, it is the
-    /// release of that package.
+    /// Returns the Kubernetes release of the installed package `package`. However, the running
+    /// program may come from a copy of the package that was only unpacked into a folder. In that
+    /// case, returns the release of the copy.
     fn release(&self, package: &str) -> Result<Release> {
         let beside =
             self.program.parent().and_then(Utf8Path::parent).map(|usr| usr.join("lib/standin").join(package));

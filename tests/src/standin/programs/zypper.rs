@@ -1,5 +1,5 @@
-//! `zypper`, which installs Kubernetes' packages from repositories for one minor version each, or
-//! from files.
+//! The stand-in `zypper`. It installs Kubernetes packages from files or from repositories. Each
+//! repository offers one minor version.
 
 use std::fs::{self, File, TryLockError};
 
@@ -58,7 +58,8 @@ fn minors(call: &Call) -> Result<Vec<u16>> {
     Ok(repositories::minors(&lines))
 }
 
-/// The cache of a repository. zypper names it after the repository, not after its URL.
+/// The cache folder of the Kubernetes repository. zypper derives the folder's name from the
+/// repository's name, not from its URL.
 fn kept(call: &Call) -> Utf8PathBuf {
     place(call, "--cache-dir", "/var/cache/zypp").join("kubernetes")
 }
