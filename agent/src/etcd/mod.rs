@@ -345,7 +345,7 @@ mod tests {
     /// An address is local if it is a loopback address, or the address that the API server
     /// advertises.
     #[test]
-    fn etcd_is_stacked_only_at_a_local_address() {
+    fn etcd_counts_as_stacked_if_its_address_is_local() {
         for (servers, own, expected) in [
             ("https://127.0.0.1:2379", None, true),
             ("https://[::1]:2379", None, true),

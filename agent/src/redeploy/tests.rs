@@ -165,7 +165,7 @@ async fn restored_files_keep_their_metadata() {
 }
 
 #[tokio::test]
-async fn exported_files_are_private_and_equal_contents_are_stored_once() {
+async fn export_is_private_and_stores_duplicate_files_once() {
     let bench = Bench::new();
     bench.put("data/one", &"x".repeat(100_000));
     bench.put("data/two", &"x".repeat(100_000));

@@ -420,7 +420,7 @@ impl World {
     /// Stops a container. A running kubelet restarts it shortly afterwards.
     ///
     /// The kubelet delays the start of a new etcd while it waits for an answer from the API server.
-    /// So if the stopped container is the API server, the kubelet also starts the delayed etcd.
+    /// Stopping the API server ends this wait, and the kubelet then starts the new etcd.
     pub(super) fn end_container(&mut self, node: &str, name: &str) {
         if let Some(machine) = self.machines.get_mut(node) {
             machine.containers.remove(name);

@@ -608,7 +608,7 @@ impl State {
             Part::End if ended.is_empty() => {
                 let snapshot = planned.is_some_and(|planned| planned.steps.contains(&Step::EtcdSnapshot {}));
                 let saved = if snapshot { "saved an etcd snapshot" } else { "backed itself up" };
-                format!("has {saved}, so machines can join now")
+                format!("has {saved}; new machines join next")
             }
             Part::End => format!("has removed {} from the cluster", ended.join(", ")),
         };

@@ -285,8 +285,8 @@ pub struct Change {
     pub revocation: Option<Revocation>,
     /// An `UpgradePlan` document to record as handled, so that it starts no further rollout.
     pub acted_on: Option<ActedOn>,
-    /// An `UpgradePlan` object to record as handled, so that it starts no further rollout. The text
-    /// is the object's uid.
+    /// An `UpgradePlan` object to record as handled, so that it starts no further rollout. The
+    /// `String` is the object's uid.
     pub object: Option<(String, ActedOnObject)>,
 }
 

@@ -188,8 +188,8 @@ impl Catalogue {
                 None => Err(flaw(
                     text,
                     release.span(),
-                    "Liftlock installs this release only before an upgrade to a newer minor version of etcd, \
-                     but it knows no newer minor version: remove this entry",
+                    "this entry has no effect, because Liftlock knows no upgrade from this release of etcd to a \
+                     newer minor version: remove the entry",
                 )),
             }
         });

@@ -124,7 +124,7 @@ mod tests {
 
     // Invariant: HOLD-7
     #[test]
-    fn edit_during_a_rollout_is_reported_if_it_would_be_lost() {
+    fn new_setting_is_reported_if_the_upgrade_would_lose_it() {
         let mut report = cluster();
         let rollout = ready(upgrade(31)).knowing_files(&report, None);
         assert_eq!(late(&rollout, &report, "cp3"), [""; 0], "the operator knows this setting");
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn edit_during_one_stop_is_still_reported_at_the_next_stop() {
+    fn changed_file_is_still_reported_at_the_next_stop() {
         let mut report = cluster();
         let first = ready(upgrade(31)).knowing_files(&report, None);
         edited(&mut report, "cp3", MANIFEST, "b", &["--controllers=*", "--v=4"]);
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn edits_are_ignored_if_the_original_files_are_unknown() {
+    fn no_change_is_reported_if_the_original_files_are_unknown() {
         let mut report = cluster_at(30);
         let rollout = ready(upgrade(31)).knowing_files(&report, None);
         edited(&mut report, "cp3", MANIFEST, "a", &["--v=4"]);
