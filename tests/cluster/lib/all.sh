@@ -8,6 +8,7 @@
 . "$HERE/lib/packages.sh"
 . "$HERE/lib/node-image.sh"
 . "$HERE/lib/nodes.sh"
+. "$HERE/lib/image-store.sh"
 . "$HERE/lib/sources.sh"
 . "$HERE/lib/rpm.sh"
 . "$HERE/lib/kubeadm.sh"

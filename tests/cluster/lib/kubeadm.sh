@@ -111,6 +111,7 @@ cluster_up() {
   key=$(od -An -N32 -tx1 /dev/urandom | tr -d ' \n')
   nodes_remove
   network_start
+  image_store
   say "starting $CONTROL_PLANES control planes and $WORKERS workers at $FROM"
   # shellcheck disable=SC2046 # one word a node
   together node_prepare $(nodes)
@@ -126,14 +127,6 @@ cluster_up() {
   say "kubeadm join on the workers"
   # shellcheck disable=SC2046
   together cluster_join $(joined $(workers))
-  say "importing the images of ${VIA[*]} $TO"
-  # shellcheck disable=SC2046
-  together images_target $(nodes)
   logged cluster-ready cluster_ready
   cluster_remember
-}
-
-images_target() {
-  local version
-  for version in "${VIA[@]}" "$TO"; do node_images "$1" "$version"; done
 }

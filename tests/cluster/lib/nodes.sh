@@ -14,6 +14,7 @@ node_number() {
     next) echo 5 ;;
     repository) echo 6 ;;
     etcd) echo 7 ;;
+    importer) echo 8 ;;
     *) die "there is no node $1" ;;
   esac
 }
@@ -101,8 +102,6 @@ node_install() { # NODE VERSION
   on "$1" systemctl enable --quiet kubelet
 }
 
-node_images() { on "$1" ctr --namespace k8s.io images import "/srv/images/$2.tar"; } # NODE VERSION
-
 # sandbox_image VERSION: the pause image that this version's kubeadm names
 sandbox_image() { "$(programs "$1")/kubeadm" config images list --kubernetes-version "$1" 2>/dev/null | grep /pause:; }
 
@@ -118,7 +117,7 @@ node_prepare() {
   node_start "$1"
   node_etcds_tools "$1"
   node_install "$1" "$FROM"
-  node_images "$1" "$FROM"
+  image_store_install "$1"
   before_kubeadm "$1"
 }
 
