@@ -17,6 +17,7 @@ mod programs;
 mod readiness;
 mod restore_entry;
 pub(crate) mod scratch;
+mod special_file;
 mod survey;
 mod tree;
 mod trees;

@@ -6,12 +6,13 @@ use std::io::{Read, Seek, SeekFrom, Write};
 use std::os::fd::OwnedFd;
 
 use camino::Utf8Path;
-use rustix::fs::{self, AtFlags, FileType, Gid, Mode, OFlags, Uid};
+use rustix::fs::{self, AtFlags, FileType, Mode, OFlags};
 use rustix::io::{Errno, Result};
 
 use super::attributes::{apply, times};
 use super::beneath::{self, Mounts, folder_of};
 use super::files::{CHUNK, failed, make_folder};
+use super::special_file::SpecialFile;
 use super::tree;
 use crate::host::trees::{Content, Entry, Hash, Kind, Name, PART, Place};
 use crate::host::{HostError, HostResult};
@@ -52,8 +53,8 @@ pub(super) fn put_back(top: &Utf8Path, place: &Place, entry: &Entry, content: &C
         }
         (Kind::Link(target), _) => {
             tree::remove(&folder, PART)?;
-            fs::symlinkat(target.as_bytes(), &folder, PART)?;
-            own(&folder, entry)?;
+            let link = SpecialFile::link(&folder, PART, target.as_bytes())?;
+            link.set_owner_and_times(entry.uid, entry.gid, &times(entry))?;
             in_place(&folder, &name)
         }
         (Kind::Pipe, _) => special(&folder, &name, entry, FileType::Fifo, 0),
@@ -147,17 +148,10 @@ fn in_place(folder: &OwnedFd, name: &[u8]) -> Result<()> {
 
 fn special(folder: &OwnedFd, name: &[u8], entry: &Entry, kind: FileType, number: u64) -> Result<()> {
     tree::remove(folder, PART)?;
-    fs::mknodat(folder, PART, kind, Mode::RUSR | Mode::WUSR, number)?;
-    own(folder, entry)?;
-    fs::chmodat(folder, PART, Mode::from_raw_mode(entry.mode), AtFlags::empty())?;
+    let file = SpecialFile::node(folder, PART, kind, number)?;
+    file.set_owner_and_times(entry.uid, entry.gid, &times(entry))?;
+    file.set_mode(entry.mode)?;
     in_place(folder, name)
-}
-
-/// Sets owner and times of an entry that cannot be opened, such as a symbolic link.
-fn own(folder: &OwnedFd, entry: &Entry) -> Result<()> {
-    let (user, group) = (Uid::from_raw(entry.uid), Gid::from_raw(entry.gid));
-    fs::chownat(folder, PART, Some(user), Some(group), AtFlags::SYMLINK_NOFOLLOW)?;
-    fs::utimensat(folder, PART, &times(entry), AtFlags::SYMLINK_NOFOLLOW)
 }
 
 fn fill(file: &mut File, content: &Content, sparse: bool) -> std::io::Result<()> {

@@ -18,6 +18,7 @@ use sha2::{Digest, Sha256};
 
 use super::beneath::{self, Mounts};
 use super::files::{failed, found};
+use super::special_file::SpecialFile;
 use crate::host::{CopiedFile, HALF_REMOVED, HostError, HostResult};
 
 const FOLDER: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
@@ -295,10 +296,8 @@ impl Copy {
 /// Creates a symbolic link to `leads_to`, with the owner and times in `status`.
 fn make_link(at: Spot<'_>, leads_to: &CStr, status: &Stat) -> rustix::io::Result<()> {
     remove(at.folder, at.name)?;
-    fs::symlinkat(leads_to, at.folder, at.name)?;
-    let (owner, group) = owner(status);
-    fs::chownat(at.folder, at.name, owner, group, AtFlags::SYMLINK_NOFOLLOW)?;
-    fs::utimensat(at.folder, at.name, &times(status), AtFlags::SYMLINK_NOFOLLOW)
+    let link = SpecialFile::link(at.folder, at.name, leads_to)?;
+    link.set_owner_and_times(status.st_uid, status.st_gid, &times(status))
 }
 
 /// Copies all bytes, and returns their number and SHA-256. `source` and `target` are the paths for

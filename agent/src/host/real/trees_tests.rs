@@ -3,8 +3,9 @@
 #![expect(clippy::disallowed_methods, reason = "tests check files without the code under test")]
 
 use std::fs;
-use std::os::unix::fs::{MetadataExt, symlink};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use camino::Utf8PathBuf;
@@ -12,7 +13,7 @@ use rustix::fs::{CWD, FileType, Mode, XattrFlags, mknodat};
 
 use super::RealTrees;
 use crate::host::testing::{NodeFolder, permit};
-use crate::host::trees::{Content, Depth, Kind, Moment, Name, Place, Survey, Tree, Trees};
+use crate::host::trees::{Content, Depth, Kind, Moment, Name, PART, Place, Survey, Tree, Trees};
 use crate::host::{HostError, HostResult, Layout};
 use crate::protect::compare::{Difference, sealed};
 
@@ -329,4 +330,65 @@ async fn entry_is_not_restored_through_a_symbolic_link() {
     let error = bench.trees.put_back(&permit(), &place, &entry, content).await.unwrap_err();
     assert!(matches!(error, HostError::File { .. }), "{error}");
     assert_eq!(fs::read_to_string(bench.root.join("elsewhere/file")).unwrap(), "content");
+}
+
+/// Restores a pipe and a link again and again. Meanwhile a thread replaces their temporary file with
+/// links to a file outside of the tree, at least `swaps` times.
+async fn restore_during_swaps(swaps: u64) {
+    let bench = Bench::new();
+    mknodat(CWD, bench.at("d/pipe").as_str(), FileType::Fifo, Mode::RUSR, 0).unwrap();
+    fs::set_permissions(bench.at("d/pipe"), fs::Permissions::from_mode(0o666)).unwrap();
+    symlink("pipe", bench.at("d/link")).unwrap();
+    let was = bench.look(None).await;
+    let secret = bench.root.join("secret");
+    let file = fs::File::create(&secret).unwrap();
+    file.set_permissions(fs::Permissions::from_mode(0o600)).unwrap();
+    file.set_modified(std::time::UNIX_EPOCH).unwrap();
+
+    let shared = Arc::new((AtomicU64::new(0), AtomicBool::new(false)));
+    let (bait, part) = (bench.at("d/bait"), bench.at("d").join(PART));
+    let racer = std::thread::spawn({
+        let shared = Arc::clone(&shared);
+        move || {
+            while !shared.1.load(Ordering::Relaxed) {
+                let swap = shared.0.fetch_add(1, Ordering::Relaxed);
+                // A rename leaves the bait if both names belong to the same file.
+                let _ = fs::remove_file(&bait);
+                let made = if swap.is_multiple_of(2) {
+                    symlink(&secret, &bait)
+                } else {
+                    fs::hard_link(&secret, &bait)
+                };
+                if made.and_then(|()| fs::rename(&bait, &part)).is_err() {
+                    return;
+                }
+            }
+        }
+    });
+    // The test counts only if a swap has hit the moment after the creation of a file.
+    let mut hits = 0;
+    while hits == 0 || shared.0.load(Ordering::Relaxed) < swaps {
+        for path in ["d/pipe", "d/link"] {
+            let entry = was.entry(&path.into()).unwrap();
+            let put = bench.trees.put_back(&permit(), &bench.place(path), entry, Content::Present).await;
+            hits += u64::from(put.is_err_and(|error| error.to_string().contains("Stale")));
+        }
+        let now = file.metadata().unwrap();
+        assert_eq!((now.mode() & 0o7777, now.mtime()), (0o600, 0), "the file outside was changed");
+        assert!(!racer.is_finished(), "the thread could not replace the file");
+    }
+    shared.1.store(true, Ordering::Relaxed);
+    racer.join().unwrap();
+}
+
+// Invariant: PROTECT-3
+#[tokio::test]
+async fn swapped_link_cannot_redirect_a_restore() {
+    restore_during_swaps(20_000).await;
+}
+
+#[tokio::test]
+#[ignore = "takes minutes"]
+async fn ten_million_swapped_links_cannot_redirect_a_restore() {
+    restore_during_swaps(10_000_000).await;
 }

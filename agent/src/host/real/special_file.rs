@@ -1,0 +1,58 @@
+//! Sets the metadata of a new symbolic link, pipe or device.
+//!
+//! These files cannot be opened for writing like others, so the usual system calls take a path. But
+//! a user who can write to the folder could replace the file between two calls, for example with a
+//! link to `/etc/shadow`. So the file is opened once with `O_PATH`, and all calls use this
+//! descriptor.
+
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+
+use rustix::fs::{self, AtFlags, CWD, FileType, Gid, Mode, OFlags, Timestamps, Uid};
+use rustix::io::{Errno, Result};
+use rustix::path::Arg;
+
+/// A symbolic link, a pipe or a device that the agent has just created.
+pub(super) struct SpecialFile(OwnedFd);
+
+impl SpecialFile {
+    /// Creates a symbolic link. Fails with `ESTALE` if another program replaces the new link.
+    pub(super) fn link(folder: impl AsFd, name: impl Arg + Copy, target: impl Arg) -> Result<Self> {
+        fs::symlinkat(target, &folder, name)?;
+        Self::open(folder, name, FileType::Symlink, 0)
+    }
+
+    /// Creates a pipe or a device that only its owner can use. `device` is 0 for a pipe. Fails with
+    /// `ESTALE` if another program replaces the new file.
+    pub(super) fn node(folder: impl AsFd, name: &str, kind: FileType, device: u64) -> Result<Self> {
+        fs::mknodat(&folder, name, kind, Mode::RUSR | Mode::WUSR, device)?;
+        Self::open(folder, name, kind, device)
+    }
+
+    fn open(folder: impl AsFd, name: impl Arg, kind: FileType, device: u64) -> Result<Self> {
+        let file =
+            fs::openat(folder, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
+        let status = fs::fstat(&file)?;
+        // With a second name, this could be a hard link to a file outside of the folder.
+        let is_new = FileType::from_raw_mode(status.st_mode) == kind
+            && status.st_rdev == device
+            && status.st_nlink == 1;
+        if is_new { Ok(Self(file)) } else { Err(Errno::STALE) }
+    }
+
+    /// Sets the owner and the times. This clears the set-id bits, so set the mode afterwards.
+    pub(super) fn set_owner_and_times(&self, user: u32, group: u32, times: &Timestamps) -> Result<()> {
+        fs::chownat(&self.0, "", Some(Uid::from_raw(user)), Some(Gid::from_raw(group)), AtFlags::EMPTY_PATH)?;
+        fs::utimensat(CWD, self.path(), times, AtFlags::empty())
+    }
+
+    /// Sets the permission bits of a pipe or a device. Symbolic links have none.
+    pub(super) fn set_mode(&self, mode: u32) -> Result<()> {
+        fs::chmodat(CWD, self.path(), Mode::from_raw_mode(mode), AtFlags::empty())
+    }
+
+    /// The path of the descriptor, for calls that older kernels refuse on a descriptor with
+    /// `O_PATH`. It leads to the open file itself, even if that file is a symbolic link.
+    fn path(&self) -> String {
+        format!("/proc/self/fd/{}", self.0.as_raw_fd())
+    }
+}
