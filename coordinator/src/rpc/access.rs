@@ -10,9 +10,9 @@ use crate::identity::subject::{Peer, Role};
 use crate::keeper::Keeper;
 use crate::rpc::status;
 
-/// Returns the client that sent `request`. Fails if the client's role is not in `roles`, or if its
+/// Returns the client that sent `request`. Fails if the client has no certificate, or if its
 /// certificate is revoked.
-pub(super) fn caller<T>(keeper: &Keeper, request: &Request<T>, roles: &[Role]) -> Result<Peer, Status> {
+pub(crate) fn authenticated<T>(keeper: &Keeper, request: &Request<T>) -> Result<Peer, Status> {
     let certificates = request.peer_certs().unwrap_or_default();
     let Some(certificate) = certificates.first() else {
         return Err(Status::unauthenticated(
@@ -22,6 +22,12 @@ pub(super) fn caller<T>(keeper: &Keeper, request: &Request<T>, roles: &[Role]) -
     let peer =
         Peer::of_certificate(certificate).map_err(|error| Status::unauthenticated(error.to_string()))?;
     keeper.check_peer(&peer).map_err(|error| status(&error))?;
+    Ok(peer)
+}
+
+/// Like [`authenticated`], but also fails if the client's role is not in `roles`.
+pub(super) fn caller<T>(keeper: &Keeper, request: &Request<T>, roles: &[Role]) -> Result<Peer, Status> {
+    let peer = authenticated(keeper, request)?;
     if roles.contains(&peer.subject.kind) {
         return Ok(peer);
     }

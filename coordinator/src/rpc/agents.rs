@@ -1,15 +1,22 @@
 //! The service for agents: enrolment, and a stream that stays open while an agent runs.
 
+use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 use liftlock_proto::name::{NameError, NodeName};
 use liftlock_proto::v1;
 use liftlock_proto::v1::agent_message::Message as Said;
-use liftlock_proto::v1::agent_service_server::AgentService;
+use liftlock_proto::v1::agent_service_server::{AgentService, AgentServiceServer};
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::body::Body;
+use tonic::codegen::{BoxFuture, Service};
+use tonic::server::NamedService;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::access::caller;
@@ -22,20 +29,57 @@ use crate::keeper::{Keeper, Outbox, SessionId};
 const OUTBOX: usize = 64;
 
 /// The maximum size of a message from an agent, in bytes. It is large enough for a control plane's
-/// report on thousands of nodes and their pods. Do not raise this limit: it also applies to clients
-/// that enrol, and they are not authenticated yet.
+/// report on thousands of nodes and their pods.
 pub const MAX_MESSAGE: usize = 4 * 1024 * 1024;
 
-/// Answers the gRPC calls of agents.
-pub struct Agents {
-    keeper: Arc<Keeper>,
+/// The maximum size of a request to enrol, in bytes. Everyone who reaches the port can send one.
+pub const MAX_ENROLMENT: usize = 16 * 1024;
+
+/// The time that an agent has to send its `Hello` after it has opened a stream.
+pub const HELLO_WITHIN: Duration = Duration::from_secs(10);
+
+/// The gRPC service for agents. tonic has one size limit for all calls of a server, so each call
+/// has its own server.
+#[derive(Clone)]
+pub struct AgentsServer {
+    enrolment: AgentServiceServer<Agents>,
+    session: AgentServiceServer<Agents>,
 }
 
-impl Agents {
+impl AgentsServer {
     /// Creates the service.
     pub fn new(keeper: Arc<Keeper>) -> Self {
-        Self { keeper }
+        let server = AgentServiceServer::new(Agents { keeper });
+        Self {
+            enrolment: server.clone().max_decoding_message_size(MAX_ENROLMENT),
+            session: server.max_decoding_message_size(MAX_MESSAGE),
+        }
     }
+}
+
+impl NamedService for AgentsServer {
+    const NAME: &'static str = AgentServiceServer::<Agents>::NAME;
+}
+
+impl Service<http::Request<Body>> for AgentsServer {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<Self::Response, Infallible>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        // A session checks the client's certificate before it reads a message.
+        let is_session = request.uri().path().ends_with("/Session");
+        if is_session { self.session.call(request) } else { self.enrolment.call(request) }
+    }
+}
+
+/// Answers the gRPC calls of agents.
+struct Agents {
+    keeper: Arc<Keeper>,
 }
 
 #[tonic::async_trait]
@@ -98,15 +142,25 @@ impl Conversation {
     }
 
     async fn listen(&mut self, outbox: &Outbox) -> Result<(), Status> {
-        let Some(Said::Hello(hello)) = self.next().await? else {
+        let first = timeout(HELLO_WITHIN, self.next()).await.map_err(|_| {
+            Status::deadline_exceeded(format!(
+                "the agent did not send Hello within {} s: connect again",
+                HELLO_WITHIN.as_secs()
+            ))
+        })?;
+        let Some(Said::Hello(hello)) = first? else {
             return Err(Status::invalid_argument(
                 "the first message of an agent must be Hello: install the same version of Liftlock on the node and on the \
                  coordinator",
             ));
         };
-        let (node, answers) = (self.node.clone(), outbox.clone());
-        let session =
-            with_keeper(&self.keeper, move |keeper| keeper.open_session(&node, hello, answers)).await?;
+        let (peer, node, answers) = (self.peer.clone(), self.node.clone(), outbox.clone());
+        let session = with_keeper(&self.keeper, move |keeper| {
+            // The certificate may have been revoked while the stream waited for the `Hello`.
+            keeper.check_peer(&peer)?;
+            keeper.open_session(&node, hello, answers)
+        })
+        .await?;
         let _open = OpenSession { keeper: Arc::clone(&self.keeper), node: self.node.clone(), session };
         // Check again, because the certificate may have been revoked since the first check. A
         // revocation ends only open sessions, and this session was not open yet.

@@ -1,15 +1,15 @@
-//! Limits the number of connections that have not made a gRPC call yet.
+//! Limits the connections of strangers, and closes the connections of revoked certificates.
 //!
-//! Every connection needs a file descriptor before the coordinator knows who opened it. So a client
-//! must make its first call within [`FIRST_CALL`]. At most [`STRANGERS`] connections may be waiting
-//! for their first call. If there are more, the coordinator closes the oldest of them. If the
-//! system has no file descriptor left, the coordinator logs this and waits.
+//! A stranger is a client that has not authenticated yet. Its connection needs a file descriptor
+//! before the coordinator knows who opened it. So the coordinator limits the number of such
+//! connections ([`STRANGERS`]), their duration ([`AUTHENTICATE_WITHIN`]) and their calls
+//! ([`STRANGER_CALLS`]). Strangers cannot displace a client that has authenticated.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -23,39 +23,54 @@ use tonic::service::Interceptor;
 use tonic::transport::server::{Connected, TcpConnectInfo};
 use tonic::{Request, Status};
 
-/// The time that a client has to make its first gRPC call after it connects. The TLS handshake
-/// counts towards this time.
-const FIRST_CALL: Duration = Duration::from_secs(20);
+use crate::identity::subject::Peer;
+use crate::keeper::Keeper;
+use crate::rpc::access::authenticated;
 
-/// The maximum number of connections that have not made a gRPC call yet. Agents and operators make
-/// their first call as soon as they are connected.
+/// The time after which the connection of a stranger is closed. The TLS handshake counts towards
+/// this time.
+const AUTHENTICATE_WITHIN: Duration = Duration::from_secs(20);
+
+/// The maximum number of connections of strangers. Agents and operators authenticate as soon as
+/// they are connected.
 const STRANGERS: usize = 256;
+
+/// The maximum number of gRPC calls on the connection of a stranger. An enrolment needs one call.
+pub(super) const STRANGER_CALLS: u64 = 16;
+
+/// The interval between two searches for connections whose certificate was revoked. Such a
+/// connection is closed at the next search, so that its last answer can still reach the client.
+const REVOKED_EVERY: Duration = Duration::from_secs(1);
 
 /// The pause after a connection could not be accepted, for example because the system had no file
 /// descriptor left.
 const BREATH: Duration = Duration::from_millis(250);
 
-/// The connections that have not made a call yet.
+/// The open connections of one port.
 #[derive(Clone, Default)]
-pub(super) struct Connections(Arc<Mutex<Hall>>);
+pub(super) struct Connections(Arc<Mutex<Open>>);
 
+/// Each connection has a number. Later connections have higher numbers.
 #[derive(Default)]
-struct Hall {
-    /// The connections that have not made a gRPC call yet, oldest first.
-    strangers: BTreeMap<u64, Arc<Stranger>>,
-    arrivals: u64,
+struct Open {
+    strangers: BTreeMap<u64, Arc<Connection>>,
+    /// The connections whose client has authenticated with a certificate.
+    certified: BTreeMap<u64, (Peer, Arc<Connection>)>,
+    last_number: u64,
     /// True if a warning about too many connections was logged.
     crowded: bool,
 }
 
-struct Stranger {
+struct Connection {
     address: SocketAddr,
-    shown_out: AtomicBool,
-    reader: AtomicWaker,
+    /// The number of gRPC calls that the client has made as a stranger.
+    calls: AtomicU64,
+    closed: AtomicBool,
+    task: AtomicWaker,
 }
 
 impl Connections {
-    fn hall(&self) -> MutexGuard<'_, Hall> {
+    fn open(&self) -> MutexGuard<'_, Open> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -87,75 +102,157 @@ impl Connections {
     }
 
     fn admit(&self, stream: TcpStream, address: SocketAddr) -> Guest {
-        let stranger =
-            Arc::new(Stranger { address, shown_out: AtomicBool::new(false), reader: AtomicWaker::new() });
-        let mut hall = self.hall();
-        hall.arrivals += 1;
-        let number = hall.arrivals;
-        hall.strangers.insert(number, Arc::clone(&stranger));
-        if hall.strangers.len() <= STRANGERS {
-            hall.crowded = false;
-        } else {
-            if !hall.crowded {
+        let connection = Arc::new(Connection {
+            address,
+            calls: AtomicU64::new(0),
+            closed: AtomicBool::new(false),
+            task: AtomicWaker::new(),
+        });
+        let mut open = self.open();
+        open.last_number += 1;
+        let number = open.last_number;
+        open.strangers.insert(number, Arc::clone(&connection));
+        let crowded = open.strangers.len() > STRANGERS;
+        if crowded {
+            if !open.crowded {
                 tracing::warn!(
                     newest_client = %address,
-                    "more than {STRANGERS} clients are connected but have sent no request: closing the oldest of these connections"
+                    "more than {STRANGERS} clients are connected but have not authenticated: closing some of these connections"
                 );
-                hall.crowded = true;
             }
-            if let Some((_, oldest)) = hall.strangers.pop_first() {
-                oldest.show_out();
-            }
+            open.close_one_stranger();
         }
-        drop(hall);
-        Guest { stream, connections: self.clone(), number, stranger, deadline: Box::pin(sleep(FIRST_CALL)) }
+        open.crowded = crowded;
+        drop(open);
+        let deadline = Box::pin(sleep(AUTHENTICATE_WITHIN));
+        Guest { stream, connections: self.clone(), number, connection, deadline }
     }
 
-    /// Records that the client at this address has made its first call. Its connection no longer
-    /// counts towards the limit [`STRANGERS`]. This function does not check the client's
-    /// permissions: TLS and the services do that.
-    pub(super) fn spoke(&self, address: SocketAddr) {
-        self.hall().strangers.retain(|_, stranger| stranger.address != address);
+    /// Records that the user at this address has signed in to the web page. The limits for
+    /// strangers no longer apply to the connection.
+    pub(super) fn signed_in(&self, address: SocketAddr) {
+        self.open().take_stranger(address);
+    }
+
+    /// Records that the client at this address has a valid certificate. The limits for strangers no
+    /// longer apply to the connection.
+    fn certified(&self, address: SocketAddr, peer: Peer) {
+        let mut open = self.open();
+        if let Some((number, connection)) = open.take_stranger(address) {
+            open.certified.insert(number, (peer, connection));
+        }
+    }
+
+    /// Counts a gRPC call without a valid certificate. Returns false if a stranger has made too
+    /// many calls.
+    fn allows_call(&self, address: SocketAddr) -> bool {
+        let open = self.open();
+        let stranger = open.strangers.values().find(|stranger| stranger.address == address);
+        stranger.is_none_or(|stranger| stranger.calls.fetch_add(1, Ordering::Relaxed) < STRANGER_CALLS)
+    }
+
+    /// Closes each connection whose certificate is revoked, and with it all its streams. Runs until
+    /// the task is stopped.
+    pub(super) async fn close_revoked(self, keeper: Arc<Keeper>) {
+        loop {
+            let revoked: Vec<Arc<Connection>> = (self.open().certified.values())
+                .filter(|(peer, _)| keeper.check_peer(peer).is_err())
+                .map(|(_, connection)| Arc::clone(connection))
+                .collect();
+            sleep(REVOKED_EVERY).await;
+            for connection in revoked {
+                connection.close();
+            }
+        }
     }
 
     fn is_stranger(&self, number: u64) -> bool {
-        self.hall().strangers.contains_key(&number)
+        self.open().strangers.contains_key(&number)
     }
 }
 
-impl Stranger {
-    fn show_out(&self) {
-        self.shown_out.store(true, Ordering::Release);
-        self.reader.wake();
+impl Open {
+    fn take_stranger(&mut self, address: SocketAddr) -> Option<(u64, Arc<Connection>)> {
+        let (&number, _) = self.strangers.iter().find(|(_, stranger)| stranger.address == address)?;
+        self.strangers.remove_entry(&number)
+    }
+
+    /// Closes the oldest connection of the IP address with the most strangers. So a flood from one
+    /// machine does not displace an agent that is still in its TLS handshake.
+    fn close_one_stranger(&mut self) {
+        let mut counts: HashMap<IpAddr, usize> = HashMap::new();
+        for stranger in self.strangers.values() {
+            *counts.entry(stranger.address.ip()).or_default() += 1;
+        }
+        // Of equal elements, `max_by_key` returns the last one.
+        let newest_first = self.strangers.iter().rev();
+        let chosen = newest_first.max_by_key(|(_, stranger)| counts.get(&stranger.address.ip()));
+        let number = chosen.map(|(&number, _)| number);
+        if let Some(stranger) = number.and_then(|number| self.strangers.remove(&number)) {
+            stranger.close();
+        }
     }
 }
 
-/// An interceptor that records the first gRPC call on each connection. After this call, the limits
-/// for unknown clients no longer apply to the connection.
+impl Connection {
+    fn close(&self) {
+        self.closed.store(true, Ordering::Release);
+        self.task.wake();
+    }
+}
+
+/// An interceptor for all gRPC calls. It finds out which clients are strangers, and limits their
+/// calls. The services decide what a client may do.
 #[derive(Clone)]
-pub(super) struct Greeter(pub(super) Connections);
+pub(super) struct Greeter {
+    pub(super) connections: Connections,
+    pub(super) keeper: Arc<Keeper>,
+}
 
 impl Interceptor for Greeter {
     fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(address) = request.remote_addr() {
-            self.0.spoke(address);
+        let Some(address) = request.remote_addr() else { return Ok(request) };
+        if let Ok(peer) = authenticated(&self.keeper, &request) {
+            self.connections.certified(address, peer);
+        } else if !self.connections.allows_call(address) {
+            return Err(Status::resource_exhausted(format!(
+                "a client without a valid certificate may make only {STRANGER_CALLS} calls on one connection: enrol \
+                 with a join token"
+            )));
         }
         Ok(request)
     }
 }
 
-/// A connection that is closed if the client does not make its first call in time.
+/// A connection that the coordinator can close while the server uses it.
 pub(super) struct Guest {
     stream: TcpStream,
     connections: Connections,
     number: u64,
-    stranger: Arc<Stranger>,
+    connection: Arc<Connection>,
+    /// The time at which the connection is closed if its client is still a stranger.
     deadline: Pin<Box<Sleep>>,
+}
+
+impl Guest {
+    /// Fails if the connection has to be closed. Otherwise, the task is woken when this changes.
+    fn check_open(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        self.connection.task.register(cx.waker());
+        if self.connection.closed.load(Ordering::Acquire) {
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        }
+        if self.deadline.as_mut().poll(cx).is_ready() && self.connections.is_stranger(self.number) {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        Ok(())
+    }
 }
 
 impl Drop for Guest {
     fn drop(&mut self) {
-        self.connections.hall().strangers.remove(&self.number);
+        let mut open = self.connections.open();
+        open.strangers.remove(&self.number);
+        open.certified.remove(&self.number);
     }
 }
 
@@ -173,19 +270,15 @@ impl AsyncRead for Guest {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.stranger.reader.register(cx.waker());
-        if self.stranger.shown_out.load(Ordering::Acquire) {
-            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
-        }
-        if self.deadline.as_mut().poll(cx).is_ready() && self.connections.is_stranger(self.number) {
-            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
-        }
+        self.check_open(cx)?;
         Pin::new(&mut self.stream).poll_read(cx, buffer)
     }
 }
 
 impl AsyncWrite for Guest {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        // If a client reads nothing, the server may wait only for a write.
+        self.check_open(cx)?;
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
 
@@ -201,6 +294,7 @@ impl AsyncWrite for Guest {
 #[cfg(test)]
 mod tests {
     use tokio::io::AsyncReadExt;
+    use tokio::net::TcpSocket;
 
     use super::*;
 
@@ -217,11 +311,11 @@ mod tests {
         let (silent, caller) =
             (TcpStream::connect(address).await.unwrap(), TcpStream::connect(address).await.unwrap());
         let (mut first, mut second) = (connections.next(&listener).await, connections.next(&listener).await);
-        connections.spoke(caller.local_addr().unwrap());
+        connections.signed_in(caller.local_addr().unwrap());
         let closed = first.read_u8().await.unwrap_err();
         assert_eq!(closed.kind(), io::ErrorKind::TimedOut);
-        let waited = tokio::time::timeout(FIRST_CALL * 3, second.read_u8()).await;
-        assert!(waited.is_err(), "a connection was closed after its first call: {waited:?}");
+        let waited = tokio::time::timeout(AUTHENTICATE_WITHIN * 3, second.read_u8()).await;
+        assert!(waited.is_err(), "a connection was closed after its client had signed in: {waited:?}");
         drop(silent);
     }
 
@@ -237,7 +331,26 @@ mod tests {
         }
         let oldest = guests[0].0.read_u8().await.unwrap_err();
         assert_eq!(oldest.kind(), io::ErrorKind::ConnectionAborted);
-        assert!(!guests[1].0.stranger.shown_out.load(Ordering::Acquire));
-        assert_eq!(connections.hall().strangers.len(), STRANGERS);
+        assert!(!guests[1].0.connection.closed.load(Ordering::Acquire));
+        assert_eq!(connections.open().strangers.len(), STRANGERS);
+    }
+
+    // Invariant: ACCESS-7
+    #[tokio::test]
+    async fn flood_from_one_machine_does_not_displace_another_machine() {
+        let (listener, address) = listener().await;
+        let connections = Connections::default();
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.2:0".parse().unwrap()).unwrap();
+        let _agent = socket.connect(address).await.unwrap();
+        let of_agent = connections.next(&listener).await;
+        let mut flood = Vec::new();
+        for _ in 0..STRANGERS + 10 {
+            let _outside = TcpStream::connect(address).await.unwrap();
+            flood.push(connections.next(&listener).await);
+        }
+        let is_closed = |guest: &Guest| guest.connection.closed.load(Ordering::Acquire);
+        assert!(!is_closed(&of_agent));
+        assert_eq!(flood.iter().filter(|guest| is_closed(guest)).count(), 11);
     }
 }

@@ -11,7 +11,6 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use liftlock_proto::machine::{MACHINE_ID, mark};
 use liftlock_proto::v1;
-use liftlock_proto::v1::agent_service_server::AgentServiceServer;
 use liftlock_proto::v1::operator_service_server::OperatorServiceServer;
 use sd_notify::NotifyState;
 use tokio::net::TcpListener;
@@ -36,7 +35,7 @@ use crate::page::Site;
 use crate::plans::Follower;
 use crate::plans::resource::ResourceFollower;
 use crate::rpc::access::AnyRole;
-use crate::rpc::agents::{self, Agents};
+use crate::rpc::agents::AgentsServer;
 use crate::rpc::operators::{self, Operators};
 use crate::store::{SledStore, Store as _, StoreError};
 
@@ -216,14 +215,16 @@ impl Coordinator {
             services(&self.keeper, &self.notifier, self.tls.clone(), &connections, site.clone())?;
         let (stopping, stopped) = tokio::sync::oneshot::channel::<()>();
         let url = self.url();
-        let server = router.serve_with_incoming_shutdown(connections.incoming(self.listener), async {
-            let _ = stopped.await;
-        });
+        let server =
+            router.serve_with_incoming_shutdown(connections.clone().incoming(self.listener), async {
+                let _ = stopped.await;
+            });
         files::write(&self.settings.state_dir.join("operator/coordinator"), &format!("{url}\n"))?;
         tracing::info!(address = %self.bound, state_dir = %self.settings.state_dir.display(), "the coordinator is ready");
         let _ = sd_notify::notify(&[NotifyState::Ready]);
         let mut background = JoinSet::new();
         background.spawn(report_failure(Arc::clone(&self.keeper), health));
+        background.spawn(connections.close_revoked(Arc::clone(&self.keeper)));
         background.spawn(look_again(Arc::clone(&self.keeper)));
         background.spawn(follow(Arc::clone(&self.keeper), self.settings.plans));
         background.spawn(catalogue::keep(self.settings.catalogue));
@@ -324,7 +325,7 @@ fn this_machine() -> Option<Whereabouts> {
     mark(&id).map(Whereabouts::Marked)
 }
 
-/// All services, with a layer that registers the first call of each connection.
+/// All services, with a layer that limits the calls of clients without a certificate.
 type Services = Router<Stack<InterceptorLayer<Greeter>, Identity>>;
 
 fn services(
@@ -338,7 +339,7 @@ fn services(
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(v1::FILE_DESCRIPTOR_SET)
         .build_v1()?;
-    let agents = AgentServiceServer::new(Agents::new(Arc::clone(keeper)));
+    let greeter = Greeter { connections: connections.clone(), keeper: Arc::clone(keeper) };
     let operators = Operators::new(Arc::clone(keeper)).notifying(Arc::clone(notifier)).with_page(page);
     let operators = OperatorServiceServer::new(operators);
     let any_role = AnyRole(Arc::clone(keeper));
@@ -346,8 +347,8 @@ fn services(
         .tls_config(tls)?
         .http2_keepalive_interval(Some(KEEPALIVE))
         .http2_keepalive_timeout(Some(KEEPALIVE))
-        .layer(InterceptorLayer::new(Greeter(connections.clone())))
-        .add_service(agents.max_decoding_message_size(agents::MAX_MESSAGE))
+        .layer(InterceptorLayer::new(greeter))
+        .add_service(AgentsServer::new(Arc::clone(keeper)))
         // Clients without a certificate are refused before a large message is read.
         .add_service(InterceptedService::new(
             operators.max_decoding_message_size(operators::MAX_MESSAGE),

@@ -281,7 +281,7 @@ async fn answer(
     let answer = ServiceExt::<Request<Incoming>>::map_request(pages, move |request: Request<Incoming>| {
         // Do this first, because an answer can take longer than the time limit for unknown clients.
         if site.is_signed_in(request.headers()) {
-            connections.spoke(address);
+            connections.signed_in(address);
         }
         request
     });

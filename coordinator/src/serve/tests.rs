@@ -14,6 +14,7 @@ use super::*;
 use crate::cli::connect;
 use crate::clock::Clock;
 use crate::keeper::SessionId;
+use crate::rpc::agents;
 use crate::testing::assert_fails;
 use crate::{keeper, testing};
 

@@ -18,6 +18,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
 use super::*;
+use crate::serve::connections::STRANGER_CALLS;
 use crate::testing::assert_fails;
 
 pub(super) struct Served {
@@ -55,6 +56,17 @@ impl Served {
         identity.endpoint(&self.url).unwrap().connect().await.unwrap()
     }
 
+    async fn dial_without_certificate(&self) -> Channel {
+        let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(self.local().ca_pem));
+        let endpoint = Endpoint::from_shared(self.url.to_string()).unwrap().tls_config(tls).unwrap();
+        endpoint.connect().await.unwrap()
+    }
+
+    async fn revoke(&self, token: JoinToken) {
+        let request = v1::RevokeTokenRequest { id: token.id, ..v1::RevokeTokenRequest::default() };
+        self.operator(&self.local()).await.revoke_token(request).await.unwrap();
+    }
+
     async fn operator(&self, identity: &Identity) -> OperatorServiceClient<Channel> {
         OperatorServiceClient::new(self.dial(identity).await)
     }
@@ -74,8 +86,14 @@ impl Served {
 
     /// Opens the session of an agent, which starts with this message.
     async fn session(&self, identity: &Identity, first: v1::AgentMessage) -> Result<Agent, Status> {
+        let agent = self.silent_session(identity).await?;
+        agent.said.send(first).await.unwrap();
+        Ok(agent)
+    }
+
+    /// Opens the stream of an agent, but sends no message.
+    async fn silent_session(&self, identity: &Identity) -> Result<Agent, Status> {
         let (said, stream) = mpsc::channel(8);
-        said.send(first).await.unwrap();
         let mut client = AgentServiceClient::new(self.dial(identity).await);
         let heard = client.session(ReceiverStream::new(stream)).await?.into_inner();
         Ok(Agent { said, heard })
@@ -134,9 +152,7 @@ fn assert_code<const N: usize>(code: Code, answers: [Status; N]) {
 #[tokio::test]
 async fn client_without_a_certificate_can_only_enrol() {
     let served = Served::start().await;
-    let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(served.local().ca_pem));
-    let endpoint = Endpoint::from_shared(served.url.to_string()).unwrap().tls_config(tls).unwrap();
-    let channel = endpoint.connect().await.unwrap();
+    let channel = served.dial_without_certificate().await;
     let mut agents = AgentServiceClient::new(channel.clone());
     let refused = [
         agents.session(tokio_stream::iter([hello("cp1")])).await.unwrap_err(),
@@ -467,4 +483,89 @@ async fn web_page_uses_the_configured_certificate() {
     let answer = crate::https::exchange(&client, request, HANDSHAKE, 1024 * 1024).await.unwrap();
     assert_eq!(answer.status(), http::StatusCode::OK);
     assert!(String::from_utf8_lossy(answer.body()).contains("Sign in to Liftlock"));
+}
+
+// Invariant: ACCESS-7
+#[tokio::test]
+async fn large_request_to_enrol_is_refused() {
+    let served = Served::start().await;
+    let mut stranger = AgentServiceClient::new(served.dial_without_certificate().await);
+    let of_size = |bytes| v1::EnrollRequest { csr_der: vec![0; bytes], ..v1::EnrollRequest::default() };
+    let small = stranger.enroll(of_size(agents::MAX_ENROLMENT - 16)).await.unwrap_err();
+    assert_code(Code::Unauthenticated, [small]);
+    assert_code(Code::OutOfRange, [stranger.enroll(of_size(agents::MAX_ENROLMENT)).await.unwrap_err()]);
+}
+
+#[tokio::test]
+async fn agent_may_send_larger_messages_than_a_stranger() {
+    let served = Served::start().await;
+    let cp1 = served.identity(v1::Subject::Node, "cp1").await;
+    let large = v1::Hello {
+        step_list_version: STEP_LIST_VERSION,
+        boot_id: "0".repeat(2 * agents::MAX_ENROLMENT),
+        ..v1::Hello::default()
+    };
+    let mut agent = served.session(&cp1, says("cp1", Said::Hello(large))).await.unwrap();
+    assert!(matches!(agent.hear().await, Told::Welcome(_)));
+}
+
+// Invariant: ACCESS-7
+#[tokio::test]
+async fn only_the_calls_of_strangers_are_limited() {
+    let served = Served::start().await;
+    let mut stranger = AgentServiceClient::new(served.dial_without_certificate().await);
+    let mut operator = served.operator(&served.local()).await;
+    for _ in 0..STRANGER_CALLS {
+        assert_code(
+            Code::Unauthenticated,
+            [stranger.enroll(v1::EnrollRequest::default()).await.unwrap_err()],
+        );
+        operator.list_tokens(v1::ListTokensRequest {}).await.unwrap();
+    }
+    assert_code(Code::ResourceExhausted, [stranger.enroll(v1::EnrollRequest::default()).await.unwrap_err()]);
+    operator.list_tokens(v1::ListTokensRequest {}).await.unwrap();
+}
+
+// Invariant: ACCESS-6
+#[tokio::test]
+async fn revocation_ends_the_open_streams_of_an_operator() {
+    let served = Served::start().await;
+    let watch = async |identity: &Identity| {
+        let mut health = HealthClient::new(served.dial(identity).await);
+        let mut stream = health.watch(HealthCheckRequest::default()).await.unwrap().into_inner();
+        stream.message().await.unwrap();
+        stream
+    };
+    let token = served.token(v1::Subject::Operator, "alice").await;
+    let mut of_alice = watch(&served.enroll(&token, "").await.unwrap()).await;
+    let mut of_bob = watch(&served.identity(v1::Subject::Operator, "bob").await).await;
+    served.revoke(token).await;
+    tokio::time::timeout(Duration::from_secs(5), end(&mut of_alice)).await.expect("the stream is still open");
+    let other = tokio::time::timeout(Duration::from_millis(200), of_bob.message()).await;
+    assert!(other.is_err(), "the stream of another operator has ended: {other:?}");
+}
+
+// Invariant: ACCESS-6
+#[tokio::test]
+async fn hello_after_a_revocation_changes_nothing() {
+    let served = Served::start().await;
+    let token = served.token(v1::Subject::Node, "cp1").await;
+    let mut agent = served.silent_session(&served.enroll(&token, "cp1").await.unwrap()).await.unwrap();
+    served.revoke(token).await;
+    // The coordinator would record this unknown fencing token.
+    let late = v1::Hello { step_list_version: STEP_LIST_VERSION, highest_token: 99, ..v1::Hello::default() };
+    // The coordinator may have closed the connection already.
+    let _ = agent.said.send(says("cp1", Said::Hello(late))).await;
+    assert!(agent.heard.message().await.is_err(), "the coordinator has welcomed the agent");
+    let history = served.operator(&served.local()).await.history(v1::HistoryRequest::default()).await;
+    assert_eq!(history.unwrap().into_inner().events.pop().unwrap().kind, "token-revoked");
+}
+
+#[tokio::test]
+async fn stream_without_a_hello_is_closed() {
+    let served = Served::start().await;
+    let cp1 = served.identity(v1::Subject::Node, "cp1").await;
+    let mut agent = served.silent_session(&cp1).await.unwrap();
+    let ended = tokio::time::timeout(3 * agents::HELLO_WITHIN, end(&mut agent.heard)).await;
+    assert_code(Code::DeadlineExceeded, [ended.expect("the stream is still open")]);
 }
