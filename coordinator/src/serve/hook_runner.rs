@@ -312,7 +312,7 @@ pub(super) async fn call(keeper: Arc<Keeper>, hooks: HookTargets) {
             match call_one(&keeper, &hooks, order).await {
                 Ok(()) => continue,
                 Err(error) => {
-                    tracing::error!(%error, "cannot record the start or the end of a hook call in the database")
+                    tracing::error!(%error, "cannot record the start or the end of a hook call in the database");
                 }
             }
         }
