@@ -32,6 +32,9 @@ spec:
         - name: app
           image: liftlock.test/app:1
           imagePullPolicy: Never
+          # Without a request the pod gets almost no CPU time while its node is busy, and the
+          # client's requests time out.
+          resources: {requests: {cpu: 100m}}
           ports:
             - containerPort: 8080
           readinessProbe:
