@@ -160,7 +160,8 @@ impl Preview {
         text.push_str(if self.rollout.membership.is_some() {
             "The new machines leave the cluster again. The old nodes get pods again.\n"
         } else {
-            "Each node gets back the packages and files that it had before the upgrade.\n"
+            "Each node gets back the packages and files that it had before the upgrade.\n\
+             Settings that you have changed in these files since then are lost.\n"
         });
         let applies = |node: &&&PlannedNode| {
             node.steps.iter().any(|step| matches!(step, Step::KubeadmUpgradeApply { .. }))
@@ -282,7 +283,8 @@ mod tests {
         let all = preview(RolloutPhase::RollingBack, [ToRollBack; 3]);
         let text = "Rolls back 3 nodes, v1.31.2 → v1.30.4\n   1  w2, worker\n   2  w1, worker\n   3  cp1, \
                     first control plane\nEach node gets back the packages and files that it had before the \
-                    upgrade.\nkubeadm does not support a rollback to v1.30. On cp1, Liftlock runs kubeadm \
+                    upgrade.\nSettings that you have changed in these files since then are lost.\n\
+                    kubeadm does not support a rollback to v1.30. On cp1, Liftlock runs kubeadm \
                     with --force.\nThis undoes every change, so the rollout ends. To upgrade the nodes \
                     again, run `liftlock apply v1.31.2`.\n";
         assert_eq!(all.rollback(Paint::OFF), text);
@@ -290,7 +292,8 @@ mod tests {
         assert!(only.contains("so the rollout ends"), "{only}");
         let one = preview(RolloutPhase::RollingBack, [Raised, ToRollBack, Prepared]);
         let text = "Rolls back 1 node, v1.31.2 → v1.30.4\n   1  w1, worker\nEach node gets back the packages and files that \
-                    it had before the upgrade.\nThen the rollout halts until you decide how to continue.\n";
+                    it had before the upgrade.\nSettings that you have changed in these files since then are lost.\n\
+                    Then the rollout halts until you decide how to continue.\n";
         assert_eq!(one.rollback(Paint::OFF), text);
     }
 
