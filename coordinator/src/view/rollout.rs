@@ -142,6 +142,9 @@ pub struct RolloutNodeView {
     /// Whether the agent is not connected because its certificate was revoked.
     #[serde(skip)]
     pub revoked: bool,
+    /// Whether the node's present or last lease is for a rollback.
+    #[serde(skip)]
+    pub rolls_back: bool,
 }
 
 /// How long a lease took, and how this time was spent, in seconds.
@@ -241,6 +244,7 @@ impl From<v1::RolloutNode> for RolloutNodeView {
     fn from(message: v1::RolloutNode) -> Self {
         let phase = message.phase();
         let ended = message.lease_ended_at_ms > 0;
+        let rolls_back = message.purpose() == v1::Purpose::RollBack;
         Self {
             name: message.name,
             role: Role::try_from(message.role).map_or("unknown", Role::name),
@@ -258,6 +262,7 @@ impl From<v1::RolloutNode> for RolloutNodeView {
             progressed_at: moment(message.progressed_at_ms),
             absent_since: moment(message.absent_since_ms),
             revoked: message.revoked,
+            rolls_back,
         }
     }
 }
@@ -412,8 +417,9 @@ impl RolloutView {
                     self.to_version
                 )
             }
+            // A node whose upgrade or rollback is incomplete may run the new version too.
             RolloutPhase::Aborted if self.raised() > 0 => format!(
-                "{} of {} nodes run {}. `liftlock plan {}` shows how to upgrade the others.",
+                "At least {} of {} nodes run {}. `liftlock plan {}` shows how to upgrade the others.",
                 self.raised(),
                 self.total(),
                 self.to_version,

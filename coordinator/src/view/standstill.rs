@@ -108,6 +108,7 @@ impl RolloutView {
         let cause = if skipped { Cause::DrainBlocked } else { Cause::NodeFailed };
         let why = match &node.step {
             _ if skipped => format!("{name} could not be drained"),
+            _ if node.rolls_back => format!("the rollback of {name} failed"),
             Some(step) => format!("{name} failed at {step}"),
             None => format!("{name} failed"),
         };
@@ -256,6 +257,15 @@ mod tests {
         let now = Timestamp::from_millisecond(NIGHT.try_into().unwrap()).unwrap();
         let standstill = RolloutView::from(rollout).standstill(now);
         standstill.map(|standstill| standstill.line(now, Paint::OFF)).unwrap_or_default()
+    }
+
+    #[test]
+    fn first_line_says_that_a_rollback_has_failed() {
+        let failed =
+            v1::RolloutNode { purpose: v1::Purpose::RollBack.into(), ..node("w1", NodePhase::Failed) };
+        let line = line(RolloutPhase::Halted, "w1: no backup", failed);
+        let expected = ": the rollback of w1 failed. Fix the cause and run `liftlock retry w1`.";
+        assert!(line.starts_with("STUCK") && line.ends_with(expected), "{line}");
     }
 
     #[test]

@@ -59,8 +59,8 @@ impl Rollout {
                 String::new()
             } else {
                 format!(
-                    " and may already run parts of {target}; `liftlock apply {target}` continues from there \
-                     (with --accept drift if a control plane already has the kubeadm of {target}, but still \
+                    " and may already run parts of {target}; `liftlock apply {target}` upgrades the parts \
+                     that are still old (with --accept drift if a control plane already has the kubeadm of {target}, but still \
                      the old API server)"
                 )
             };
