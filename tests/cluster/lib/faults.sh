@@ -7,13 +7,17 @@ at_step() {
     jq --exit-status --arg node "$(named "$1")" --arg step "$2" 'any(.nodes[]; .name == $node and .phase == "leased" and .step == $step)' > /dev/null
 }
 
-# process_of NODE NAME: the pid, as this machine sees it, of a process of that name on the node
-process_of() { docker top "$PREFIX$1" -eo pid,comm | awk -v name="$2" '$2 == name { print $1; found = 1; exit } END { exit !found }'; }
+# kubeadm_upgrade_pid NODE: the pid, as this machine sees it, of the `kubeadm upgrade` that runs on
+# the node. The name alone is not enough, because a step also runs kubeadm for short queries.
+kubeadm_upgrade_pid() {
+  docker top "$PREFIX$1" -eo pid,args |
+    awk '$2 ~ /(^|\/)kubeadm$/ && $3 == "upgrade" && !/--dry-run/ { print $1; found = 1 } END { exit !found }'
+}
 
-# kubeadm_upgrades NODE STEP: waits until the step runs kubeadm on the node
+# kubeadm_upgrades NODE STEP: waits until the step runs `kubeadm upgrade` on the node
 kubeadm_upgrades() {
   within 600 "$2 on $1" at_step "$1" "$2"
-  within 60 "kubeadm on $1" process_of "$1" kubeadm
+  within 60 "kubeadm upgrade on $1" kubeadm_upgrade_pid "$1"
 }
 
 # kill_between_renames NODE COMPONENT: kills the running kubeadm after it has moved the component's
@@ -21,7 +25,7 @@ kubeadm_upgrades() {
 # rename, makes the call fail and sends SIGKILL, so the result does not depend on timing.
 kill_between_renames() {
   local pid
-  pid=$(process_of "$1" kubeadm)
+  pid=$(kubeadm_upgrade_pid "$1") || die "kubeadm upgrade does not run on $1"
   timeout 300 strace --follow-forks --attach "$pid" --output "$LOGS/strace.txt" --trace-path "/etc/kubernetes/manifests/$2.yaml" \
     --trace rename,renameat,renameat2 --inject rename,renameat,renameat2:error=EIO:signal=SIGKILL:when=2 || true
   # The first rename returned and the second did not. strace splits a call into two lines if another
