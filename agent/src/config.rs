@@ -85,6 +85,10 @@ pub struct Settings {
     /// true.
     #[arg(long, value_name = "BOOL")]
     pub delete_outdated_mirror_pods: Option<bool>,
+    /// During an upgrade, set the phase of a new static pod to Running as soon as its containers
+    /// run. kubeadm then need not wait for the kubelet's report. The default is true.
+    #[arg(long, value_name = "BOOL")]
+    pub report_running_static_pods: Option<bool>,
     /// After a successful rollout, keep at most this many complete backups. The default is 3.
     #[arg(long, value_name = "NUMBER")]
     pub keep_backups: Option<u32>,
@@ -156,6 +160,7 @@ impl Config {
             delete_outdated_mirror_pods: over
                 .delete_outdated_mirror_pods
                 .or(read.delete_outdated_mirror_pods),
+            report_running_static_pods: over.report_running_static_pods.or(read.report_running_static_pods),
             keep_backups: over.keep_backups.or(read.keep_backups),
             keep_backups_for: over.keep_backups_for.or(read.keep_backups_for),
             keep_backups_within: over.keep_backups_within.or(read.keep_backups_within),
@@ -245,6 +250,7 @@ impl Config {
             shortcuts: Shortcuts {
                 end_useless_api_server: self.settings.end_useless_api_server.unwrap_or(true),
                 delete_outdated_mirror_pods: self.settings.delete_outdated_mirror_pods.unwrap_or(true),
+                report_running_static_pods: self.settings.report_running_static_pods.unwrap_or(true),
             },
             packages: self.settings.packages.clone().unwrap_or_default(),
         }
@@ -313,17 +319,20 @@ mod tests {
         assert_eq!(config.host("cp1".parse().unwrap()).path.len(), PATH.len());
     }
 
-    /// The agent has two speedups: it stops the old API server early, and it deletes outdated
-    /// mirror pods.
     #[test]
     fn configuration_can_disable_each_speedup_of_kubeadm_upgrade() {
         let allowed = |text| {
             let shortcuts = load(text, Settings::default()).unwrap().host("cp1".parse().unwrap()).shortcuts;
-            (shortcuts.end_useless_api_server, shortcuts.delete_outdated_mirror_pods)
+            (
+                shortcuts.end_useless_api_server,
+                shortcuts.delete_outdated_mirror_pods,
+                shortcuts.report_running_static_pods,
+            )
         };
-        assert_eq!(allowed(""), (true, true));
-        assert_eq!(allowed("end-useless-api-server = false"), (false, true));
-        assert_eq!(allowed("delete-outdated-mirror-pods = false"), (true, false));
+        assert_eq!(allowed(""), (true, true, true));
+        assert_eq!(allowed("end-useless-api-server = false"), (false, true, true));
+        assert_eq!(allowed("delete-outdated-mirror-pods = false"), (true, false, true));
+        assert_eq!(allowed("report-running-static-pods = false"), (true, true, false));
     }
 
     #[test]

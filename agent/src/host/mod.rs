@@ -96,6 +96,9 @@ pub struct Shortcuts {
     /// Whether the agent may delete the mirror pods of the old controller-manager and the old
     /// scheduler after these two have stopped.
     pub delete_outdated_mirror_pods: bool,
+    /// Whether the agent may set the phase `Running` in the mirror pod of a new static pod that
+    /// runs.
+    pub report_running_static_pods: bool,
 }
 
 /// Paths on a node. All of them are below `root`, which is `/` except on the simulated nodes of
@@ -472,6 +475,11 @@ pub trait Kube: Send + Sync {
     /// A static pod has the uid that the kubelet computes from its manifest, not the uid of its
     /// mirror pod. Needs admin.conf.
     async fn pods_of_kubelet(&self) -> HostResult<Vec<PodState>>;
+    /// The mirror pod with this name in kube-system; `None` if there is no such mirror pod.
+    async fn mirror_pod(&self, name: &str) -> HostResult<Option<MirrorPod>>;
+    /// Sets the phase of a mirror pod to `Running`. If the pod has changed or was deleted since it
+    /// was read, succeeds without a change.
+    async fn report_running(&self, permit: &Permit, pod: &MirrorPod) -> HostResult<()>;
     /// Asks for a pod's eviction (policy/v1, or v1beta1 for API servers before 1.22).
     async fn evict(&self, permit: &Permit, pod: &PodState) -> HostResult<Eviction>;
     /// Deletes a pod of this node even if a disruption budget protects it. Succeeds if the pod no
@@ -660,6 +668,24 @@ pub struct PodState {
     pub finished: bool,
     /// Whether the pod has a deletion timestamp.
     pub terminating: bool,
+}
+
+/// The object in kube-system that represents a static pod in the API.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MirrorPod {
+    /// The pod's name: `kube-apiserver-cp1`.
+    pub name: String,
+    /// The version of the object that was read.
+    pub resource_version: String,
+    /// The uid of the static pod, which its containers have as [`RunningContainer::pod_uid`].
+    pub static_uid: String,
+    /// The names of the pod's containers, without init containers.
+    pub containers: Vec<String>,
+    /// Whether the pod's phase is `Pending`.
+    pub pending: bool,
+    /// Whether the kubelet has written the pod's status. It does so only after it has seen the
+    /// mirror pod in its watch.
+    pub seen_by_kubelet: bool,
 }
 
 /// How the API server answered an eviction.

@@ -78,9 +78,9 @@ impl Access {
         }
     }
 
-    /// Sends a request that deletes exactly one object. Succeeds if the object no longer exists
-    /// (404), or if the name now belongs to another object (409).
-    pub(super) async fn delete(&self, what: &str, request: &Request<Vec<u8>>) -> HostResult<()> {
+    /// Sends a request with a precondition, such as the uid of the object to delete. Succeeds if
+    /// the object no longer exists (404), or if the precondition no longer holds (409).
+    pub(super) async fn if_unchanged(&self, what: &str, request: &Request<Vec<u8>>) -> HostResult<()> {
         match self.try_json::<IgnoredAny>(request).await {
             Ok(_) => Ok(()),
             Err(Refusal::Status(status)) if matches!(status.code, 404 | 409) => Ok(()),

@@ -97,7 +97,7 @@ impl Objects for RealKube {
             "preconditions": {"uid": uid},
         });
         let request = with_body(Method::DELETE, &resource.path(name), "application/json", &options)?;
-        self.admin.delete(&format!("cannot delete the {name}"), &request).await
+        self.admin.if_unchanged(&format!("cannot delete the {name}"), &request).await
     }
 }
 

@@ -23,7 +23,7 @@ use crate::host::idle::Idle;
 use crate::host::lease::Permit;
 use crate::host::{
     CORDONED_BY, CRI_SOCKET, EtcdPin, Eviction, Files, HostError, HostResult, Kube, Layout, Marked,
-    NodeCondition, NodeState, OwnApiServer, PodState, Replicas,
+    MirrorPod, NodeCondition, NodeState, OwnApiServer, PodState, Replicas,
 };
 
 mod access;
@@ -217,6 +217,24 @@ impl Kube for RealKube {
         Ok(list.items.into_iter().map(PodState::from).collect())
     }
 
+    async fn mirror_pod(&self, name: &str) -> HostResult<Option<MirrorPod>> {
+        let request = get(&format!("/api/v1/namespaces/kube-system/pods/{name}"))?;
+        let pod = self.kubelet.found(&format!("cannot read the pod kube-system/{name}"), &request).await?;
+        Ok(pod.and_then(Pod::into_mirror))
+    }
+
+    async fn report_running(&self, _: &Permit, pod: &MirrorPod) -> HostResult<()> {
+        let MirrorPod { name, resource_version, .. } = pod;
+        let status = format!("/api/v1/namespaces/kube-system/pods/{name}/status");
+        // The resource version protects a status that the kubelet has written in the meantime.
+        let patch =
+            json!({"metadata": {"resourceVersion": resource_version}, "status": {"phase": "Running"}});
+        let request = with_body(Method::PATCH, &status, "application/merge-patch+json", &patch)?;
+        self.kubelet
+            .if_unchanged(&format!("cannot set the phase of the pod kube-system/{name}"), &request)
+            .await
+    }
+
     async fn evict(&self, _: &Permit, pod: &PodState) -> HostResult<Eviction> {
         // During an upgrade a load balancer may send each request to an API server of another
         // version. So the newer API is always tried first, and the older one only if the newer one
@@ -248,7 +266,7 @@ impl Kube for RealKube {
             "gracePeriodSeconds": grace.map(|grace| grace.as_secs()),
         });
         let request = with_body(Method::DELETE, &path, "application/json", &options)?;
-        self.kubelet.delete(&format!("cannot delete the pod {namespace}/{name}"), &request).await
+        self.kubelet.if_unchanged(&format!("cannot delete the pod {namespace}/{name}"), &request).await
     }
 
     async fn wait_for_pods_gone(&self, uids: &[String], limit: Duration) -> HostResult<Vec<String>> {

@@ -7,7 +7,7 @@ use liftlock_proto::blocked::ON_BLOCKED;
 use serde::Deserialize;
 
 use super::quantity::Quantity;
-use crate::host::{CORDONED_BY, CRI_SOCKET, NodeState, PodState};
+use crate::host::{CORDONED_BY, CRI_SOCKET, MirrorPod, NodeState, PodState};
 
 /// A list of API objects, or one page of such a list.
 #[derive(Debug, Deserialize)]
@@ -144,7 +144,14 @@ pub(super) struct Pod {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 struct PodSpec {
+    containers: Vec<Container>,
     volumes: Vec<Volume>,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+struct Container {
+    name: String,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -200,7 +207,8 @@ const CONTROL_PLANE_LABELS: [&str; 2] =
 const CORDON_TAINT: &str = "node.kubernetes.io/unschedulable";
 /// The label that contains the zone of a Node.
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
-/// The kubelet sets this annotation on the mirror pod of a static pod.
+/// The kubelet sets this annotation on the mirror pod of a static pod. Its value is the uid of the
+/// static pod.
 const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 
 impl From<Node> for NodeState {
@@ -223,6 +231,20 @@ impl From<Node> for NodeState {
             cri_socket: metadata.annotations.get(CRI_SOCKET).cloned(),
             name: metadata.name,
         }
+    }
+}
+
+impl Pod {
+    /// Returns `None` if this pod is not a mirror pod.
+    pub(super) fn into_mirror(mut self) -> Option<MirrorPod> {
+        Some(MirrorPod {
+            static_uid: self.metadata.annotations.remove(MIRROR_ANNOTATION)?,
+            name: self.metadata.name,
+            resource_version: self.metadata.resource_version,
+            containers: self.spec.containers.into_iter().map(|container| container.name).collect(),
+            pending: self.status.phase == "Pending",
+            seen_by_kubelet: !self.status.conditions.is_empty(),
+        })
     }
 }
 

@@ -195,6 +195,46 @@ async fn pods_that_the_kubelet_runs_are_read_through_the_api_server() {
 }
 
 #[tokio::test]
+async fn mirror_pod_names_its_static_pod_and_containers() {
+    let pods: Value = serde_json::from_str(recorded!("api/pods-kube-system")).unwrap();
+    let pod = |prefix: &str| {
+        let is_named = |pod: &&Value| pod["metadata"]["name"].as_str().unwrap().starts_with(prefix);
+        pods["items"].as_array().unwrap().iter().find(is_named).unwrap().clone()
+    };
+    let (running, mut pending) = (pod("etcd-cp1"), pod("etcd-cp1"));
+    pending["status"] = json!({"phase": "Pending"});
+    let answers = [&running, &pending, &pod("kube-proxy")].map(ok);
+    let server = Server::start(answers.into_iter().chain([replay(recorded!("api/pod-gone"))])).await;
+    let kube = server.kube();
+    let mirror = kube.mirror_pod("etcd-cp1").await.unwrap().unwrap();
+    assert_eq!(mirror.static_uid, running["metadata"]["annotations"]["kubernetes.io/config.hash"]);
+    assert_eq!(mirror.containers, ["etcd"]);
+    assert!(mirror.seen_by_kubelet && !mirror.pending);
+    let new = kube.mirror_pod("etcd-cp1").await.unwrap().unwrap();
+    assert!(new.pending && !new.seen_by_kubelet);
+    assert_eq!(kube.mirror_pod("kube-proxy").await.unwrap(), None, "an ordinary pod");
+    assert_eq!(kube.mirror_pod("gone").await.unwrap(), None);
+}
+
+// Invariant: NODE-9
+#[tokio::test]
+async fn phase_is_not_set_if_the_mirror_pod_has_changed() {
+    let pod = MirrorPod {
+        name: "etcd-w1".to_owned(),
+        resource_version: "7".to_owned(),
+        static_uid: "0b5f".to_owned(),
+        containers: vec!["etcd".to_owned()],
+        pending: true,
+        seen_by_kubelet: false,
+    };
+    let server = Server::start([refusal(409, "the object has been modified")]).await;
+    server.kube().report_running(&permit(), &pod).await.unwrap();
+    let [asked] = &server.asked()[..] else { panic!("asked more than once") };
+    assert_eq!(asked.line, "PATCH /api/v1/namespaces/kube-system/pods/etcd-w1/status");
+    assert_eq!(asked.json(), json!({"metadata": {"resourceVersion": "7"}, "status": {"phase": "Running"}}));
+}
+
+#[tokio::test]
 async fn eviction_request_contains_the_uid_of_the_pod() {
     let (eviction, asked) = evict([replay(recorded!("api/eviction-accepted"))]).await;
     assert_eq!(eviction.unwrap(), Eviction::Accepted);

@@ -36,6 +36,7 @@ mod mark;
 mod measure_space;
 mod missing_manifests;
 mod outdated_mirror_pods;
+mod pending_mirror_pods;
 mod pull_etcd_image;
 mod pull_images;
 mod redeploy;

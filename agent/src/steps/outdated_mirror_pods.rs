@@ -6,6 +6,9 @@
 //! `pkg/kubelet/pod_workers.go`). It then also deletes the old mirror pod. If the agent deletes the
 //! mirror pod first, the kubelet checks immediately.
 //!
+//! The agent deletes a mirror pod only while the kubelet watches its pods. Otherwise the kubelet
+//! would not notice the deletion, and would create no new mirror pod until it watches again.
+//!
 //! This is not possible for etcd and the API server, because the API server is down at that time.
 //!
 //! If `delete-outdated-mirror-pods = false` is in the agent's configuration, the agent leaves the
@@ -76,6 +79,12 @@ async fn find(cx: &Context) -> HostResult<Vec<Old>> {
     Ok(found)
 }
 
+/// Whether the kubelet has resumed its watch of pods since the API server has restarted.
+async fn kubelet_watches(cx: &Context) -> bool {
+    let api_server = cx.host.kube.mirror_pod(&name_of(cx, "kube-apiserver")).await;
+    matches!(api_server, Ok(Some(mirror)) if mirror.seen_by_kubelet)
+}
+
 impl Old {
     /// Waits until the old pod has stopped because of a new manifest. Returns whether the kubelet
     /// still has to start the new pod.
@@ -85,13 +94,13 @@ impl Old {
         loop {
             if has_changed(cx, self.component, self.manifest.as_deref()).await? {
                 let running = cx.host.runtime.running().await?;
-                let mut containers = running.iter().filter(|container| container.pod == pod).peekable();
-                if containers.peek().is_none() {
+                let containers: Vec<_> = running.iter().filter(|container| container.pod == pod).collect();
+                if containers.is_empty() {
                     let now = clock.monotonic();
-                    if now >= *stopped.get_or_insert(now) + CLEANED_UP {
+                    if now >= *stopped.get_or_insert(now) + CLEANED_UP && kubelet_watches(cx).await {
                         return Ok(true);
                     }
-                } else if containers.any(|container| container.pod_uid != self.uid) {
+                } else if containers.iter().any(|container| container.pod_uid != self.uid) {
                     return Ok(false);
                 }
             }

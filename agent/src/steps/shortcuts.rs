@@ -4,9 +4,9 @@
 
 use std::pin::pin;
 
-use futures::future::{Either, join, select};
+use futures::future::{Either, join3, select};
 
-use super::{outdated_mirror_pods, useless_api_server};
+use super::{outdated_mirror_pods, pending_mirror_pods, useless_api_server};
 use crate::backup::Backup;
 use crate::engine::context::Context;
 use crate::engine::step::{PreState, StepFailure};
@@ -46,7 +46,15 @@ pub(super) async fn taken_during<T>(
             cx.reporter.line(cx.step, &text);
         }
     };
-    match select(pin!(kubeadm), pin!(join(api_server, mirror_pods))).await {
+    let phases = async {
+        if allowed.report_running_static_pods
+            && let Err(error) = pending_mirror_pods::report_each(cx).await
+        {
+            let text = format!("cannot report that a static pod runs, so kubeadm takes longer: {error}");
+            cx.reporter.line(cx.step, &text);
+        }
+    };
+    match select(pin!(kubeadm), pin!(join3(api_server, mirror_pods, phases))).await {
         Either::Left((ended, _)) => ended,
         Either::Right((_, kubeadm)) => kubeadm.await,
     }

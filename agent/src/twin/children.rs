@@ -13,7 +13,7 @@ use super::fault::Fault;
 use super::hook_program;
 use super::join;
 use super::kubeadm;
-use super::machine::{Failure, Package, Unit};
+use super::machine::{Failure, Machine, Package, Unit};
 use super::model::Action;
 use super::model::release::Release;
 use super::node::NodeTwin;
@@ -115,9 +115,13 @@ impl Op {
     /// Returns true if this action must still wait, for example for a static pod to start.
     fn waits_for(&self, world: &World, node: &str) -> bool {
         match self {
-            // kubeadm reads the pod's hash through the API.
+            // kubeadm reads the pod's hash and phase through the API.
             Self::Common(Action::AwaitStaticPod(component)) => {
-                !world.api_is_up() || !world.machine(node).is_some_and(|machine| machine.runs(component))
+                let is_running = |machine: &Machine| {
+                    let container = machine.containers.get(*component);
+                    machine.runs(component) && container.is_some_and(|it| it.pending_until <= world.now())
+                };
+                !world.api_is_up() || !world.machine(node).is_some_and(is_running)
             }
             Self::Common(Action::AwaitDns) => world.cluster.dns.is_some_and(|dns| dns.ready == 0),
             _ => false,

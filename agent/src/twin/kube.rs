@@ -21,8 +21,8 @@ use crate::host::BootstrapToken;
 use crate::host::idle::Idle;
 use crate::host::lease::Permit;
 use crate::host::{
-    EtcdPin, Eviction, HostError, HostResult, Kube, Marked, NodeCondition, NodeState, OwnApiServer, PodState,
-    Replicas,
+    EtcdPin, Eviction, HostError, HostResult, Kube, Marked, MirrorPod, NodeCondition, NodeState,
+    OwnApiServer, PodState, Replicas,
 };
 
 const API: &str = "https://cluster:6443";
@@ -146,6 +146,34 @@ impl Kube for NodeTwin {
         };
         let pods = wanted.ok_or_else(|| away("cannot ask the kubelet for its pods"))?;
         Ok(pods.into_iter().map(of).collect())
+    }
+
+    async fn mirror_pod(&self, name: &str) -> HostResult<Option<MirrorPod>> {
+        let mirror = |world: &World| {
+            let component = name.strip_suffix(&format!("-{}", self.name))?;
+            let machine = world.machine(&self.name)?;
+            let container = machine.containers.get(component)?;
+            Some(MirrorPod {
+                name: name.to_owned(),
+                resource_version: String::new(),
+                static_uid: container.pod_uid(),
+                containers: vec![component.to_owned()],
+                pending: world.now() < container.pending_until,
+                seen_by_kubelet: world.now() >= machine.watches_pods_from,
+            })
+        };
+        self.ask("cannot read the mirror pod", |world| Some(mirror(world)))
+    }
+
+    async fn report_running(&self, _: &Permit, pod: &MirrorPod) -> HostResult<()> {
+        self.tell(&format!("set kube-system/{} to Running", pod.name), |world| {
+            let containers = world.machine_mut(&self.name)?.containers.values_mut();
+            for container in containers.filter(|container| container.pod_uid() == pod.static_uid) {
+                container.pending_until = Duration::ZERO;
+            }
+            Some(())
+        })
+        .await
     }
 
     async fn evict(&self, _: &Permit, pod: &PodState) -> HostResult<Eviction> {

@@ -60,6 +60,8 @@ pub struct Container {
     pub(super) created: Duration,
     /// The minor version of the kubelet that started the container.
     pub(super) minor: u16,
+    /// The pod's mirror pod has the phase `Pending` until this time.
+    pub(super) pending_until: Duration,
 }
 
 impl Container {
@@ -96,6 +98,8 @@ pub(super) enum Failure {
 #[derive(Debug, Clone, Default)]
 pub struct Machine {
     pub(super) name: String,
+    /// The kubelet's watch of pods is broken until this time.
+    pub watches_pods_from: Duration,
     /// The machine's files.
     pub disk: Disk,
     /// The packages by name.
@@ -180,7 +184,14 @@ impl Machine {
     pub(super) fn container(&self, component: &str, created: Duration) -> Option<Container> {
         let manifest = self.manifest(component)?;
         let image = image_of(std::str::from_utf8(manifest).ok()?)?.to_owned();
-        Some(Container { image, manifest: manifest.to_owned(), created, minor: self.kubelet?.version.minor })
+        let minor = self.kubelet?.version.minor;
+        Some(Container {
+            image,
+            manifest: manifest.to_owned(),
+            created,
+            minor,
+            pending_until: Duration::ZERO,
+        })
     }
 
     /// Whether a static pod runs with its current manifest.

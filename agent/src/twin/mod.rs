@@ -135,7 +135,11 @@ impl Twin {
             runtime: Arc::clone(&twin) as Arc<_>,
             clock: twin,
             api_timeout: API_TIMEOUT,
-            shortcuts: Shortcuts { end_useless_api_server: true, delete_outdated_mirror_pods: true },
+            shortcuts: Shortcuts {
+                end_useless_api_server: true,
+                delete_outdated_mirror_pods: true,
+                report_running_static_pods: true,
+            },
         }
     }
 

@@ -33,6 +33,9 @@ const MIRROR_POD: Duration = Duration::from_secs(34);
 /// A real kubelet waits 10 to 15 s. The simulated delay is shorter, because the tests go through it
 /// thousands of times.
 const SECOND_CHECK: Duration = Duration::from_secs(5);
+/// How long the mirror pod of a new API server has the phase `Pending`. A real kubelet needs 20 to
+/// 45 s to watch its pods again. The simulated delay is shorter, like [`SECOND_CHECK`].
+const BROKEN_WATCH: Duration = Duration::from_secs(4);
 /// How long a kubelet needs to report its status after a start.
 const REPORT_DELAY: Duration = Duration::from_secs(5);
 /// The time after which a kubelet stops containers that it does not know. An example is a static
@@ -489,10 +492,12 @@ impl World {
                 let Some(machine) = self.machines.get_mut(&node) else { return };
                 // The kubelet may have scheduled this start twice.
                 if !machine.containers.contains_key(&component)
-                    && let Some(container) = machine.container(&component, now)
+                    && let Some(mut container) = machine.container(&component, now)
                 {
                     if component == "kube-apiserver" {
-                        self.wakes.insert(now + BACK_OFF);
+                        machine.watches_pods_from = machine.watches_pods_from.max(now + BROKEN_WATCH);
+                        container.pending_until = machine.watches_pods_from;
+                        self.wakes.extend([container.pending_until, now + BACK_OFF]);
                     }
                     machine.containers.insert(component, container);
                 }

@@ -70,7 +70,11 @@ impl Place {
         let tree = &machine.tree;
         fs::create_dir_all(tree.agent_state()).unwrap();
         let config = RealConfig {
-            shortcuts: Shortcuts { end_useless_api_server: true, delete_outdated_mirror_pods: true },
+            shortcuts: Shortcuts {
+                end_useless_api_server: true,
+                delete_outdated_mirror_pods: true,
+                report_running_static_pods: true,
+            },
             node: node.parse().unwrap(),
             layout: Layout { root: tree.root(), state_dir: tree.agent_state() },
             // The tests also start programs of this machine.

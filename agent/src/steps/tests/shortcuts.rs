@@ -20,9 +20,11 @@ fn upgrade(mut leased: Leased) -> (Leased, Duration) {
 // Invariant: NODE-8
 #[test]
 fn mirror_pod_is_deleted_after_kubeadm_has_replaced_its_manifest() {
-    let leased = Leased::new(&Twin::new(shape(1, 1)), "cp1", Role::FirstControlPlane);
+    let mut leased = Leased::new(&Twin::new(shape(1, 1)), "cp1", Role::FirstControlPlane);
     let mut as_before = leased.fork();
-    // The journal of an earlier release contains only this setting.
+    let captured = json!({"endUselessApiServer": true, "deleteOutdatedMirrorPods": true});
+    leased.captured.insert("kubeadm-upgrade-apply".to_owned(), captured);
+    // A setting that is missing in the journal, as in earlier releases, counts as false.
     let captured = json!({"endUselessApiServer": true});
     as_before.captured.insert("kubeadm-upgrade-apply".to_owned(), captured);
     let ((leased, short), (as_before, long)) = (upgrade(leased), upgrade(as_before));
@@ -36,15 +38,43 @@ fn mirror_pod_is_deleted_after_kubeadm_has_replaced_its_manifest() {
     assert!(short + Duration::from_secs(3) < long, "{short:?} and {long:?}");
 }
 
+#[test]
+fn mirror_pod_is_not_deleted_while_the_kubelet_does_not_watch() {
+    let leased = Leased::new(&Twin::new(shape(1, 1)), "cp1", Role::FirstControlPlane);
+    let much_later = leased.twin.world().now() + Duration::from_mins(10);
+    leased.meddle(|machine| machine.watches_pods_from = much_later);
+    let (leased, took) = upgrade(leased);
+    assert_eq!(leased.count("delete kube-system/"), 0);
+    assert!(took < Duration::from_mins(2), "{took:?}");
+}
+
+// Invariant: NODE-9
+#[test]
+fn kubeadm_continues_as_soon_as_the_new_api_server_runs() {
+    let leased = Leased::new(&Twin::new(shape(1, 1)), "cp1", Role::FirstControlPlane);
+    let mut forbidden = leased.fork();
+    let captured = json!({"endUselessApiServer": true, "deleteOutdatedMirrorPods": true});
+    forbidden.captured.insert("kubeadm-upgrade-apply".to_owned(), captured);
+    let ((leased, short), (forbidden, long)) = (upgrade(leased), upgrade(forbidden));
+    let reported = "set kube-system/kube-apiserver-cp1 to Running";
+    assert_eq!(forbidden.count(reported), 0);
+    let changes = leased.changes();
+    let at = |part: &str| changes.iter().rposition(|change| change.contains(part)).unwrap();
+    let [api_server, next] = ["kube-apiserver", "kube-controller-manager"]
+        .map(|name| at(&format!("to /etc/kubernetes/manifests/{name}.yaml")));
+    assert!(api_server < at(reported) && at(reported) < next, "{changes:?}");
+    assert!(short + Duration::from_secs(2) < long, "{short:?} and {long:?}");
+}
+
 // Invariant: NODE-3
 #[test]
 fn agent_stops_the_api_server_while_kubeadm_replaces_etcd() {
     let leased = Leased::new(&Twin::new(shape(1, 1)), "cp1", Role::FirstControlPlane);
     let mut forbidden = leased.fork();
-    let captured = json!({"endUselessApiServer": false, "deleteOutdatedMirrorPods": true});
+    let captured = json!({"endUselessApiServer": false, "deleteOutdatedMirrorPods": true, "reportRunningStaticPods": true});
     forbidden.captured.insert("kubeadm-upgrade-apply".to_owned(), captured);
     let ((leased, short), (forbidden, long)) = (upgrade(leased), upgrade(forbidden));
-    let in_journal = json!({"endUselessApiServer": true, "deleteOutdatedMirrorPods": true});
+    let in_journal = json!({"endUselessApiServer": true, "deleteOutdatedMirrorPods": true, "reportRunningStaticPods": true});
     assert_eq!(leased.captured["kubeadm-upgrade-apply"], in_journal);
     let stop = "stop the container kube-apiserver";
     assert_eq!((leased.count(stop), forbidden.count(stop)), (1, 0));

@@ -1,0 +1,104 @@
+//! Tells kubeadm that a new static pod runs, if the kubelet is late with this report.
+//!
+//! After kubeadm has replaced a manifest, it waits until the new mirror pod has the phase
+//! `Running`. The kubelet sets this phase only after it has seen the mirror pod in its watch of
+//! pods. This watch has just broken twice, when etcd and the API server were replaced. So the
+//! kubelet waits 20 to 45 s before it watches again. Even with a working watch, it may report the
+//! phase only at its next periodic update, up to 10 s later.
+//!
+//! So the agent sets the phase if the container runtime says that all containers of the pod run.
+//! The kubelet uses the same rule, and the agent uses the kubelet's credentials and API server. So
+//! kubeadm continues only in cases in which it would also continue without the agent. The kubelet
+//! fills in the rest of the status later.
+//!
+//! If `report-running-static-pods = false` is in the agent's configuration, the agent leaves the
+//! phase to the kubelet.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::static_pods::name_of;
+use crate::engine::context::Context;
+use crate::engine::step::StepFailure;
+use crate::host::{HostError, MirrorPod, RunningContainer};
+
+/// The components for which kubeadm waits.
+const COMPONENTS: [&str; 4] = ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"];
+
+/// How often the agent asks the container runtime which containers run. The runtime has no call
+/// that waits for the start of a container.
+const ASK_EVERY: Duration = Duration::from_millis(500);
+
+/// Sets the phase `Running` in each pending mirror pod whose static pod runs. Never ends, except
+/// with an error.
+pub(super) async fn report_each(cx: &Context) -> Result<(), StepFailure> {
+    // The uids of the static pods whose mirror pods are no longer pending.
+    let mut reported = BTreeSet::new();
+    loop {
+        let running = cx.host.runtime.running().await?;
+        for name in COMPONENTS.map(|component| name_of(cx, component)) {
+            let is_new = |container: &RunningContainer| !reported.contains(&container.pod_uid);
+            if !running.iter().filter(|container| container.pod == name).any(is_new) {
+                continue;
+            }
+            // Errors are normal here. The API server is down for a part of every upgrade, and it
+            // answers 403 if the kubelet asks for a mirror pod that does not exist yet.
+            let Ok(Some(mirror)) = cx.host.kube.mirror_pod(&name).await else { continue };
+            if !mirror.pending {
+                reported.insert(mirror.static_uid);
+            } else if runs(&mirror, &running) {
+                cx.reporter.line(cx.step, &format!("reporting that the static pod {name} runs"));
+                match cx.host.kube.report_running(&cx.permit()?, &mirror).await {
+                    Ok(()) | Err(HostError::Api { transient: true, .. }) => {}
+                    Err(error) => return Err(error.into()),
+                }
+            }
+        }
+        cx.host.clock.sleep(ASK_EVERY).await;
+    }
+}
+
+/// Whether all containers of the mirror pod's static pod run. Containers of an earlier static pod
+/// with the same name do not count.
+fn runs(mirror: &MirrorPod, running: &[RunningContainer]) -> bool {
+    let is_running = |name: &String| {
+        running.iter().any(|container| container.pod_uid == mirror.static_uid && container.name == *name)
+    };
+    !mirror.containers.is_empty() && mirror.containers.iter().all(is_running)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn container(name: &str, pod_uid: &str) -> RunningContainer {
+        RunningContainer {
+            id: format!("id-of-{name}"),
+            name: name.to_owned(),
+            pod: "kube-apiserver-cp1".to_owned(),
+            namespace: "kube-system".to_owned(),
+            pod_uid: pod_uid.to_owned(),
+            images: Vec::new(),
+            created_at_ns: 0,
+        }
+    }
+
+    // Invariant: NODE-9
+    #[test]
+    fn static_pod_runs_only_if_all_its_own_containers_run() {
+        let mirror = MirrorPod {
+            name: "kube-apiserver-cp1".to_owned(),
+            resource_version: "7".to_owned(),
+            static_uid: "new".to_owned(),
+            containers: vec!["kube-apiserver".to_owned(), "kms".to_owned()],
+            pending: true,
+            seen_by_kubelet: false,
+        };
+        let with = |server, kms| runs(&mirror, &[container("kube-apiserver", server), container("kms", kms)]);
+        assert!(with("new", "new"));
+        assert!(!with("old", "old"), "the earlier pod still runs");
+        assert!(!with("new", "old"), "the second container has not started");
+        assert!(!runs(&mirror, &[]));
+        assert!(!runs(&MirrorPod { containers: Vec::new(), ..mirror }, &[]));
+    }
+}
