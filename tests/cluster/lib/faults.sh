@@ -11,7 +11,8 @@ at_step() {
 # the node. The name alone is not enough, because a step also runs kubeadm for short queries.
 kubeadm_upgrade_pid() {
   docker top "$PREFIX$1" -eo pid,args |
-    awk '$2 ~ /(^|\/)kubeadm$/ && $3 == "upgrade" && !/--dry-run/ { print $1; found = 1 } END { exit !found }'
+    awk '$2 ~ /(^|\/)kubeadm$/ && $3 == "upgrade" && $4 ~ /^(apply|node)$/ && !/--dry-run/ && !found++ { print $1 }
+      END { exit !found }'
 }
 
 # kubeadm_upgrades NODE STEP: waits until the step runs `kubeadm upgrade` on the node
