@@ -6,10 +6,10 @@
 //! `pkg/kubelet/pod_workers.go`). It then also deletes the old mirror pod. If the agent deletes the
 //! mirror pod first, the kubelet checks immediately.
 //!
-//! The agent deletes a mirror pod only while the kubelet watches its pods. Otherwise the kubelet
-//! would not notice the deletion, and would create no new mirror pod until it watches again.
-//!
 //! This is not possible for etcd and the API server, because the API server is down at that time.
+//!
+//! After the API server's restart, the agent first waits until the kubelet watches its pods again.
+//! Otherwise the kubelet would not notice the deletion, and would create the new mirror pod late.
 //!
 //! If `delete-outdated-mirror-pods = false` is in the agent's configuration, the agent leaves the
 //! mirror pods to the kubelet.

@@ -3,13 +3,15 @@
 //! After kubeadm has replaced a manifest, it waits until the new mirror pod has the phase
 //! `Running`. The kubelet sets this phase only after it has seen the mirror pod in its watch of
 //! pods. This watch has just broken twice, when etcd and the API server were replaced. So the
-//! kubelet waits 20 to 45 s before it watches again. Even with a working watch, it may report the
-//! phase only at its next periodic update, up to 10 s later.
+//! kubelet usually waits 20 to 45 s before it watches again. Even with a working watch, it may
+//! report the phase only at its next periodic update, up to 10 s later.
 //!
 //! So the agent sets the phase if the container runtime says that all containers of the pod run.
-//! The kubelet uses the same rule, and the agent uses the kubelet's credentials and API server. So
-//! kubeadm continues only in cases in which it would also continue without the agent. The kubelet
-//! fills in the rest of the status later.
+//! The kubelet would report the same phase for such a pod, and the agent uses the kubelet's
+//! credentials and API server. The kubelet fills in the rest of the status later.
+//!
+//! kubeadm's wait then no longer proves that the kubelet can watch its pods. If the watch stays
+//! broken, kubeadm succeeds, and the node fails later because its pods do not end in the drain.
 //!
 //! If `report-running-static-pods = false` is in the agent's configuration, the agent leaves the
 //! phase to the kubelet.
