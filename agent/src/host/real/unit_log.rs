@@ -25,6 +25,10 @@ const LONGEST_LINE: usize = 4096;
 /// part of it is skipped.
 const AT_ONCE: u64 = 1024 * 1024;
 
+/// How many lines are passed on at once; earlier ones are skipped. The agent cannot renew its lease
+/// meanwhile, and [`AT_ONCE`] bytes may be half a million short lines.
+const LINES_AT_ONCE: usize = 10_000;
+
 /// The largest log in bytes. A command that writes more is stopped, because it could fill the disk.
 const LARGEST: u64 = 64 * 1024 * 1024;
 
@@ -143,7 +147,14 @@ impl UnitLog {
         let mut bytes = Vec::new();
         let length = unread.read_to_end(&mut bytes).map_err(failed("cannot read", &self.path))?;
         self.at = self.at.saturating_add(u64::try_from(length).unwrap_or(u64::MAX));
-        for byte in bytes {
+        let mut line_ends =
+            bytes.windows(2).enumerate().filter(|(_, pair)| matches!(pair, [last, b'\n'] if *last != b'\n'));
+        let skipped = line_ends.nth_back(LINES_AT_ONCE).map_or(0, |(at, _)| at + 2);
+        if skipped > 0 {
+            lines.line(&format!("({skipped} bytes of output before this were skipped)"));
+            self.rest.clear();
+        }
+        for byte in bytes.into_iter().skip(skipped) {
             match byte {
                 b'\n' => self.line(lines),
                 _ if self.rest.len() < LONGEST_LINE => self.rest.push(byte),
@@ -262,6 +273,15 @@ mod tests {
         assert!(!log.is_too_long().unwrap());
         file.as_file().set_len(LARGEST + 1).unwrap();
         assert!(log.is_too_long().unwrap());
+    }
+
+    #[tokio::test]
+    async fn reader_passes_on_only_the_last_lines_of_a_flood() {
+        let (_file, mut log, lines) = log(&b"y\n".repeat(LINES_AT_ONCE + 3));
+        log.read(&lines).unwrap();
+        let passed_on = lines.take();
+        assert_eq!(passed_on[0], "(6 bytes of output before this were skipped)");
+        assert_eq!(passed_on[1..], vec!["y"; LINES_AT_ONCE]);
     }
 
     #[tokio::test]
