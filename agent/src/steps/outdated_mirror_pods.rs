@@ -79,7 +79,7 @@ async fn find(cx: &Context) -> HostResult<Vec<Old>> {
     Ok(found)
 }
 
-/// Whether the kubelet has resumed its watch of pods since the API server has restarted.
+/// Whether the kubelet has resumed its watch of pods since the restart of the API server.
 async fn kubelet_watches(cx: &Context) -> bool {
     let api_server = cx.host.kube.mirror_pod(&name_of(cx, "kube-apiserver")).await;
     matches!(api_server, Ok(Some(mirror)) if mirror.seen_by_kubelet)

@@ -39,8 +39,8 @@ pub(super) async fn report_each(cx: &Context) -> Result<(), StepFailure> {
     loop {
         let running = cx.host.runtime.running().await?;
         for name in COMPONENTS.map(|component| name_of(cx, component)) {
-            let is_new = |container: &RunningContainer| !reported.contains(&container.pod_uid);
-            if !running.iter().filter(|container| container.pod == name).any(is_new) {
+            let is_unreported = |container: &RunningContainer| !reported.contains(&container.pod_uid);
+            if !running.iter().filter(|container| container.pod == name).any(is_unreported) {
                 continue;
             }
             // Errors are normal here. The API server is down for a part of every upgrade, and it

@@ -25,8 +25,8 @@ const LONGEST_LINE: usize = 4096;
 /// part of it is skipped.
 const AT_ONCE: u64 = 1024 * 1024;
 
-/// How many lines are passed on at once; earlier ones are skipped. The agent cannot renew its lease
-/// meanwhile, and [`AT_ONCE`] bytes may be half a million short lines.
+/// The largest number of non-empty lines that one read passes on. Earlier lines are skipped.
+/// [`AT_ONCE`] bytes may be half a million lines, which would delay the renewal of the lease.
 const LINES_AT_ONCE: usize = 10_000;
 
 /// The largest log in bytes. A command that writes more is stopped, because it could fill the disk.
