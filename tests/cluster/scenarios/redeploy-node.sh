@@ -12,6 +12,8 @@ kept() {
 }
 outlives() { echo "$PERSISTENT"; kept "$1"; }
 
+shown() { liftlock plan "$TO" --commands "$@"; }
+
 before() {
   local node
   next_image
