@@ -3,9 +3,9 @@
 //! forwards the traffic, such as the network plugin.
 //!
 //! The API server tells this program which pods belong to a Service. If the API server was
-//! unavailable, the program may reconnect a minute late. Until then it keeps sending requests to
-//! pods that were evicted in the meantime. kubeadm's kube-proxy does not need this wait: the upgrade
-//! replaces its pods, and the new pods connect at once.
+//! unavailable, the program may reconnect two minutes late. Until then it keeps sending requests to
+//! pods that were evicted in the meantime. kubeadm's kube-proxy does not need this wait: the
+//! upgrade replaces its pods, and the new pods connect at once.
 
 use std::time::Duration;
 
@@ -17,28 +17,33 @@ use crate::host::{HostResult, RunningContainer};
 use crate::kubeadm_addons::KUBE_PROXY;
 
 /// How long the program that forwards traffic to Services may take to reconnect after the API
-/// server has restarted. If the API server was unavailable for a while, client-go waits 30 to 60 s
-/// between two attempts (tools/cache/reflector.go, `backoffManager`).
-const RECONNECTS_WITHIN: Duration = Duration::from_mins(1);
+/// server has restarted.
+///
+/// If the API server was unavailable for a while, client-go waits up to 60 s between two attempts
+/// (tools/cache/reflector.go), and it needs two attempts. The first one continues the old watch,
+/// which a restarted API server refuses as expired. The second one lists all objects again. The
+/// other 15 s are for the start of the API server.
+const RECONNECTS_WITHIN: Duration = Duration::from_secs(2 * 60 + 15);
 
 /// The static pods that must run before the API server answers. An upgraded kubelet restarts both
 /// pods, and etcd may start after the API server.
 const API: [&str; 2] = ["etcd", "kube-apiserver"];
 
-/// Waits until this node's API server has run for a minute, so that the program that forwards
-/// traffic to Services has reconnected to it. Returns at once on a worker, and if the cluster uses
-/// kubeadm's kube-proxy or has only one node.
+/// Waits until this node's API server has run for [`RECONNECTS_WITHIN`], so that the program that
+/// forwards traffic to Services has reconnected to it. Returns at once on a worker, and if the
+/// cluster uses kubeadm's kube-proxy or has only one node.
 pub(super) async fn wait_until_reconnected(cx: &Context) -> HostResult<()> {
     loop {
         let left = time_left(cx).await?;
         if left.is_zero() {
             return Ok(());
         }
-        cx.reporter.line(
-            cx.step,
-            "waiting up to 1 min until the program that this cluster uses instead of kube-proxy has \
-             reconnected to the restarted API server; before that, it could send requests to evicted pods",
+        let line = format!(
+            "waiting {} s until the program that this cluster uses instead of kube-proxy has reconnected \
+             to the restarted API server; before that, it could send requests to evicted pods",
+            left.as_millis().div_ceil(1000)
         );
+        cx.reporter.line(cx.step, &line);
         cx.timed(TimeSpent::Wait, cx.host.clock.sleep(left)).await;
     }
 }
@@ -50,7 +55,7 @@ pub(super) async fn has_reconnected(cx: &Context) -> HostResult<bool> {
 
 /// How long the program that forwards traffic to Services may still need to reconnect to the API
 /// server. This uses the start times of the containers, so an agent that was restarted waits only
-/// for the rest of the minute.
+/// for the rest of the time.
 async fn time_left(cx: &Context) -> HostResult<Duration> {
     let running = patiently(cx, || cx.host.runtime.running()).await?;
     let pods = API.map(|component| name_of(cx, component));

@@ -131,13 +131,13 @@ fn steps_before_evictions() -> [Step; 2] {
     [drain_step(), Step::VerifyNode { version: FROM }]
 }
 
-/// Evictions start one minute after the restart at the earliest.
+/// The program that replaces kube-proxy may wait twice for a minute before it knows the pods again.
 // Invariant: DRAIN-4
 #[test]
 fn api_server_restart_delays_evictions_in_a_cluster_without_kube_proxy() {
     for step in steps_before_evictions() {
         let ended = ended_after_restart(&step, 1, false);
-        assert!(ended >= Duration::from_mins(1), "{}: {ended:?}", step.name());
+        assert!(ended > Duration::from_mins(2), "{}: {ended:?}", step.name());
     }
 }
 
