@@ -132,7 +132,11 @@ impl View for CommandView {
 impl View for LogsView {
     fn table(&self, paint: Paint) -> String {
         if self.commands.is_empty() {
-            return format!("There is no output on {}: no step has run a command there yet.\n", self.node);
+            // The agent runs a command even if it cannot store the output.
+            return format!(
+                "No output is stored on {0}. `liftlock history {0}` shows whether steps have run there.\n",
+                self.node
+            );
         }
         let mut text = String::new();
         for command in &self.commands {
@@ -184,6 +188,15 @@ mod tests {
             "2026-01-01T12:00:00Z  pull-images  exit status 0 after 61.0 s\n\
              $ run install-kubeadm\n    one\\u{1b}[2J\ntwo\n\
              2026-01-01T12:00:00Z  install-kubeadm (attempt 2)  running\n"
+        );
+    }
+
+    /// Steps may have run, although the node has no output: its disk may have been full.
+    #[test]
+    fn logs_without_output_point_to_the_history() {
+        assert_eq!(
+            render(&view(Vec::new(), false), Format::Table, Paint::OFF).unwrap(),
+            "No output is stored on cp1. `liftlock history cp1` shows whether steps have run there.\n"
         );
     }
 
