@@ -12,8 +12,9 @@ before() {
   etcds_tools_back cp2 cp3
   check_etcd
   within 120 "the API server on cp3" api_server_is_ready cp3
-  # Meanwhile its kubelet could not report to an API server.
-  kubectl_ wait --for=condition=Ready "node/${PREFIX}cp3" --timeout=120s
+  # Meanwhile its kubelet could not report to an API server, so its Node and its pods count as not
+  # ready. The kubelet reports the pods later than the Node.
+  cluster_ready
   # The new member receives the data of the others.
   kubectl_ create configmap replaced --from-literal=member=cp3
   within 60 "the new ConfigMap in the etcd of cp3" etcdctl_ cp3 get --consistency=s /registry/configmaps/default/replaced --keys-only
