@@ -15,13 +15,14 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     let out = PathBuf::from(env::var("OUT_DIR")?);
 
-    let own = protox::compile(["liftlock/v1/agent.proto", "liftlock/v1/operator.proto"], ["."])?;
+    let own = protox::compile(["liftlock/v1/network.proto", "liftlock/v1/operator.proto"], ["."])?;
     fs::write(out.join("liftlock.v1.bin"), own.encode_to_vec())?;
     // Without this box, every message would take as much memory as facts, by far the largest
     // message.
     let own_messages = tonic_prost_build::configure().boxed(".liftlock.v1.AgentMessage.message.facts");
-    // The implementation of `Debug` in lib.rs hides the secrets in this message.
-    own_messages.skip_debug([".liftlock.v1.Invitation"]).compile_fds(own)?;
+    // The implementations of `Debug` in lib.rs hide the secrets in these messages.
+    let secret = [".liftlock.v1.Invitation", ".liftlock.v1.OpenSession"];
+    own_messages.btree_map(".").skip_debug(secret).compile_fds(own)?;
 
     let alpha = runtime_v1alpha2(&out)?;
     for file in [Path::new("etcd/rpc.proto"), Path::new("cri/runtime.proto"), &alpha] {

@@ -33,7 +33,22 @@ pub enum LogFormat {
 pub enum Verb {
     /// Connects to the coordinator and carries out its orders until SIGTERM. Enrols the node first
     /// if it is not enrolled yet.
-    Run(NodeArgs),
+    Run {
+        /// The socket of `liftlock-agent network`. Without this option, this process connects to
+        /// the coordinator itself, with the rights of root.
+        #[arg(long, value_name = "SOCKET")]
+        network_socket: Option<Utf8PathBuf>,
+        /// Options of every verb that works on this node.
+        #[command(flatten)]
+        node: NodeArgs,
+    },
+    /// Connects to the coordinator and serves metrics on behalf of `run`. This process needs no
+    /// rights and no files. The service liftlock-agent-network runs it.
+    Network {
+        /// The Unix socket to create. By default, standard input is the listening socket.
+        #[arg(long, value_name = "SOCKET")]
+        listen: Option<Utf8PathBuf>,
+    },
     /// Enrols this node: exchanges a one-time join token for the certificate with which the agent
     /// connects to the coordinator. Replaces an earlier certificate.
     Enroll(NodeArgs),
@@ -44,6 +59,9 @@ pub enum Verb {
     /// Prints what this node reports about itself and, on a control plane, about its cluster, as
     /// JSON. Changes nothing and needs no coordinator.
     Facts(NodeArgs),
+    /// Prints the values to compare before you sign a plan: this machine's key for a join, the CA of
+    /// its cluster, and the keys whose signatures it accepts.
+    Keys(NodeArgs),
     /// Restores this node's saved files after its operating system was replaced.
     #[command(subcommand)]
     Redeploy(RedeployVerb),
@@ -66,6 +84,10 @@ pub enum RedeployVerb {
         /// configuration file. If neither is set, the command does nothing.
         #[arg(long, value_name = "DIR")]
         store: Option<Utf8PathBuf>,
+        /// The file with the age key to which the saved files are encrypted. The default is
+        /// `key-file` in the section [redeploy] of the configuration file.
+        #[arg(long, value_name = "FILE")]
+        key_file: Option<Utf8PathBuf>,
         /// Options of every verb that works on this node.
         #[command(flatten)]
         node: NodeArgs,

@@ -25,6 +25,7 @@ use crate::packages::PackageSettings;
 use crate::real_host::{API_TIMEOUT, PATH, RealConfig};
 use crate::redeploy::replacement::Replacement;
 use crate::resources::Resources;
+use crate::signing::Signing;
 
 /// The default configuration file.
 pub const DEFAULT_FILE: &str = "/etc/liftlock/agent.toml";
@@ -121,6 +122,9 @@ pub struct Settings {
     /// configuration file.
     #[arg(skip)]
     pub hooks: Option<HookCommands>,
+    /// The operators who must sign a plan. They can be set only in the configuration file.
+    #[arg(skip)]
+    pub signing: Option<Signing>,
 }
 
 /// The whole configuration.
@@ -169,6 +173,7 @@ impl Config {
             redeploy: over.redeploy.or(read.redeploy),
             addons: over.addons.or(read.addons),
             hooks: over.hooks.or(read.hooks),
+            signing: over.signing.or(read.signing),
         };
         Ok(Self { settings, file: path.to_owned() })
     }
@@ -265,6 +270,7 @@ impl Config {
                 file: self.file.clone(),
                 commands: self.settings.hooks.clone().unwrap_or_default(),
             }),
+            signing: Arc::new(self.settings.signing.clone().unwrap_or_default()),
             ..Resources::default()
         }
     }

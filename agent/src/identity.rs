@@ -5,13 +5,15 @@ use std::fmt;
 use std::io;
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_proto::address::CoordinatorUrl;
-use liftlock_proto::enrollment::{self, EnrollmentError, Identity};
+use liftlock_proto::enrollment::{self, CertificateRequest, EnrollmentError, Identity, Trust};
 use liftlock_proto::join_token::{JoinToken, JoinTokenError};
 use liftlock_proto::name::{NameError, NodeName};
 use liftlock_proto::text_file;
-use rcgen::{CertificateParams, DnType, KeyPair, PublicKeyData};
+use liftlock_proto::v1::{EnrollRequest, EnrollResponse};
+use rcgen::{KeyPair, PublicKeyData};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -26,6 +28,26 @@ const COORDINATOR: &str = "coordinator";
 const CERTIFICATE: &str = "cert.pem";
 /// The key of an enrolment that has not finished.
 const NEXT_KEY: &str = "next-key.pem";
+
+/// The key of a renewal that has not finished. It becomes [`KEY`] after the certificate for it is
+/// stored, so the certificate always belongs to one of the two keys.
+const RENEWED_KEY: &str = "renewed-key.pem";
+
+/// The longest time for which the agent uses one key, in milliseconds: 12 hours. Older coordinators
+/// issue certificates for 30 days.
+const LONGEST_USE_MS: u64 = 12 * 3600 * 1000;
+
+/// Asks the coordinator for a certificate, on a connection without a client certificate.
+#[async_trait]
+pub trait Issuer: Send + Sync {
+    /// Does the same as [`enrollment::request_certificate`].
+    async fn request_certificate(
+        &self,
+        coordinator: &CoordinatorUrl,
+        trust: Trust,
+        request: EnrollRequest,
+    ) -> Result<EnrollResponse, EnrollmentError>;
+}
 
 /// The folder with the identity.
 #[derive(Clone)]
@@ -44,10 +66,24 @@ pub struct Enrolled {
     /// The node that the certificate names.
     pub node: NodeName,
     /// The time at which the agent requests a new certificate, in milliseconds since the Unix
-    /// epoch. This is halfway through the validity of the current certificate.
+    /// epoch. This is halfway through the validity of the current certificate, or earlier.
     pub renew_at_ms: u64,
     /// The time at which the certificate expires, in milliseconds since the Unix epoch.
     pub ends_at_ms: u64,
+}
+
+impl Enrolled {
+    /// Whether the certificate is from the CA that signs new certificates: the last trusted one.
+    pub fn is_from_newest_ca(&self) -> bool {
+        let own = CertificateDer::from_pem_slice(self.identity.certificate_pem.as_bytes()).ok();
+        let newest = CertificateDer::pem_slice_iter(self.identity.ca_pem.as_bytes()).flatten().last();
+        own.zip(newest).is_some_and(|(own, newest)| {
+            match (X509Certificate::from_der(&own), X509Certificate::from_der(&newest)) {
+                (Ok((_, own)), Ok((_, newest))) => own.issuer() == newest.subject(),
+                _ => false,
+            }
+        })
+    }
 }
 
 /// Why there is no usable identity.
@@ -56,7 +92,7 @@ pub enum IdentityError {
     /// The identity or the join token cannot be read or written. The text says what to do.
     #[error("{0}")]
     Files(String),
-    /// The renewed certificate is invalid, or it does not expire later than the current one.
+    /// The renewed certificate is invalid, or it is for another node or key.
     #[error("the agent refused the certificate that the coordinator sent: {0}")]
     Renewal(String),
     /// The enrolment failed.
@@ -77,40 +113,59 @@ impl IdentityStore {
         };
         let whole =
             |name: &str| self.read(name)?.ok_or_else(|| self.unusable(format!("the file {name} is missing")));
-        let coordinator = whole(COORDINATOR)?.parse().map_err(|error| self.unusable(error))?;
+        let coordinator: CoordinatorUrl =
+            whole(COORDINATOR)?.parse().map_err(|error| self.unusable(error))?;
         let identity = Identity { key_pem: whole(KEY)?, certificate_pem, ca_pem: whole(CA)? };
-        enrolled(identity, coordinator).map(Some).map_err(|why| self.unusable(why))
+        self.with_its_key(identity, &coordinator)?.map(Some).map_err(|why| self.unusable(why))
+    }
+
+    /// Validates an identity. If its certificate is not for its key, tries the key of the renewal.
+    fn with_its_key(
+        &self,
+        identity: Identity,
+        coordinator: &CoordinatorUrl,
+    ) -> Result<Result<Enrolled, String>, IdentityError> {
+        let first = enrolled(identity.clone(), coordinator.clone());
+        let renewed = if first.is_err() { self.read(RENEWED_KEY)? } else { None };
+        Ok(renewed.map_or(first, |key_pem| enrolled(Identity { key_pem, ..identity }, coordinator.clone())))
     }
 
     /// Exchanges the join token in a file for an identity, stores the identity, and removes the
     /// file, because a token works only once.
     pub async fn enroll(
         &self,
+        issuer: &dyn Issuer,
         coordinator: &CoordinatorUrl,
         node: &NodeName,
         token_file: &Utf8Path,
     ) -> Result<Enrolled, IdentityError> {
         let token = self.token(token_file, node)?;
-        let key_pem = self.next_key()?;
-        let identity = enrollment::enroll(coordinator, &token, node.as_str(), &key_pem).await?;
+        let key_pem = self.next_key(NEXT_KEY)?;
+        let request =
+            enrollment::token_request(&token, node.as_str(), &key_pem).map_err(EnrollmentError::Key)?;
+        let request = EnrollRequest { replaces_expired: true, ..request };
+        let trust = Trust::CaSha256(token.ca_sha256.clone());
+        let response = issuer.request_certificate(coordinator, trust, request).await?;
+        let identity = enrollment::pinned_identity(coordinator, &token, &key_pem, response)?;
         let enrolled = self.keep(identity, coordinator, node)?;
-        for used in [token_file, &self.folder.join(NEXT_KEY)] {
+        for used in [token_file, &self.folder.join(NEXT_KEY), &self.folder.join(RENEWED_KEY)] {
             self.disk.remove(used).map_err(io_error("remove", used))?;
         }
         Ok(enrolled)
     }
 
-    /// Returns the key for an enrolment. If an earlier enrolment did not finish, returns the key of
-    /// that attempt. Otherwise creates a key, and stores it before the join token is used.
-    fn next_key(&self) -> Result<String, IdentityError> {
-        if let Some(key_pem) = self.read(NEXT_KEY)?
+    /// Returns the key for an enrolment or a renewal, which is in the file `name`. If an earlier
+    /// attempt did not finish, returns the key of that attempt. Otherwise creates a key, and stores it
+    /// before the coordinator is asked.
+    fn next_key(&self, name: &str) -> Result<String, IdentityError> {
+        if let Some(key_pem) = self.read(name)?
             && KeyPair::from_pem(&key_pem).is_ok()
         {
             return Ok(key_pem);
         }
         let key_pem = enrollment::new_key().map_err(EnrollmentError::Key)?;
         self.disk.create_folder(&self.folder).map_err(io_error("create", &self.folder))?;
-        self.write(NEXT_KEY, &key_pem)?;
+        self.write(name, &key_pem)?;
         Ok(key_pem)
     }
 
@@ -137,35 +192,79 @@ impl IdentityStore {
         Ok(enrolled)
     }
 
-    /// A request, in DER, for a new certificate for the same key.
+    /// A request, in DER, for a certificate for a new key.
     pub fn renewal(&self, enrolled: &Enrolled) -> Result<Vec<u8>, IdentityError> {
-        let request = || {
-            let key = KeyPair::from_pem(&enrolled.identity.key_pem)?;
-            let mut params = CertificateParams::default();
-            params.distinguished_name.push(DnType::CommonName, enrolled.node.as_str());
-            params.serialize_request(&key)
-        };
-        let request = request().map_err(|error: rcgen::Error| self.unusable(error))?;
-        Ok(request.der().to_vec())
+        self.finish_renewal(enrolled)?;
+        self.request(&self.next_key(RENEWED_KEY)?, &enrolled.node)
     }
 
-    /// Replaces the certificate with a renewed one.
+    fn request(&self, key_pem: &str, node: &NodeName) -> Result<Vec<u8>, IdentityError> {
+        Ok(CertificateRequest::for_key(key_pem, node.as_str()).map_err(|error| self.unusable(error))?.csr_der)
+    }
+
+    /// Replaces the certificate with a renewed one, and the key with the one in the certificate.
     pub fn renew(&self, old: &Enrolled, certificate_pem: String) -> Result<Enrolled, IdentityError> {
         let identity = Identity { certificate_pem, ..old.identity.clone() };
-        let new = enrolled(identity, old.coordinator.clone()).map_err(IdentityError::Renewal)?;
+        let new = self.with_its_key(identity, &old.coordinator)?.map_err(IdentityError::Renewal)?;
         if new.node != old.node {
             return Err(IdentityError::Renewal(format!(
                 "it is for node {}, but this is node {}",
                 new.node, old.node
             )));
         }
-        if new.ends_at_ms <= old.ends_at_ms {
-            return Err(IdentityError::Renewal(
-                "it does not expire later than the current certificate".to_owned(),
-            ));
-        }
         self.write(CERTIFICATE, &new.identity.certificate_pem)?;
+        self.finish_renewal(&new)?;
         Ok(new)
+    }
+
+    /// If the stored certificate is for the key of a renewal, makes this key the present one.
+    fn finish_renewal(&self, enrolled: &Enrolled) -> Result<(), IdentityError> {
+        if self.read(RENEWED_KEY)?.as_ref() != Some(&enrolled.identity.key_pem) {
+            return Ok(());
+        }
+        let (renewed, key) = (self.folder.join(RENEWED_KEY), self.folder.join(KEY));
+        self.disk.rename(&renewed, &key).map_err(io_error("write", &key))
+    }
+
+    /// Stores the CAs that the agent trusts, unless they are unchanged.
+    pub fn trust(&self, old: &Enrolled, ca_pem: String) -> Result<Enrolled, IdentityError> {
+        if ca_pem != old.identity.ca_pem {
+            if CertificateDer::from_pem_slice(ca_pem.as_bytes()).is_err() {
+                return Err(IdentityError::Renewal("its CA cannot be parsed".to_owned()));
+            }
+            self.write(CA, &ca_pem)?;
+        }
+        Ok(Enrolled { identity: Identity { ca_pem, ..old.identity.clone() }, ..old.clone() })
+    }
+
+    /// Gets a certificate although the present one is no longer accepted. The coordinator issues it
+    /// only for the newest key that it has certified. This can be the key of a renewal whose answer
+    /// was lost.
+    pub async fn replace_expired(
+        &self,
+        issuer: &dyn Issuer,
+        old: &Enrolled,
+    ) -> Result<Enrolled, IdentityError> {
+        let ask = async |key_pem: &str| {
+            let request = EnrollRequest {
+                subject: old.node.to_string(),
+                csr_der: self.request(key_pem, &old.node)?,
+                replaces_expired: true,
+                expired_certificate_pem: old.identity.certificate_pem.clone(),
+                ..EnrollRequest::default()
+            };
+            let trust = Trust::CaPem(old.identity.ca_pem.clone());
+            Ok::<_, IdentityError>(issuer.request_certificate(&old.coordinator, trust, request).await?)
+        };
+        let response = match (ask(&old.identity.key_pem).await, self.read(RENEWED_KEY)?) {
+            (Err(IdentityError::Enrollment(EnrollmentError::Refused { .. })), Some(renewed)) => {
+                ask(&renewed).await
+            }
+            (response, _) => response,
+        }?;
+        let new = self.renew(&self.trust(old, response.ca_pem)?, response.certificate_pem)?;
+        // The key is old, so it is replaced as soon as the agent is connected.
+        Ok(Enrolled { renew_at_ms: 0, ..new })
     }
 
     fn token(&self, path: &Utf8Path, node: &NodeName) -> Result<JoinToken, IdentityError> {
@@ -222,7 +321,7 @@ fn enrolled(identity: Identity, coordinator: CoordinatorUrl) -> Result<Enrolled,
     let ms = |seconds: i64| u64::try_from(seconds).unwrap_or(0).saturating_mul(1000);
     let begins_at_ms = ms(certificate.validity().not_before.timestamp());
     let ends_at_ms = ms(certificate.validity().not_after.timestamp());
-    let renew_at_ms = begins_at_ms.midpoint(ends_at_ms);
+    let renew_at_ms = begins_at_ms.midpoint(ends_at_ms).min(begins_at_ms.saturating_add(LONGEST_USE_MS));
     Ok(Enrolled { identity, coordinator, node, renew_at_ms, ends_at_ms })
 }
 
@@ -230,8 +329,11 @@ fn enrolled(identity: Identity, coordinator: CoordinatorUrl) -> Result<Enrolled,
 mod tests {
     use std::time::SystemTime;
 
+    use rcgen::{CertificateParams, DnType};
+
     use super::*;
     use crate::disk::memory::MemoryDisk;
+    use crate::session::TlsLine;
 
     const HOUR: u64 = 3600;
 
@@ -263,7 +365,7 @@ mod tests {
         let (_, store, _, enrolled) = stored();
         let loaded = store.load().unwrap().unwrap();
         assert_eq!((loaded.identity, loaded.node), (enrolled.identity, "cp1".parse().unwrap()));
-        assert_eq!((loaded.renew_at_ms, loaded.ends_at_ms), (200 * HOUR * 1000, 300 * HOUR * 1000));
+        assert_eq!((loaded.renew_at_ms, loaded.ends_at_ms), (112 * HOUR * 1000, 300 * HOUR * 1000));
     }
 
     #[test]
@@ -282,35 +384,56 @@ mod tests {
         assert!(error.contains("another key"), "{error}");
     }
 
-    /// The new certificate must have the same node name and key as the old certificate. It must
-    /// also expire later.
+    fn renewed_key(disk: &MemoryDisk) -> KeyPair {
+        let pem = disk.read("/identity/renewed-key.pem".into()).unwrap().unwrap();
+        KeyPair::from_pem(str::from_utf8(&pem).unwrap()).unwrap()
+    }
+
+    // Invariant: ACCESS-10
     #[test]
-    fn renewed_certificate_is_validated_before_it_is_stored() {
-        let (_, store, key, old) = stored();
+    fn renewed_certificate_is_validated_and_replaces_the_key() {
+        let (disk, store, _, old) = stored();
+        store.renewal(&old).unwrap();
+        let key = renewed_key(&disk);
         let refused = |pem: String| matches!(store.renew(&old, pem), Err(IdentityError::Renewal(_)));
-        assert!(refused(certificate(&key, "cp2", 200, 400)));
-        assert!(refused(certificate(&key, "cp1", 200, 300)));
-        assert!(refused(certificate(&KeyPair::generate().unwrap(), "cp1", 200, 400)));
+        assert!(refused(certificate(&key, "cp2", 200, 224)));
+        assert!(refused(certificate(&KeyPair::generate().unwrap(), "cp1", 200, 224)));
         assert!(refused("nonsense".to_owned()));
-        let new = store.renew(&old, certificate(&key, "cp1", 200, 400)).unwrap();
-        assert_eq!(store.load().unwrap().unwrap().ends_at_ms, new.ends_at_ms);
+        let new = store.renew(&old, certificate(&key, "cp1", 200, 224)).unwrap();
+        assert_eq!(new.identity.key_pem, key.serialize_pem());
+        assert_eq!(store.load().unwrap().unwrap().identity, new.identity);
+        assert_eq!(disk.read("/identity/key.pem".into()).unwrap().unwrap(), key.serialize_pem().as_bytes());
+    }
+
+    #[test]
+    fn power_cut_between_the_new_certificate_and_its_key_loses_nothing() {
+        let (disk, store, _, old) = stored();
+        store.renewal(&old).unwrap();
+        let key = renewed_key(&disk);
+        disk.put("/identity/cert.pem".into(), certificate(&key, "cp1", 200, 224).as_bytes());
+        let loaded = store.load().unwrap().unwrap();
+        assert_eq!(loaded.identity.key_pem, key.serialize_pem());
+        store.renewal(&loaded).unwrap();
+        assert_ne!(renewed_key(&disk).serialize_pem(), key.serialize_pem());
+        assert_eq!(store.load().unwrap().unwrap().identity, loaded.identity);
     }
 
     #[test]
     fn retried_enrolment_uses_the_same_key() {
         let (disk, store, _, _) = stored();
-        let first = store.next_key().unwrap();
+        let first = store.next_key(NEXT_KEY).unwrap();
         let restarted = IdentityStore::new(Arc::new(disk.clone()), store.folder.clone());
-        assert_eq!(restarted.next_key().unwrap(), first);
+        assert_eq!(restarted.next_key(NEXT_KEY).unwrap(), first);
         disk.limit(Some(0));
-        let full = IdentityStore::new(Arc::new(disk), "/elsewhere".into()).next_key();
+        let full = IdentityStore::new(Arc::new(disk), "/elsewhere".into()).next_key(NEXT_KEY);
         assert!(full.is_err(), "the token would be spent on a key that is not on the disk");
     }
 
     #[test]
-    fn certificate_renewal_request_contains_the_current_key_and_node_name() {
-        let (_, store, key, enrolled) = stored();
+    fn certificate_renewal_request_contains_a_new_key_and_the_node_name() {
+        let (disk, store, _, enrolled) = stored();
         let request = store.renewal(&enrolled).unwrap();
+        let key = renewed_key(&disk);
         let request = rcgen::CertificateSigningRequestParams::from_der(&request.into()).unwrap();
         assert_eq!(request.public_key.subject_public_key_info(), key.subject_public_key_info());
         assert_eq!(
@@ -323,11 +446,18 @@ mod tests {
     async fn join_token_errors_say_what_to_do_and_hide_the_token() {
         let (disk, store, _, enrolled) = stored();
         let path = Utf8Path::new("/etc/liftlock/join-token");
-        let missing =
-            store.enroll(&enrolled.coordinator, &enrolled.node, path).await.unwrap_err().to_string();
+        let missing = store
+            .enroll(&TlsLine, &enrolled.coordinator, &enrolled.node, path)
+            .await
+            .unwrap_err()
+            .to_string();
         assert!(missing.contains("liftlock token create --node cp1"), "{missing}");
         disk.put(path, b"liftlock1.not-a-token");
-        let wrong = store.enroll(&enrolled.coordinator, &enrolled.node, path).await.unwrap_err().to_string();
+        let wrong = store
+            .enroll(&TlsLine, &enrolled.coordinator, &enrolled.node, path)
+            .await
+            .unwrap_err()
+            .to_string();
         assert!(wrong.contains(path.as_str()) && !wrong.contains("not-a-token"), "{wrong}");
         assert!(disk.read(path).unwrap().is_some(), "a token that was not used was removed");
     }

@@ -1,31 +1,33 @@
 //! The data with which a machine joins the cluster. The joining machine asks for this data during
 //! its lease. A control plane that has no lease at that moment creates the data.
 //!
-//! The data is secret and exists only during the join. On its way to the joining machine it is in
-//! the coordinator's memory. On the joining machine it is in a file of the agent while kubeadm
-//! reads it.
+//! The data is secret and exists only during the join. It passes through the coordinator,
+//! encrypted to a key that only the joining machine has. On that machine it is in a file of the
+//! agent while kubeadm reads it.
 //!
 //! The agent creates the bootstrap token through the API, because `kubeadm token create` would
 //! print it. kubeadm uploads the certificates, because only kubeadm knows their format.
 
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use camino::{Utf8Path, Utf8PathBuf};
+use liftlock_proto::encryption::{Recipient, SecretKey, encrypt};
 use liftlock_proto::name::{NodeName, PlanId};
 use liftlock_proto::plan::Role;
 use liftlock_proto::v1;
+use prost::Message as _;
 use secrecy::{ExposeSecret, SecretString};
 use serde::Deserialize;
-use sha2::{Digest, Sha256};
-use x509_parser::pem::Pem;
 
+use crate::disk::Disk;
 use crate::etcd::etcdctl;
 use crate::host::idle::Idle;
 use crate::host::lease::Permit;
 use crate::host::{BootstrapToken, Host, HostError, HostResult, clean};
-use crate::{kubeadm_config, places};
+use crate::{cluster_ca, kubeadm_config, places};
 
 /// How long a bootstrap token is valid. A join takes one or two minutes, or ten minutes on a slow
 /// machine.
@@ -98,6 +100,7 @@ impl From<Invitation> for v1::Invitation {
             api_server: invitation.api_server,
             ca_cert_hashes: invitation.ca_cert_hashes,
             certificates_dir: invitation.certificates_dir.map(Utf8PathBuf::into_string).unwrap_or_default(),
+            encrypted: Vec::new(),
         }
     }
 }
@@ -137,6 +140,60 @@ impl TryFrom<v1::Invitation> for Invitation {
     }
 }
 
+impl Invitation {
+    /// The message for the joining machine. It is encrypted unless the machine has no key.
+    pub fn for_key(self, key: Option<Recipient>) -> HostResult<v1::Invitation> {
+        let plain = v1::Invitation::from(self);
+        let Some(key) = key else { return Ok(plain) };
+        let encrypted = encrypt(&[key], &plain.encode_to_vec()).map_err(|error| HostError::Malformed {
+            what: "cannot encrypt the credentials for the joining machine".to_owned(),
+            why: error.to_string(),
+        })?;
+        Ok(v1::Invitation { encrypted, ..v1::Invitation::default() })
+    }
+
+    /// Reads the message of a control plane. `key` is this machine's key. If `cluster_ca` has hashes,
+    /// the invitation must be for the cluster with this CA.
+    pub fn open(message: v1::Invitation, key: Option<&SecretKey>, cluster_ca: &[String]) -> HostResult<Self> {
+        let refused = |why: String| HostError::Malformed {
+            what: "this machine refuses the credentials for its join".to_owned(),
+            why,
+        };
+        let message = match key.filter(|_| !message.encrypted.is_empty()) {
+            None => message,
+            Some(key) => key
+                .decrypt(&message.encrypted)
+                .and_then(|plain| Ok(v1::Invitation::decode(plain.as_slice())?))
+                .map_err(|error| refused(format!("cannot decrypt the message, because {error}")))?,
+        };
+        let invitation = Self::try_from(message)?;
+        // kubeadm trusts every listed hash, so the unknown ones must go.
+        let ca_cert_hashes = cluster_ca::among(&invitation.ca_cert_hashes, cluster_ca);
+        if ca_cert_hashes.is_empty() {
+            return Err(refused(format!(
+                "they are for a cluster with the CA {}, but this machine may only join the cluster with the CA {}. To \
+                 move the machine to another cluster, enrol it again",
+                invitation.ca_cert_hashes.join(", "),
+                cluster_ca.join(", ")
+            )));
+        }
+        Ok(Self { ca_cert_hashes, ..invitation })
+    }
+}
+
+/// Returns the key to which invitations for this machine are encrypted. Creates the key in the
+/// agent's state folder if it is missing or damaged.
+pub fn own_key(disk: &dyn Disk, state_dir: &Utf8Path) -> io::Result<SecretKey> {
+    let path = state_dir.join("invitation-key");
+    if let Some(key) = disk.read(&path)?.and_then(|text| str::from_utf8(&text).ok()?.parse().ok()) {
+        return Ok(key);
+    }
+    let key = SecretKey::generate();
+    disk.create_folder(state_dir)?;
+    disk.replace(&path, key.text().expose_secret().as_bytes())?;
+    Ok(key)
+}
+
 /// Creates the credentials with which a machine joins the cluster. Only a control plane can do
 /// this. The bootstrap token expires after [`TOKEN_TTL`], and the uploaded certificates expire
 /// after two hours.
@@ -154,7 +211,8 @@ pub async fn make(host: &Host, idle: &Idle, node: &NodeName, role: Role) -> Resu
         return Err(NotInvited::Refused(why));
     }
     let certificates = places::certificates(host.files.as_ref(), &host.layout).await?;
-    let (api_server, ca_cert_hashes) = (api_server(host).await?, ca_cert_hashes(host, &certificates).await?);
+    let (api_server, ca_cert_hashes) =
+        (api_server(host).await?, cluster_ca::in_folder(host, &certificates).await?);
     let token = BootstrapToken::new()?;
     let ends_at_ms =
         host.clock.unix_ms().saturating_add(u64::try_from(TOKEN_TTL.as_millis()).unwrap_or(u64::MAX));
@@ -221,27 +279,13 @@ fn with_port(endpoint: &str) -> Result<String, http::uri::InvalidUri> {
     Ok(if authority.port().is_some() { endpoint.to_owned() } else { format!("{endpoint}:{PORT}") })
 }
 
-/// The SHA-256 hash of the public key (SPKI) of each certificate in the cluster's CA, in kubeadm's
-/// format.
-pub(crate) async fn ca_cert_hashes(host: &Host, certificates: &Utf8Path) -> HostResult<Vec<String>> {
-    let path = host.layout.at(certificates.join("ca.crt").as_str());
-    let malformed = |why: String| HostError::Malformed { what: format!("the cluster's CA {path}"), why };
-    let pem = host.files.read(&path).await?.ok_or_else(|| malformed("it is missing".to_owned()))?;
-    let mut hashes = Vec::new();
-    for certificate in Pem::iter_from_buffer(&pem) {
-        let certificate = certificate.map_err(|error| malformed(error.to_string()))?;
-        let parsed = certificate.parse_x509().map_err(|error| malformed(error.to_string()))?;
-        hashes.push(format!("sha256:{:x}", Sha256::digest(parsed.public_key().raw)));
-    }
-    if hashes.is_empty() { Err(malformed("it contains no certificate".to_owned())) } else { Ok(hashes) }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn message() -> v1::Invitation {
         v1::Invitation {
+            encrypted: Vec::new(),
             token: "abc012.0123456789abcdef".to_owned(),
             api_server: "lb.example:6443".to_owned(),
             ca_cert_hashes: vec![format!("sha256:{}", "0a".repeat(32))],

@@ -1,4 +1,4 @@
-//! Finds the client certificate of a kubeconfig that kubeadm created.
+//! Finds the certificates in a kubeconfig that kubeadm created.
 
 use camino::Utf8PathBuf;
 use k8s_openapi::ByteString;
@@ -38,6 +38,26 @@ pub fn client_certificate(kubeconfig: &[u8]) -> Option<ClientCertificate> {
         Some(ByteString(pem)) => Some(ClientCertificate::Inside(pem)),
         None => user.client_certificate.map(ClientCertificate::File),
     })
+}
+
+/// The CA certificates that are embedded for the first cluster, as PEM. `None` if there are none, or
+/// if the content is not a kubeconfig.
+pub fn authority(kubeconfig: &[u8]) -> Option<Vec<u8>> {
+    #[derive(Deserialize)]
+    struct Clusters {
+        clusters: Vec<Entry>,
+    }
+    #[derive(Deserialize)]
+    struct Entry {
+        cluster: Cluster,
+    }
+    #[derive(Deserialize)]
+    #[serde(rename_all = "kebab-case")]
+    struct Cluster {
+        certificate_authority_data: Option<ByteString>,
+    }
+    let Clusters { clusters } = serde_saphyr::from_str(std::str::from_utf8(kubeconfig).ok()?).ok()?;
+    Some(clusters.into_iter().next()?.cluster.certificate_authority_data?.0)
 }
 
 #[cfg(test)]

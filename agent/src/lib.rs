@@ -4,6 +4,7 @@
 pub mod addons;
 pub mod backup;
 pub mod certificates;
+pub mod cluster_ca;
 pub mod command_line;
 pub mod config;
 pub mod disk;
@@ -20,6 +21,7 @@ pub mod kubeadm_addons;
 pub mod kubeadm_config;
 pub mod kubeconfig;
 pub mod metrics;
+pub mod network;
 pub mod node_hooks;
 pub mod own_node;
 pub mod packages;
@@ -31,6 +33,7 @@ pub mod replaced_system;
 pub mod resources;
 pub mod runtime;
 pub mod session;
+pub mod signing;
 pub mod steps;
 pub mod trust;
 #[cfg(any(test, feature = "twin"))]

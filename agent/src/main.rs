@@ -1,6 +1,8 @@
 //! `liftlock-agent`: the service on every node.
 
 use std::io::{self, BufRead, IsTerminal, Read, Write};
+use std::os::fd::AsFd as _;
+use std::os::unix::net::UnixListener;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,11 +17,12 @@ use liftlock_agent::disk::{Disk, LocalDisk};
 use liftlock_agent::host::real::{InstanceLock, RealCommands, lock_holder, lock_instance_within};
 use liftlock_agent::host::{self, Clock};
 use liftlock_agent::identity::{Enrolled, IdentityError, IdentityStore};
-use liftlock_agent::metrics;
+use liftlock_agent::network::half;
+use liftlock_agent::network::relay::Relay;
 use liftlock_agent::redeploy::import::Imported;
 use liftlock_agent::session::enrolling;
-use liftlock_agent::session::{Agent, Threads, TlsLine, Workplace};
-use liftlock_agent::steps;
+use liftlock_agent::session::{Agent, Line, PINNED_CA, Threads, TlsLine, Workplace};
+use liftlock_agent::{cluster_ca, invitation, metrics, steps};
 use liftlock_proto::causes::causes;
 use liftlock_proto::enrollment::EnrollmentError;
 use liftlock_proto::join_token::JoinToken;
@@ -41,11 +44,15 @@ fn main() -> ExitCode {
     let _ = rustls::crypto::ring::default_provider().install_default();
     log(log_format);
     let result = match verb {
-        Verb::Run(args) => with_runtime(run(args)),
+        Verb::Run { network_socket, node } => with_runtime(run(network_socket.map(Relay), node)),
+        Verb::Network { listen } => with_runtime(network(listen)),
         Verb::Enroll(args) => with_runtime(enroll(args)),
         Verb::Join(args) => with_runtime(join(args)),
         Verb::Facts(args) => with_runtime(facts(args)),
-        Verb::Redeploy(RedeployVerb::Import { store, node }) => with_runtime(import(store, node)),
+        Verb::Keys(args) => with_runtime(keys(args)),
+        Verb::Redeploy(RedeployVerb::Import { store, key_file, node }) => {
+            with_runtime(import(store, key_file, node))
+        }
         Verb::Man { dir } => manual(&dir),
     };
     if let Err(error) = result {
@@ -106,7 +113,7 @@ impl Start {
         Ok(Self { config, disk, store, token_file })
     }
 
-    async fn enroll(&self, clock: &dyn Clock) -> Result<Enrolled> {
+    async fn enroll(&self, line: &dyn Line, clock: &dyn Clock) -> Result<Enrolled> {
         // A node that has enrolled before has stored the coordinator's address.
         let stored = || Some(self.store.load().ok()??.coordinator);
         let coordinator = self.config.coordinator().cloned().or_else(stored).ok_or_else(|| {
@@ -116,7 +123,12 @@ impl Start {
             )
         })?;
         let node = self.config.node_name(self.disk.as_ref())?;
-        Ok(enrolling::enroll(&self.store, &coordinator, &node, &self.token_file, clock).await?)
+        let enrolled =
+            enrolling::enroll(line, &self.store, &coordinator, &node, &self.token_file, clock).await?;
+        // After a new enrolment, the machine may join another cluster than the one that it has left.
+        let pinned = self.config.layout().state_dir.join(PINNED_CA);
+        self.disk.remove(&pinned).with_context(|| format!("cannot remove {pinned}"))?;
+        Ok(enrolled)
     }
 
     /// Returns the stored identity if this node has already enrolled with the same coordinator.
@@ -128,19 +140,14 @@ impl Start {
     }
 
     /// Returns the agent's identity, and enrols the node first if no identity is stored. If the
-    /// stored certificate has expired, the node enrols again, which needs a join token.
-    async fn identity(&self, clock: &dyn Clock) -> Result<Enrolled> {
+    /// stored certificate has expired and there is a join token, the node enrols again.
+    async fn identity(&self, line: &dyn Line, clock: &dyn Clock) -> Result<Enrolled> {
         let unreadable = || format!("cannot read {}", self.token_file);
         let token_is_there =
             || Ok::<_, anyhow::Error>(self.disk.read(&self.token_file).with_context(unreadable)?.is_some());
         let mut enrolled = match self.store.load()? {
-            Some(enrolled) if clock.unix_ms() < enrolled.ends_at_ms => enrolled,
-            Some(expired) if !token_is_there()? => bail!(
-                "the agent's certificate has expired: run `liftlock token create --nodes {}` on the coordinator's \
-                 machine, then run the printed command here",
-                expired.node
-            ),
-            _ => self.enroll(clock).await?,
+            Some(enrolled) if clock.unix_ms() < enrolled.ends_at_ms || !token_is_there()? => enrolled,
+            _ => self.enroll(line, clock).await?,
         };
         if let Some(node) = self.config.node()
             && *node != enrolled.node
@@ -159,14 +166,22 @@ impl Start {
     }
 }
 
-async fn run(args: NodeArgs) -> Result<()> {
+async fn run(relay: Option<Relay>, args: NodeArgs) -> Result<()> {
     let start = Start::new(args)?;
     let mut stop = stop_signal()?;
     let _alone = start.alone().await?;
     notify(NotifyState::Ready);
     let clock = host::real::RealClock;
+    let line: Arc<dyn Line> = if let Some(relay) = relay.clone() {
+        Arc::new(relay)
+    } else {
+        tracing::warn!(
+            "this process runs as root and connects to the coordinator itself, because it has no --network-socket"
+        );
+        Arc::new(TlsLine)
+    };
     let enrolled = tokio::select! {
-        enrolled = start.identity(&clock) => enrolled?,
+        enrolled = start.identity(line.as_ref(), &clock) => enrolled?,
         _ = stop.wait_for(|stop| *stop) => return Ok(()),
     };
     let config = start.config.host(enrolled.node.clone());
@@ -174,30 +189,50 @@ async fn run(args: NodeArgs) -> Result<()> {
         tracing::warn!(%error, "cannot remove the logs of commands that have ended");
     }
     let host = liftlock_agent::real_host::host(&config)?;
+    let mut resources = start.config.resources();
+    match invitation::own_key(start.disk.as_ref(), &config.layout.state_dir) {
+        Ok(key) => resources.invitation_key = Some(key),
+        Err(error) => {
+            tracing::warn!(%error, "cannot store the key that this machine needs to join a cluster under a signed plan");
+        }
+    }
     let place = Workplace {
         host,
-        resources: start.config.resources(),
+        resources,
         node: enrolled.node.clone(),
         disk: Arc::clone(&start.disk),
         steps: Arc::new(steps::runner),
         preparations: Arc::new(steps::preparation),
         tasks: Arc::new(Threads),
-        line: Arc::new(TlsLine),
+        line,
         retention: start.config.retention(),
     };
     let (host, node) = (place.host.clone(), place.node.clone());
     let agent = Agent::open(place, start.store.clone(), enrolled).await?;
     if let Some(address) = start.config.metrics_listen() {
         let source = metrics::Source { host, node, store: start.store, contact: agent.contact() };
-        tokio::spawn(metrics::serve(address, source));
+        tokio::spawn(metrics::serve(address, source, relay));
     }
     let result = agent.run(stop).await;
     notify(NotifyState::Stopping);
     Ok(result?)
 }
 
+/// Runs the network half. Without `listen`, systemd passes the socket as standard input.
+async fn network(listen: Option<Utf8PathBuf>) -> Result<()> {
+    let listener = match &listen {
+        Some(path) => UnixListener::bind(path).with_context(|| {
+            format!("cannot create the socket {path}; if it is left from a process that has ended, remove it")
+        })?,
+        None => io::stdin().as_fd().try_clone_to_owned()?.into(),
+    };
+    listener.local_addr().context("standard input is not a Unix socket: give --listen SOCKET")?;
+    listener.set_nonblocking(true)?;
+    half::serve(listener.try_into()?).await.context("cannot accept the connections of the agent's root half")
+}
+
 async fn enroll(args: NodeArgs) -> Result<()> {
-    let enrolled = Start::new(args)?.enroll(&host::real::RealClock).await?;
+    let enrolled = Start::new(args)?.enroll(&TlsLine, &host::real::RealClock).await?;
     tracing::info!(node = %enrolled.node, coordinator = %enrolled.coordinator, "this node has enrolled");
     Ok(())
 }
@@ -245,7 +280,7 @@ async fn join(args: JoinArgs) -> Result<()> {
         stored.with_context(|| format!("cannot write {}", start.token_file))?;
     }
     let clock = host::real::RealClock;
-    let enrolled = match start.enroll(&clock).await {
+    let enrolled = match start.enroll(&TlsLine, &clock).await {
         Err(error) if was_used(&error) => start.earlier(&own, &clock).ok_or(error),
         enrolled => enrolled,
     };
@@ -292,7 +327,34 @@ async fn facts(args: NodeArgs) -> Result<()> {
     writeln!(io::stdout(), "{facts:#}").context("cannot write to the standard output")
 }
 
-async fn import(store: Option<Utf8PathBuf>, args: NodeArgs) -> Result<()> {
+async fn keys(args: NodeArgs) -> Result<()> {
+    let start = Start::new(args)?;
+    let config = start.config.host(start.config.node_name(start.disk.as_ref())?);
+    let key = invitation::own_key(start.disk.as_ref(), &config.layout.state_dir).with_context(|| {
+        format!(
+            "cannot read or create the key for a join in {}, which only root may do",
+            config.layout.state_dir
+        )
+    })?;
+    let cluster = cluster_ca::own(&liftlock_agent::real_host::host(&config)?).await?;
+    let cluster = if cluster.is_empty() {
+        "none; this machine is in no cluster".to_owned()
+    } else {
+        cluster.join(", ")
+    };
+    let signers = start.config.resources().signing.signers.clone().map_or_else(
+        || "none; this node accepts unsigned plans".to_owned(),
+        |signers| format!("{} of {}", signers.required, Vec::from_iter(signers.keys).join(", ")),
+    );
+    writeln!(
+        io::stdout(),
+        "Key for a join: {}\nCluster CA: {cluster}\nRequired signatures: {signers}",
+        key.recipient()
+    )
+    .context("cannot write to the standard output")
+}
+
+async fn import(store: Option<Utf8PathBuf>, key_file: Option<Utf8PathBuf>, args: NodeArgs) -> Result<()> {
     let start = Start::new(args)?;
     let layout = start.config.layout();
     let said = store.map(|store| layout.at(store.as_str()));
@@ -306,7 +368,8 @@ async fn import(store: Option<Utf8PathBuf>, args: NodeArgs) -> Result<()> {
     // If an operator starts a second import by hand, it waits for the first one and then finds
     // nothing to do.
     let _alone = host::real::lock_instance(&layout.root).await?;
-    match liftlock_agent::redeploy::import::import(&host, &node, &store).await? {
+    let key_file = key_file.or_else(|| start.config.redeploy()?.key_file.clone());
+    match liftlock_agent::redeploy::import::import(&host, &node, &store, key_file.as_deref()).await? {
         Imported::Nothing(why) => {
             tracing::info!(why, "restored no saved files");
         }

@@ -10,6 +10,7 @@ use liftlock_proto::name::NodeName;
 use crate::backup::inventory::Stored;
 use crate::host::Host;
 use crate::identity::IdentityStore;
+use crate::network::relay::Relay;
 use crate::session::Contact;
 
 /// The sources of the agent's metrics.
@@ -24,14 +25,17 @@ pub struct Source {
     pub contact: Arc<Contact>,
 }
 
-/// Serves the metrics at this address.
-pub async fn serve(address: SocketAddr, source: Source) {
+/// Serves the metrics at this address. If the agent has a network half, that half opens the port.
+pub async fn serve(address: SocketAddr, source: Source, relay: Option<Relay>) {
     let source = Arc::new(source);
     let text = move || {
         let source = Arc::clone(&source);
         async move { metrics(&source).await.to_string() }
     };
-    server::serve(address, text).await;
+    match relay {
+        Some(relay) => relay.serve_metrics(address, text).await,
+        None => server::serve(address, text).await,
+    }
 }
 
 async fn metrics(source: &Source) -> Metrics {

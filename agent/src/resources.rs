@@ -3,10 +3,13 @@
 
 use std::sync::Arc;
 
+use liftlock_proto::encryption::SecretKey;
+
 use crate::addons::Addons;
 use crate::invitation::{Invitations, NoInvitations};
 use crate::node_hooks::Hooks;
 use crate::redeploy::replacement::Replacement;
+use crate::signing::Signing;
 
 /// Settings of this node and other values that only some steps need.
 #[derive(Clone)]
@@ -19,6 +22,12 @@ pub struct Resources {
     pub hooks: Arc<Hooks>,
     /// The source from which a new machine gets the credentials to join the cluster.
     pub invitations: Arc<dyn Invitations>,
+    /// The key to which these credentials are encrypted. `None` if the agent could not store one.
+    pub invitation_key: Option<SecretKey>,
+    /// What this node requires of a plan.
+    pub signing: Arc<Signing>,
+    /// The SHA-256 of each package that the present plan may install. Empty allows all.
+    pub package_digests: Vec<String>,
 }
 
 impl Default for Resources {
@@ -28,6 +37,9 @@ impl Default for Resources {
             addons: Arc::default(),
             hooks: Arc::default(),
             invitations: Arc::new(NoInvitations),
+            invitation_key: None,
+            signing: Arc::default(),
+            package_digests: Vec::new(),
         }
     }
 }

@@ -375,6 +375,7 @@ pub fn token_entry(id: String, token: TokenRecord) -> v1::TokenEntry {
         used: token.used_for.is_some() || token.revoked,
         expires_at_ms: token.expires_at_ms,
         name: token.subject.name,
+        scope: token.scope.to_string(),
     }
 }
 

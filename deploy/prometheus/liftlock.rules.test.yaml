@@ -23,7 +23,9 @@ tests:
   - series: 'liftlock_certificate_expiry_timestamp_seconds{instance="lift", certificate="ca"}'
     values: 600000000+0x60
   - series: 'liftlock_agent_certificate_expiry_timestamp_seconds{instance="w1"}'
-    values: 86400+0x60
+    values: 18000+0x60
+  - series: 'liftlock_agent_certificate_expiry_timestamp_seconds{instance="w2"}'
+    values: 43200+0x60
   alert_rule_test:
   - {eval_time: 10m, alertname: LiftlockStuck}
   - eval_time: 16m
@@ -64,7 +66,7 @@ tests:
       exp_annotations:
         summary: A certificate of Liftlock on w1 expires soon
         description: >-
-          It expires in 23h 59m 0s. The coordinator renews its certificates when it starts: run
+          It expires in 4h 59m 0s. The coordinator renews its certificates when it starts: run
           `systemctl restart liftlock`. An agent renews its certificate while it is connected:
           `journalctl -u liftlock-agent` on its node shows why it did not.
   - {eval_time: 30m, alertname: LiftlockMetricsMissing}

@@ -44,7 +44,7 @@ groups:
   - alert: LiftlockCertificateExpires
     expr: >-
       (liftlock_certificate_expiry_timestamp_seconds - time() < 30 * 86400)
-      or (liftlock_agent_certificate_expiry_timestamp_seconds - time() < 7 * 86400)
+      or (liftlock_agent_certificate_expiry_timestamp_seconds - time() < 6 * 3600)
     labels: {severity: warning, component: liftlock}
     annotations:
       summary: "A certificate of Liftlock on {{ $labels.instance }} expires soon"

@@ -100,6 +100,8 @@ pub fn listen_setting<'de, D: Deserializer<'de>>(value: D) -> Result<Option<Sock
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
     #[test]
@@ -138,6 +140,22 @@ mod tests {
             "lift.example:7443",
         ] {
             assert!(text.parse::<CoordinatorUrl>().is_err(), "{text:?} parsed");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn address_keeps_its_host_and_port(host in "[a-z]{1,8}([.-][a-z0-9]{1,8}){0,3}|10[.]0[.]0[.][1-9]|\\[fd00::[1-9a-f]\\]", port: u16) {
+            let url: CoordinatorUrl = format!(" https://{host}:{port}/\n").parse().unwrap();
+            prop_assert_eq!((url.host(), url.port()), (host.as_str(), port));
+        }
+
+        #[test]
+        fn accepted_address_is_read_again_as_the_same(text in "https?://[-a-c0-9.:@/?#%\\[\\]]{0,12}") {
+            if let Ok(url) = text.parse::<CoordinatorUrl>() {
+                prop_assert!(!url.host().contains(['@', '/', '?', '#']));
+                prop_assert_eq!(url.to_string().parse(), Ok(url));
+            }
         }
     }
 }

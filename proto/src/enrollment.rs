@@ -15,8 +15,8 @@ use crate::address::CoordinatorUrl;
 use crate::causes::{causes, find_cause};
 use crate::join_token::JoinToken;
 use crate::pinned::{ForeignCa, PinnedCa, certificate_sha256};
-use crate::v1::EnrollRequest;
 use crate::v1::agent_service_client::AgentServiceClient;
+use crate::v1::{EnrollRequest, EnrollResponse};
 
 /// The time limit for a connection, including TLS.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,6 +35,9 @@ pub enum DialError {
     /// The server accepts the connection and then sends nothing.
     #[error("the server accepted the connection but sent no answer within {} s", CONNECT_TIMEOUT.as_secs())]
     Silent,
+    /// Another process tried to connect, and has reported this error.
+    #[error("{0}")]
+    Reported(String),
 }
 
 /// Connects, or gives up after [`CONNECT_TIMEOUT`].
@@ -152,6 +155,15 @@ pub enum EnrollmentError {
     },
 }
 
+/// How a client without a valid certificate recognises the coordinator.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Trust {
+    /// By the hash of the coordinator's CA, which is part of a join token.
+    CaSha256(String),
+    /// By the CAs that the client has stored, PEM.
+    CaPem(String),
+}
+
 /// Exchanges a join token for a certificate. `subject` is the name of the node or operator for
 /// which the token was created. For an operator, `subject` may be empty. `key_pem` is a key from
 /// [`new_key`].
@@ -161,44 +173,65 @@ pub async fn enroll(
     subject: &str,
     key_pem: &str,
 ) -> Result<Identity, EnrollmentError> {
-    let request = CertificateRequest::for_key(key_pem, subject)?;
-    let foreign_ca = |cause| EnrollmentError::ForeignCa { coordinator: coordinator.clone(), cause };
+    let request = token_request(token, subject, key_pem)?;
+    let response =
+        request_certificate(coordinator, Trust::CaSha256(token.ca_sha256.clone()), request).await?;
+    pinned_identity(coordinator, token, key_pem, response)
+}
+
+/// The request that exchanges a join token for a certificate. The arguments are those of
+/// [`enroll`].
+pub fn token_request(token: &JoinToken, subject: &str, key_pem: &str) -> Result<EnrollRequest, rcgen::Error> {
+    Ok(EnrollRequest {
+        token_id: token.id.clone(),
+        token_secret: token.secret.clone(),
+        subject: subject.to_owned(),
+        csr_der: CertificateRequest::for_key(key_pem, subject)?.csr_der,
+        ..EnrollRequest::default()
+    })
+}
+
+/// Makes an identity from the answer to a [`token_request`]. Fails if the answer has another CA
+/// than the token.
+pub fn pinned_identity(
+    coordinator: &CoordinatorUrl,
+    token: &JoinToken,
+    key_pem: &str,
+    EnrollResponse { certificate_pem, ca_pem }: EnrollResponse,
+) -> Result<Identity, EnrollmentError> {
+    let first = CertificateDer::from_pem_slice(ca_pem.as_bytes());
+    if !first.is_ok_and(|ca| certificate_sha256(&ca) == token.ca_sha256) {
+        let cause = ForeignCa { expected: token.ca_sha256.clone() };
+        return Err(EnrollmentError::ForeignCa { coordinator: coordinator.clone(), cause });
+    }
+    Ok(Identity { key_pem: key_pem.to_owned(), certificate_pem, ca_pem })
+}
+
+/// Connects without a client certificate, and asks the coordinator for one.
+pub async fn request_certificate(
+    coordinator: &CoordinatorUrl,
+    trust: Trust,
+    request: EnrollRequest,
+) -> Result<EnrollResponse, EnrollmentError> {
     let connect = |source: DialError| match find_cause::<ForeignCa>(&source) {
-        Some(cause) => foreign_ca(cause.clone()),
+        Some(cause) => EnrollmentError::ForeignCa { coordinator: coordinator.clone(), cause: cause.clone() },
         None => EnrollmentError::Connect { coordinator: coordinator.clone(), source },
     };
-    let pinned = PinnedCa::new(&token.ca_sha256);
-    let endpoint = endpoint(coordinator)
-        .and_then(|endpoint| endpoint.tls_config_with_verifier(ClientTlsConfig::new(), pinned))
-        .map_err(|error| connect(error.into()))?;
-    let channel = dial(&endpoint).await.map_err(connect)?;
-    let response = AgentServiceClient::new(channel)
-        .enroll(EnrollRequest {
-            token_id: token.id.clone(),
-            token_secret: token.secret.clone(),
-            subject: subject.to_owned(),
-            csr_der: request.csr_der,
-        })
-        .await
-        .map_err(|status| {
-            let (coordinator, status) = (coordinator.clone(), Box::new(status));
-            if is_refusal(&status) {
-                EnrollmentError::Refused { coordinator, status }
-            } else {
-                EnrollmentError::NotNow { coordinator, status }
-            }
-        })?
-        .into_inner();
-    let pinned = CertificateDer::from_pem_slice(response.ca_pem.as_bytes())
-        .is_ok_and(|ca| certificate_sha256(&ca) == token.ca_sha256);
-    if !pinned {
-        return Err(foreign_ca(ForeignCa { expected: token.ca_sha256.clone() }));
-    }
-    Ok(Identity {
-        key_pem: request.key_pem,
-        certificate_pem: response.certificate_pem,
-        ca_pem: response.ca_pem,
-    })
+    let tls = ClientTlsConfig::new();
+    let endpoint = endpoint(coordinator).and_then(|endpoint| match trust {
+        Trust::CaSha256(hash) => endpoint.tls_config_with_verifier(tls, PinnedCa::new(&hash)),
+        Trust::CaPem(pem) => endpoint.tls_config(tls.ca_certificate(Certificate::from_pem(pem))),
+    });
+    let channel = dial(&endpoint.map_err(|error| connect(error.into()))?).await.map_err(connect)?;
+    let response = AgentServiceClient::new(channel).enroll(request).await.map_err(|status| {
+        let (coordinator, status) = (coordinator.clone(), Box::new(status));
+        if is_refusal(&status) {
+            EnrollmentError::Refused { coordinator, status }
+        } else {
+            EnrollmentError::NotNow { coordinator, status }
+        }
+    })?;
+    Ok(response.into_inner())
 }
 
 /// Returns whether `status` is a final refusal, which means that the coordinator would refuse the

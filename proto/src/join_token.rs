@@ -50,3 +50,30 @@ impl fmt::Debug for JoinToken {
         f.debug_struct("JoinToken").field("id", &self.id).finish_non_exhaustive()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn token_is_read_as_it_was_written(id in "[0-9a-f]{8}", secret in "[0-9a-f]{64}", ca_sha256 in "[0-9a-f]{64}", end in "[ \r\n]{0,3}") {
+            let token = JoinToken { id, secret, ca_sha256 };
+            let (text, debug) = (format!("{token}{end}"), format!("{token:?}"));
+            prop_assert!(!debug.contains(&token.secret));
+            prop_assert_eq!(text.parse(), Ok(token));
+        }
+
+        #[test]
+        fn token_with_a_missing_or_foreign_character_is_refused(
+            mut text in "liftlock1[.][0-9a-f]{8}[.][0-9a-f]{64}[.][0-9a-f]{64}",
+            index in 0..148_usize,
+            instead in "[A-Z_é ]?",
+        ) {
+            text.replace_range(index..=index, &instead);
+            prop_assert_eq!(text.parse::<JoinToken>(), Err(JoinTokenError));
+        }
+    }
+}

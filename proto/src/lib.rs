@@ -6,12 +6,15 @@
 //! agents use.
 
 pub mod address;
+pub mod approval;
 pub mod argv;
 pub mod blocked;
 pub mod causes;
 mod check;
+pub mod checksums;
 pub mod control_planes;
 pub mod convert;
+pub mod encryption;
 pub mod enrollment;
 pub mod etcd_release;
 pub mod hooks;
@@ -56,6 +59,13 @@ pub mod v1 {
     impl std::fmt::Debug for Invitation {
         fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
             f.debug_struct("Invitation").field("api_server", &self.api_server).finish_non_exhaustive()
+        }
+    }
+
+    /// This message contains the agent's private key.
+    impl std::fmt::Debug for OpenSession {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.debug_struct("OpenSession").field("coordinator", &self.coordinator).finish_non_exhaustive()
         }
     }
 }

@@ -83,6 +83,7 @@ async fn every_verb_prints_the_expected_help() {
         "plan",
         "gates",
         "apply",
+        "approve",
         "diff",
         "status",
         "get",
@@ -100,6 +101,8 @@ async fn every_verb_prints_the_expected_help() {
         "backups prune",
         "etcd",
         "etcd restore",
+        "ca rotate",
+        "ca finish",
         "history",
         "notify",
         "token",
@@ -113,7 +116,7 @@ async fn every_verb_prints_the_expected_help() {
         "man",
     ];
     help("help", &binaries.liftlock, &verbs).await;
-    help("agent-help", &binaries.agent, &["", "run", "enroll", "join"]).await;
+    help("agent-help", &binaries.agent, &["", "run", "enroll", "join", "keys"]).await;
 }
 
 #[tokio::test]

@@ -19,9 +19,9 @@ use crate::steps::missing_space;
 const ASKING: Duration = Duration::from_secs(10);
 
 /// `liftlock doctor` warns if the agent's certificate expires within this time, in milliseconds.
-/// The agent renews a certificate after 15 of its 30 days. So a certificate gets this close to its
+/// The agent renews a certificate after 12 of its 24 hours. So a certificate gets this close to its
 /// expiry only if several renewals have failed.
-const LATE_MS: u64 = 7 * 24 * 3600 * 1000;
+const LATE_MS: u64 = 6 * 3600 * 1000;
 
 /// Runs all checks on this machine.
 pub(crate) async fn check(host: &Host, node: &NodeName, disk: &Arc<dyn Disk>) -> Checkup {
@@ -55,7 +55,7 @@ fn certificate(host: &Host, node: &NodeName, disk: &Arc<dyn Disk>) -> Check {
         Err(error) => return Check::failed(NAME, error.to_string(), ""),
     };
     let end = i64::try_from(end_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
-    let end = end.unwrap_or_default().strftime("%Y-%m-%d");
+    let end = end.unwrap_or_default().strftime("%Y-%m-%d %H:%M UTC");
     if end_ms.saturating_sub(host.clock.unix_ms()) < LATE_MS {
         return Check::warning(
             NAME,

@@ -96,6 +96,21 @@ impl Journals {
         Ok(self.entries()?.iter().any(|entry| entry.plan == *plan))
     }
 
+    /// Whether this node has a journal of this lease.
+    pub(crate) fn has(&self, plan: &PlanId, token: FencingToken) -> Result<bool, JournalError> {
+        Ok(self.entries()?.iter().any(|entry| entry.plan == *plan && entry.token == token))
+    }
+
+    /// Whether this machine has got a lease of this plan to join the cluster.
+    pub(crate) fn joined_under(&self, plan: &PlanId) -> Result<bool, JournalError> {
+        for entry in self.entries()?.iter().filter(|entry| entry.plan == *plan) {
+            if self.read(entry)?.header.steps.iter().any(|step| matches!(step, Step::KubeadmJoin { .. })) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Starts or continues a lease. Call this only after the agent has accepted and stored the
     /// lease's fencing token.
     pub fn begin(&self, lease: Header) -> Result<Begun, JournalError> {

@@ -206,6 +206,8 @@ async fn server(host: &Host) -> HostResult<String> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
     use crate::twin::{Shape, Twin};
 
@@ -268,5 +270,24 @@ mod tests {
         assert_eq!((read.fail_swap_on, read.fail_cgroup_v1), (Some(false), Some(false)));
         let kubeadms = include_str!("../../../tests/fixtures/real/files/kubelet-config.yaml/stdout");
         serde_saphyr::from_str::<Configuration>(kubeadms).unwrap();
+    }
+
+    proptest! {
+        #[test]
+        fn flags_are_found_in_every_notation(
+            flags in prop::collection::vec(("--[a-z]{1,6}(-[a-z]{1,6})?", "[a-z0-9/][a-zA-Z0-9/=,.:]{0,12}", "[= ]"), 0..6),
+            (before, after) in prop::sample::select(vec![("ARGS=\"", "\""), ("ARGS='", "'"), ("ARGS=", ""), ("Environment=\"ARGS=", "\"")]),
+            line_end in "\r?\n",
+        ) {
+            let written: Vec<String> = flags.iter().map(|(name, value, between)| format!("{name}{between}{value}")).collect();
+            let text = format!("# --not=this{line_end}{before}{}{after}{line_end}", written.join(" "));
+            let expected: Vec<_> = flags.iter().map(|(name, value, _)| pair(name, value)).collect();
+            prop_assert_eq!(flags_in(&text), expected);
+        }
+
+        #[test]
+        fn only_words_with_two_dashes_are_flags(text in "(--|[-= \"'$#\n]|\\PC){0,30}") {
+            prop_assert!(flags_in(&text).iter().all(|(name, _)| name.starts_with("--")));
+        }
     }
 }

@@ -229,6 +229,8 @@ async fn cluster_facts(host: &Host, local_etcd: bool, errors: &mut Errors) -> Op
         etcd_pin: Some(etcd_pin),
         stored: Some(stored),
         admission: Some(admission),
+        // Only signed plans need the CA, and signing is refused without it.
+        ca_cert_hashes: crate::cluster_ca::in_folder(host, &certificates).await.unwrap_or_default(),
         certificates: certificates.into_string(),
     })
 }

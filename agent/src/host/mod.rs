@@ -434,6 +434,17 @@ pub trait Packages: Send + Sync {
         held: &[String],
         lines: &dyn Lines,
     ) -> HostResult<()>;
+    /// The file of a package that [`Self::download`] has fetched.
+    async fn downloaded(&self, package: &str, version: KubernetesVersion) -> HostResult<Utf8PathBuf>;
+    /// Like [`Self::install`], but installs exactly the files of [`Self::downloaded`].
+    async fn install_downloaded(
+        &self,
+        permit: &Permit,
+        packages: &[&str],
+        version: KubernetesVersion,
+        held: &[String],
+        lines: &dyn Lines,
+    ) -> HostResult<()>;
     /// Installs exact package versions, even if this is a downgrade. Then puts the packages in
     /// `held` back on hold.
     async fn reinstall(

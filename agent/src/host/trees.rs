@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use camino::{Utf8Path, Utf8PathBuf};
+use liftlock_proto::encryption::SecretKey;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{ChunkSink, Clearance, HostResult};
@@ -53,7 +54,9 @@ pub enum Content {
     Part {
         /// The file that contains the part.
         file: Utf8PathBuf,
-        /// The position of the part's first byte in that file.
+        /// The key to which that file is encrypted; `None` if it is not encrypted.
+        key: Option<SecretKey>,
+        /// The position of the part's first byte in the plain content of that file.
         offset: u64,
         /// The length of the part in bytes.
         length: u64,

@@ -22,6 +22,8 @@ pub(super) fn deprecated_api(line: &str) -> Option<(String, u16)> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
     #[test]
@@ -43,6 +45,29 @@ mod tests {
             "",
         ] {
             assert_eq!(deprecated_api(line), None, "{line}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn order_of_the_labels_does_not_matter(
+            (group, resource, minor) in ("[a-z][a-z.]{0,9}", "[a-z]{1,9}", 1..99_u16),
+            order in Just([0, 1, 2, 3, 4]).prop_shuffle(),
+        ) {
+            let labels = [
+                format!("group={group:?}"),
+                format!("removed_release=\"1.{minor}\""),
+                format!("resource={resource:?}"),
+                "subresource=\"status\"".to_owned(),
+                "version=\"v2\"".to_owned(),
+            ];
+            let line = format!("{REQUESTED}{}}} 1", order.map(|index| labels[index].as_str()).join(","));
+            prop_assert_eq!(deprecated_api(&line), Some((format!("{group}/v2/{resource}"), minor)));
+        }
+
+        #[test]
+        fn line_without_a_version_is_ignored(rest in "(resource=|[\"{},=a-u]|\\PC){0,30}") {
+            prop_assert_eq!(deprecated_api(&[REQUESTED, &rest].concat()), None);
         }
     }
 }

@@ -57,7 +57,10 @@ fn scale(suffix: &str) -> Option<(i32, u32)> {
         "Ti" => (0, 40),
         "Pi" => (0, 50),
         "Ei" => (0, 60),
-        _ => (suffix.strip_prefix(['e', 'E'])?.parse().ok().filter(|power: &i32| power.abs() <= 18)?, 0),
+        _ => (
+            suffix.strip_prefix(['e', 'E'])?.parse().ok().filter(|power: &i32| power.unsigned_abs() <= 18)?,
+            0,
+        ),
     })
 }
 
@@ -80,6 +83,8 @@ impl<'de> Deserialize<'de> for Quantity {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
     fn thousandths(text: &str) -> Option<u128> {
@@ -110,9 +115,27 @@ mod tests {
 
     #[test]
     fn invalid_quantities_are_refused_and_large_ones_do_not_overflow() {
-        for text in ["", ".", "-1", "1.2.3", "1Zi", "Mi", "e3", "1e99", &"9".repeat(40)] {
+        for text in ["", ".", "-1", "1.2.3", "1Zi", "Mi", "e3", "1e99", "1e-2147483648", &"9".repeat(40)] {
             assert_eq!(thousandths(text), None, "{text}");
         }
         assert_eq!(Quantity::parse("999999E").unwrap().whole(), u64::MAX);
+    }
+
+    proptest! {
+        #[test]
+        fn all_notations_of_a_quantity_agree(amount: u32) {
+            let kilo = Some(u128::from(amount) * 1_000_000);
+            for text in [format!("{amount}k"), format!("{amount}e3"), format!("{amount}000.0"), format!("{amount}000000m")] {
+                prop_assert_eq!(thousandths(&text), kilo, "{}", text);
+            }
+            prop_assert_eq!(thousandths(&format!("{amount}Mi")), Some((u128::from(amount) << 20) * 1000));
+        }
+
+        #[test]
+        fn quantity_is_zero_only_if_its_digits_are(number in "[0-9.]{0,35}", suffix in "[numkMGTPE]i?|[eE][-+]?[0-9]{1,11}|") {
+            if let Some(amount) = thousandths(&format!("{number}{suffix}")) {
+                prop_assert_eq!(amount == 0, number.trim_matches(['0', '.']).is_empty());
+            }
+        }
     }
 }

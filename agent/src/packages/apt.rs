@@ -171,10 +171,10 @@ impl Manager for Apt {
         self.machine.commands.run_undisturbing(&unit, &argv, DOWNLOAD, lines).await
     }
 
-    /// Finds the downloaded package of kubeadm, and compares its checksum with the one that the
+    /// Finds a downloaded package, and compares its checksum with the one that the
     /// repository lists.
-    async fn downloaded(&self, version: KubernetesVersion) -> HostResult<Utf8PathBuf> {
-        let argv = self.looking_for(version, argv::apt_print_uris("kubeadm", version)).await?;
+    async fn downloaded(&self, name: &str, version: KubernetesVersion) -> HostResult<Utf8PathBuf> {
+        let argv = self.looking_for(version, argv::apt_print_uris(name, version)).await?;
         let package = output::package_file(&self.machine.ask(&argv).await?)?;
         // apt does not copy packages from `file:` repositories.
         let archives = self.machine.layout.at("/var/cache/apt/archives");

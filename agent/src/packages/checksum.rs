@@ -60,7 +60,7 @@ impl<D: Digest + Send> ChunkSink for Sum<D> {
 }
 
 /// The SHA-256 of a file in lower-case hexadecimal; `None` if the file does not exist.
-pub(super) async fn sha256_of(files: &dyn Files, path: &Utf8Path) -> HostResult<Option<String>> {
+pub(crate) async fn sha256_of(files: &dyn Files, path: &Utf8Path) -> HostResult<Option<String>> {
     sum_of::<Sha256>(files, path).await
 }
 

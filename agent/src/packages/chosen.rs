@@ -137,6 +137,14 @@ pub(super) async fn rpm_installer(files: &dyn Files, layout: &Layout) -> HostRes
     Ok(if by_zypper { &ZYPPER } else { &DNF })
 }
 
+/// The file of a package, from the node's folder with packages or else from a download.
+async fn file_of(manager: &dyn Manager, name: &str, version: KubernetesVersion) -> HostResult<Utf8PathBuf> {
+    match manager.directory() {
+        Some(directory) => directory.package(name, version).await,
+        None => manager.downloaded(name, version).await,
+    }
+}
+
 #[async_trait]
 impl Packages for NodePackages {
     async fn installed(&self) -> HostResult<BTreeMap<String, String>> {
@@ -202,10 +210,7 @@ impl Packages for NodePackages {
     async fn images_of(&self, version: KubernetesVersion) -> HostResult<Vec<String>> {
         let manager = self.chosen().await?;
         let _only_one = self.machine.scratch.lock().await;
-        let package = match manager.directory() {
-            Some(directory) => directory.kubeadm(version).await?,
-            None => manager.downloaded(version).await?,
-        };
+        let package = file_of(manager, "kubeadm", version).await?;
         let scratch = Scratch::for_kubeadm(&self.machine.layout)?;
         let kubeadm = manager.unpack(&package, &scratch).await?;
         let map = self.kube.config_map("kubeadm-config").await?.ok_or_else(|| HostError::Malformed {
@@ -248,6 +253,22 @@ impl Packages for NodePackages {
         lines: &dyn Lines,
     ) -> HostResult<()> {
         self.chosen().await?.install(&Change { permit, held, lines }, packages, version).await
+    }
+
+    async fn downloaded(&self, package: &str, version: KubernetesVersion) -> HostResult<Utf8PathBuf> {
+        let _only_one = self.machine.scratch.lock().await;
+        file_of(self.chosen().await?, package, version).await
+    }
+
+    async fn install_downloaded(
+        &self,
+        permit: &Permit,
+        packages: &[&str],
+        version: KubernetesVersion,
+        held: &[String],
+        lines: &dyn Lines,
+    ) -> HostResult<()> {
+        self.chosen().await?.install_downloaded(&Change { permit, held, lines }, packages, version).await
     }
 
     async fn reinstall(

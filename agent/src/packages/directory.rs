@@ -10,8 +10,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use camino::{Utf8Component, Utf8Path, Utf8PathBuf};
+use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_proto::argv::KUBERNETES_PACKAGES;
+use liftlock_proto::checksums::parse;
 use liftlock_proto::packages::PackageFormat;
 use liftlock_proto::version::KubernetesVersion;
 
@@ -160,9 +161,9 @@ impl Directory {
         Ok(taken)
     }
 
-    /// A verified copy of kubeadm at a Kubernetes version.
-    pub(super) async fn kubeadm(&self, version: KubernetesVersion) -> HostResult<Utf8PathBuf> {
-        self.found("kubeadm", Wanted::Release(version)).await
+    /// A verified copy of a program at a Kubernetes version.
+    pub(super) async fn package(&self, name: &str, version: KubernetesVersion) -> HostResult<Utf8PathBuf> {
+        self.found(name, Wanted::Release(version)).await
     }
 
     /// Verified copies of these programs at a Kubernetes version.
@@ -300,34 +301,6 @@ fn no_list(list: &Utf8Path) -> HostError {
     }
 }
 
-/// Parses a list with one file on each line: `DIGEST  NAME` or `DIGEST *NAME`.
-fn parse(text: &str) -> Result<BTreeMap<String, String>, String> {
-    let mut listed = BTreeMap::new();
-    for (number, line) in (1..).zip(text.lines()) {
-        if line.trim().is_empty() {
-            continue;
-        }
-        let refuse = |why: &str| format!("line {number}, {line:?}: {why}");
-        let (sum, name) = line
-            .split_once(' ')
-            .ok_or_else(|| refuse("it does not have sha256sum's format `SHA-256  name`"))?;
-        let name = name.strip_prefix([' ', '*']).unwrap_or(name);
-        let name = name.strip_prefix("./").unwrap_or(name);
-        if sum.len() != 64 || !sum.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return Err(refuse("it does not start with a SHA-256 of 64 hexadecimal digits"));
-        }
-        let stays = |part: Utf8Component<'_>| matches!(part, Utf8Component::Normal(_));
-        if name.is_empty() || !Utf8Path::new(name).components().all(stays) {
-            return Err(refuse("the name must be that of a file in this folder or below it"));
-        }
-        let sum = sum.to_ascii_lowercase();
-        if listed.insert(name.to_owned(), sum.clone()).is_some_and(|earlier| earlier != sum) {
-            return Err(refuse("the file is listed twice with different checksums"));
-        }
-    }
-    Ok(listed)
-}
-
 /// Reads program and version from a file name.
 pub(super) fn offer(format: PackageFormat, file: &str) -> Option<Offer> {
     let base = file.rsplit('/').next()?;
@@ -453,7 +426,7 @@ mod tests {
         assert_eq!(found, expected);
         let archives = run(&twin, directory.image_archives(TO)).unwrap();
         assert_eq!(archives, [format!("{FOLDER}/images-v1.31.2.tar")]);
-        let why = why(&twin, directory.kubeadm(KubernetesVersion::new(1, 32, 0)));
+        let why = why(&twin, directory.package("kubeadm", KubernetesVersion::new(1, 32, 0)));
         assert!(
             why.contains("kubeadm 1.32.0") && why.contains("kubeadm_1.32.0-BUILD_ARCHITECTURE.deb"),
             "{why}"
@@ -474,7 +447,7 @@ mod tests {
             let list: String = builds.iter().map(|build| put(&twin, &file(build), build)).collect();
             put(&twin, LIST, &list);
             let directory = directory(&twin, FOLDER, format);
-            let found = run(&twin, directory.kubeadm(FROM)).unwrap();
+            let found = run(&twin, directory.package("kubeadm", FROM)).unwrap();
             assert_eq!(found, format!("{TAKEN_HERE}/{}", file(&builds[2])));
             let exact = [("kubeadm".to_owned(), builds[1].clone())];
             let found = run(&twin, directory.exact(&exact)).unwrap();
@@ -488,7 +461,7 @@ mod tests {
         let (twin, directory) = with_packages();
         let (file, expected) = (format!("{FOLDER}/{KUBEADM}"), sha256("kubeadm 1.31.2"));
         put(&twin, KUBEADM, "another");
-        let wrong = why(&twin, directory.kubeadm(TO));
+        let wrong = why(&twin, directory.package("kubeadm", TO));
         for said in [&file, &sha256("another"), &expected] {
             assert!(wrong.contains(said), "{wrong}");
         }
@@ -507,7 +480,7 @@ mod tests {
         for (path, mode) in [(FOLDER, 0o777), (&list, 0o646), (&file, 0o602), ("/srv", 0o757)] {
             let (twin, directory) = with_packages();
             twin.world().change("cp1", |machine| machine.disk.set_mode(Utf8Path::new(path), mode)).unwrap();
-            let refused = why(&twin, directory.kubeadm(TO));
+            let refused = why(&twin, directory.package("kubeadm", TO));
             assert!(refused.contains(&format!("{path} is writable by users other than root")), "{refused}");
             assert!(refused.contains(&format!("`chmod go-w {path}`")), "{refused}");
         }
@@ -521,7 +494,7 @@ mod tests {
         assert_eq!(prepared.len(), 4, "{prepared:?}");
         put(&twin, KUBEADM, "another");
         remove_list(&twin);
-        let forward = run(&twin, directory.kubeadm(TO)).unwrap();
+        let forward = run(&twin, directory.package("kubeadm", TO)).unwrap();
         assert_eq!(content(&twin, &forward), "kubeadm 1.31.2");
         let back = run(&twin, directory.exact(&installed())).unwrap();
         let back: Vec<String> = back.iter().map(|path| content(&twin, path)).collect();
@@ -529,7 +502,7 @@ mod tests {
         // The copy is now damaged, so it is not used. Without the list the agent cannot make
         // another.
         put_at(&twin, forward.as_str(), "broken");
-        assert!(why(&twin, directory.kubeadm(TO)).contains("SHA256SUMS"));
+        assert!(why(&twin, directory.package("kubeadm", TO)).contains("SHA256SUMS"));
     }
 
     // Invariant: PKG-6
@@ -556,7 +529,7 @@ mod tests {
             let file = |architecture: &str| name.replace("ARCHITECTURE", architecture);
             let all = ["aaa", "amd64", "arm64", "aarch64", "x86_64", "zzz", own];
             put(&twin, LIST, &all.map(|one| put(&twin, &file(one), one)).concat());
-            let found = run(&twin, directory(&twin, FOLDER, format).kubeadm(TO)).unwrap();
+            let found = run(&twin, directory(&twin, FOLDER, format).package("kubeadm", TO)).unwrap();
             assert!(found.as_str().ends_with(&file(own)), "{found:?}");
         }
     }
@@ -567,7 +540,7 @@ mod tests {
         let twin = twin();
         put_at(&twin, &format!("{TAKEN_HERE}/{LIST}"), &format!("{}  {KUBEADM}", "0".repeat(64)));
         let own = directory(&twin, TAKEN_HERE, PackageFormat::Deb);
-        assert!(why(&twin, own.kubeadm(TO)).contains("is the agent's own"));
+        assert!(why(&twin, own.package("kubeadm", TO)).contains("is the agent's own"));
     }
 
     #[test]

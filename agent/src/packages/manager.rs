@@ -75,8 +75,8 @@ pub(super) trait Manager: Send + Sync {
     /// Downloads the packages of kubeadm, kubelet and kubectl, or copies them from the folder with
     /// packages.
     async fn download(&self, version: KubernetesVersion, lines: &dyn Lines) -> HostResult<()>;
-    /// The downloaded package of kubeadm.
-    async fn downloaded(&self, _: KubernetesVersion) -> HostResult<Utf8PathBuf> {
+    /// The file of a package that was downloaded from a repository.
+    async fn downloaded(&self, _package: &str, _: KubernetesVersion) -> HostResult<Utf8PathBuf> {
         Err(no_directory())
     }
     /// Unpacks a package of kubeadm without installing it, and returns the program.
@@ -85,6 +85,15 @@ pub(super) trait Manager: Send + Sync {
         Ok(())
     }
     async fn install(&self, cx: &Change<'_>, names: &[&str], version: KubernetesVersion) -> HostResult<()>;
+    /// By default this is the same as [`Self::install`]: apt takes the files from its cache.
+    async fn install_downloaded(
+        &self,
+        cx: &Change<'_>,
+        names: &[&str],
+        version: KubernetesVersion,
+    ) -> HostResult<()> {
+        self.install(cx, names, version).await
+    }
     async fn reinstall(&self, cx: &Change<'_>, packages: &[(String, String)]) -> HostResult<()>;
 }
 

@@ -2,7 +2,7 @@
 
 mod ahead;
 mod apt;
-mod checksum;
+pub(crate) mod checksum;
 mod chosen;
 mod directory;
 mod dnf;

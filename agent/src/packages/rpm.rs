@@ -180,17 +180,17 @@ impl Manager for Rpm {
         (self.installer.end)(downloaded, lines)
     }
 
-    async fn downloaded(&self, version: KubernetesVersion) -> HostResult<Utf8PathBuf> {
+    async fn downloaded(&self, name: &str, version: KubernetesVersion) -> HostResult<Utf8PathBuf> {
         let folder = self.machine.layout.state_dir.join(RPMS);
         let files = self.machine.files.files_below(&folder).await?;
         let offers = files.iter().filter_map(|file| Some((offer(PackageFormat::Rpm, file.as_str())?, file)));
         let builds = offers.filter(|(offer, _)| {
-            offer.name == "kubeadm" && output::kubernetes_version(&offer.version) == Some(version)
+            offer.name == name && output::kubernetes_version(&offer.version) == Some(version)
         });
         let newest =
             builds.max_by(|(one, _), (other, _)| compare(PackageFormat::Rpm, &one.version, &other.version));
         newest.map(|(_, file)| folder.join(file)).ok_or_else(|| HostError::Malformed {
-            what: format!("the package kubeadm {version}"),
+            what: format!("the package {name} {version}"),
             why: "it was not downloaded".to_owned(),
         })
     }
@@ -219,6 +219,24 @@ impl Manager for Rpm {
                 self.installer.commands.files(&words(directory.at_version(names, version).await?), false)
             }
         };
+        self.change(cx.permit, &format!("install-{}", names.join("-")), &argv, cx.lines).await
+    }
+
+    /// Names the files, because dnf and zypper would download the packages again.
+    async fn install_downloaded(
+        &self,
+        cx: &Change<'_>,
+        names: &[&str],
+        version: KubernetesVersion,
+    ) -> HostResult<()> {
+        if self.directory.is_some() {
+            return self.install(cx, names, version).await;
+        }
+        let mut files = Vec::new();
+        for name in names {
+            files.push(self.downloaded(name, version).await?);
+        }
+        let argv = self.installer.commands.downloaded_files(&words(files));
         self.change(cx.permit, &format!("install-{}", names.join("-")), &argv, cx.lines).await
     }
 

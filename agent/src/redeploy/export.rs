@@ -12,6 +12,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 
 use super::index::{self, Exported, Index, PACK};
 use super::kept;
+use super::key::{self, Encrypted};
 use super::replacement::Replacement;
 use super::store::Export;
 use crate::engine::context::Context;
@@ -29,16 +30,34 @@ const OURS: [&str; 2] = ["/etc/liftlock", REDEPLOY];
 /// index.
 const MARGIN: u64 = 64 << 20;
 
+/// Encryption adds one byte to this many bytes.
+const AGE_OVERHEAD: u64 = 4096;
+
 /// Exports the protected paths of all classes, and the agent's own state and configuration.
 pub async fn export(cx: &Context, replacement: &Replacement) -> Result<Export, StepFailure> {
     let store = replacement.store(&cx.host.layout);
     let export = Export::of(&store, &cx.node, cx.lease.token());
     let mut index = Index::new(cx.node.clone(), cx.plan.clone(), cx.lease.token());
+    let key = match &replacement.key_file {
+        Some(file) => Some(key::read(&cx.host, file).await?),
+        None => None,
+    };
+    if key.is_none() {
+        let text = format!(
+            "the files that are saved in {store} contain this node's secrets and are not encrypted: set `key-file` under \
+             [redeploy] in /etc/liftlock/agent.toml"
+        );
+        cx.reporter.warn(cx.step, &text);
+    }
     look(cx, replacement, &mut index).await?;
     require_space(cx, &store, &index).await?;
     cx.host.files.remove_tree(&cx.permit()?, &export.folder).await?;
     cx.host.files.create_dir(&cx.permit()?, &export.folder, 0o700).await?;
-    let file = cx.host.files.create(&cx.permit()?, &export.folder.join(PACK)).await?;
+    let path = key::path(&export.folder, PACK, key.is_some());
+    let mut file = cx.host.files.create(&cx.permit()?, &path).await?;
+    if let Some(key) = &key {
+        file = Box::new(Encrypted::new(key, path, file)?);
+    }
     let mut pack = Pack::new(file);
     for exported in &index.trees {
         let root = cx.host.layout.at(exported.path.as_str());
@@ -60,10 +79,13 @@ pub async fn export(cx: &Context, replacement: &Replacement) -> Result<Export, S
         }
     }
     pack.finish().await?;
-    let path = export.folder.join(index::NAME);
-    let json = index
+    let path = key::path(&export.folder, index::NAME, key.is_some());
+    let mut json = index
         .sealed()
         .map_err(|error| HostError::Malformed { what: path.to_string(), why: error.to_string() })?;
+    if let Some(key) = &key {
+        json = key::lock(key, &json).map_err(key::failed(&path))?;
+    }
     cx.host.files.write(&cx.permit()?, &path, &json, 0o600).await?;
     Ok(export)
 }
@@ -114,7 +136,8 @@ fn holds(exported: &Exported, path: &Utf8Path) -> bool {
 }
 
 async fn require_space(cx: &Context, store: &Utf8Path, index: &Index) -> Result<(), StepFailure> {
-    let (need, free) = (index.size() + MARGIN, cx.host.files.space(store).await?.free);
+    let (need, free) =
+        (index.size() + index.size() / AGE_OVERHEAD + MARGIN, cx.host.files.space(store).await?.free);
     if free >= need {
         return Ok(());
     }

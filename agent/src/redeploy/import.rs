@@ -10,11 +10,12 @@
 use std::mem::discriminant;
 
 use camino::{Utf8Path, Utf8PathBuf};
+use liftlock_proto::encryption::SecretKey;
 use liftlock_proto::name::{FencingToken, NodeName, PlanId};
 
 use super::index::{Exported, Index, PACK};
-use super::kept;
 use super::store::{Export, exports};
+use super::{kept, key};
 use crate::engine::{fence, recovery};
 use crate::host::trees::{Content, Entry, Kind, Name, Place, Stamp, Survey};
 use crate::host::{Clearance, Host, HostError, HostResult};
@@ -123,8 +124,14 @@ pub enum ImportError {
 }
 
 /// Restores this node's newest complete set of saved files from the folder `store`. Does nothing if
-/// this system has already seen the lease under which the files were saved, or a newer lease.
-pub async fn import(host: &Host, node: &NodeName, store: &Utf8Path) -> Result<Imported, ImportError> {
+/// this system has already seen the lease under which the files were saved, or a newer lease. With
+/// `key_file`, accepts only files that are encrypted and authenticated with this key.
+pub async fn import(
+    host: &Host,
+    node: &NodeName,
+    store: &Utf8Path,
+    key_file: Option<&Utf8Path>,
+) -> Result<Imported, ImportError> {
     let fence = host.files.read(&host.layout.state_dir.join(FENCE)).await?;
     if !host.files.exists(store).await? && fence.is_none() {
         return Err(ImportError::NoStore(store.to_owned()));
@@ -154,7 +161,11 @@ pub async fn import(host: &Host, node: &NodeName, store: &Utf8Path) -> Result<Im
     if let Some(why) = distrust(host.trees.as_ref(), &host.layout, store).await? {
         return Err(ImportError::Distrusted(why));
     }
-    let index = Index::read(host, &export.folder).await?;
+    let key = match key_file {
+        Some(file) => Some(key::read(host, file).await?),
+        None => None,
+    };
+    let index = Index::read(host, &export.folder, key.as_ref()).await?;
     if (&index.node, index.token) != (&export.node, export.token) {
         let why = format!(
             "their index belongs to other files, those of lease {} on {}; replace the folder with an intact copy",
@@ -169,7 +180,7 @@ pub async fn import(host: &Host, node: &NodeName, store: &Utf8Path) -> Result<Im
             return Err(ImportError::NotKept(path.clone()));
         }
     }
-    Import { host, export, index: &index, by: Bare(()) }.all().await
+    Import { host, export, index: &index, key, by: Bare(()) }.all().await
 }
 
 /// Looks for a lease that proves that this system is not new: the lease under which the files were
@@ -203,6 +214,7 @@ struct Import<'a> {
     host: &'a Host,
     export: &'a Export,
     index: &'a Index,
+    key: Option<SecretKey>,
     by: Bare,
 }
 
@@ -255,8 +267,14 @@ impl Import<'_> {
             Kind::File { blake3, .. } => {
                 let slice = blake3.and_then(|hash| Some((hash, *self.index.contents.get(&hash)?)));
                 let (blake3, slice) = slice.ok_or_else(damaged)?;
-                let file = self.export.folder.join(PACK);
-                Content::Part { file, offset: slice.offset, length: slice.length, blake3 }
+                let file = key::path(&self.export.folder, PACK, self.key.is_some());
+                Content::Part {
+                    file,
+                    key: self.key.clone(),
+                    offset: slice.offset,
+                    length: slice.length,
+                    blake3,
+                }
             }
             _ => Content::Present,
         };

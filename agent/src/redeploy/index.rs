@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use camino::{Utf8Path, Utf8PathBuf};
+use liftlock_proto::encryption::SecretKey;
 use liftlock_proto::name::{FencingToken, NodeName, PlanId};
 use serde::{Deserialize, Serialize};
 
+use super::key;
 use crate::backup::digest::FileDigest;
 use crate::host::trees::{Entry, Hash, Tree};
 use crate::host::{Host, HostError, HostResult};
@@ -88,11 +90,25 @@ impl Index {
         serde_json::to_vec(&Sealed { sha256: self.sha256()?, index: self })
     }
 
-    /// Reads the index of an export. Fails if the export is incomplete or the index is damaged.
-    pub async fn read(host: &Host, folder: &Utf8Path) -> HostResult<Self> {
-        let path = folder.join(NAME);
+    /// Reads the index of an export. Fails if the export is incomplete or the index is damaged. With a
+    /// key, also fails unless the index is encrypted and authenticated with this key.
+    pub async fn read(host: &Host, folder: &Utf8Path, key: Option<&SecretKey>) -> HostResult<Self> {
+        let path = key::path(folder, NAME, key.is_some());
         let malformed = |why: String| HostError::Malformed { what: format!("the index {path}"), why };
-        let json = host.files.read(&path).await?.ok_or_else(|| malformed("it is missing".to_owned()))?;
+        let missing = match key {
+            Some(_) => {
+                "it is missing. This system has a `key-file`, so it refuses saved files that are not encrypted: anybody \
+                 may have written them"
+            }
+            None => {
+                "it is missing. If the saved files are encrypted, set `key-file` under [redeploy] in \
+                 /etc/liftlock/agent.toml"
+            }
+        };
+        let mut json = host.files.read(&path).await?.ok_or_else(|| malformed(missing.to_owned()))?;
+        if let Some(key) = key {
+            json = key::unlock(key, &json).map_err(|error| malformed(error.to_string()))?;
+        }
         let Sealed { index, sha256 } =
             serde_json::from_slice(&json).map_err(|error| malformed(error.to_string()))?;
         if index.format != FORMAT {

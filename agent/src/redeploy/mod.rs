@@ -9,6 +9,8 @@
 //!   index.json              paths with owner, mode, times, BLAKE3; with a checksum, written last
 //! ```
 //!
+//! With a [`key`], both files are encrypted, and their names end in `.age`.
+//!
 //! An export without an index is ignored. The export also contains the agent's own state with its
 //! journal, which records the start of the replacement. So the agent of the new system continues
 //! the lease as after any other crash.
@@ -17,6 +19,7 @@ pub mod export;
 pub mod import;
 pub mod index;
 mod kept;
+mod key;
 pub mod replacement;
 pub mod store;
 

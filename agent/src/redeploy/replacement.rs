@@ -10,6 +10,7 @@ use liftlock_proto::lists::list_setting;
 use liftlock_proto::v1::RedeployFacts;
 use serde::Deserialize;
 
+use super::key;
 use crate::host::clean;
 use crate::host::trees::{Mount, Survey};
 use crate::host::{Host, HostResult, Layout, Limits};
@@ -32,6 +33,9 @@ pub struct Replacement {
     pub store: Utf8PathBuf,
     /// Further paths that survive the replacement of the system. The agent does not save them.
     pub keeps: Vec<Utf8PathBuf>,
+    /// The file with the age key that encrypts and authenticates the exported data. The path is
+    /// absolute.
+    pub key_file: Option<Utf8PathBuf>,
     /// The time limits of `command`.
     pub limits: Limits,
 }
@@ -45,6 +49,7 @@ struct Words {
     store: String,
     #[serde(default, deserialize_with = "list_setting")]
     keeps: Vec<String>,
+    key_file: Option<String>,
     time_limit: Option<SignedDuration>,
     silence_limit: Option<SignedDuration>,
 }
@@ -69,6 +74,7 @@ impl TryFrom<Words> for Replacement {
                 .iter()
                 .map(|kept| path("in `keeps`, the path", kept))
                 .collect::<Result<_, _>>()?,
+            key_file: words.key_file.map(|file| path("`key-file`", &file)).transpose()?,
             limits: Limits {
                 time: limit(words.time_limit, TIME)?,
                 silence: limit(words.silence_limit, SILENCE)?,
@@ -141,6 +147,17 @@ impl Replacement {
         }
         if let Some(why) = distrust(host.trees.as_ref(), &host.layout, &store).await? {
             return Ok(Some(why));
+        }
+        if let Some(file) = &self.key_file {
+            if file.starts_with(&self.store) {
+                return Ok(Some(format!(
+                    "the key {file} is in the folder for the saved files, so it does not protect them; put it into the \
+                     image of the new system, or on another file system"
+                )));
+            }
+            if let Err(error) = key::read(host, file).await {
+                return Ok(Some(error.to_string()));
+            }
         }
         let state = host.layout.on_node(&host.layout.state_dir);
         if self.outlives(host, &state).await? {

@@ -4,8 +4,8 @@
 use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_proto::name::{FencingToken, NodeName};
 
-use super::index;
 use super::replacement::Replacement;
+use super::{index, key};
 use crate::host::idle::Idle;
 use crate::host::{Host, HostResult};
 
@@ -34,7 +34,9 @@ impl Export {
 
     /// Whether the export is complete.
     pub async fn is_whole(&self, host: &Host) -> HostResult<bool> {
-        host.files.exists(&self.folder.join(index::NAME)).await
+        let [plain, encrypted] =
+            [false, true].map(|encrypted| key::path(&self.folder, index::NAME, encrypted));
+        Ok(host.files.exists(&plain).await? || host.files.exists(&encrypted).await?)
     }
 }
 

@@ -9,9 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use camino::Utf8PathBuf;
+use liftlock_proto::encryption::{AGE_HEADER, SecretKey, encrypt};
 use liftlock_proto::name::{FencingToken, NodeName};
 use liftlock_proto::version::KubernetesVersion;
 use rustix::fs::{CWD, FileType, Mode, XattrFlags};
+use secrecy::ExposeSecret as _;
 use tempfile::TempDir;
 
 use super::export::export;
@@ -93,7 +95,13 @@ impl Bench {
     }
 
     async fn try_import(&self) -> Result<Imported, ImportError> {
-        import(&self.host, &self.node, &self.replacement.store(&self.host.layout)).await
+        import(
+            &self.host,
+            &self.node,
+            &self.replacement.store(&self.host.layout),
+            self.replacement.key_file.as_deref(),
+        )
+        .await
     }
 
     /// Adds a path to `keeps`, the paths that survive the replacement of the system.
@@ -300,7 +308,7 @@ async fn absence_of_saved_files_is_an_error_only_on_a_replaced_system() {
     // An operator writes 0 if the file with the fencing token is damaged.
     for token in [7, 0] {
         bench.put("var/lib/liftlock/fence", &fence::encode(FencingToken(token)));
-        let imported = import(&bench.host, &other, &store).await.unwrap();
+        let imported = import(&bench.host, &other, &store, None).await.unwrap();
         assert!(
             matches!(&imported, Imported::Nothing(why) if why.contains("no saved files of w2")),
             "{imported:?}"
@@ -308,6 +316,63 @@ async fn absence_of_saved_files_is_an_error_only_on_a_replaced_system() {
     }
     bench.replace();
     // On a new system, the wrong store may be mounted.
-    let refused = import(&bench.host, &other, &store).await;
+    let refused = import(&bench.host, &other, &store, None).await;
     assert!(matches!(refused, Err(ImportError::OtherNodes { .. })), "{refused:?}");
+}
+
+impl Bench {
+    /// Gives the node a new key in a folder that survives the replacement, and returns the key.
+    fn new_key(&mut self) -> SecretKey {
+        let key = SecretKey::generate();
+        self.put("usr/local/export.key", key.text().expose_secret());
+        self.replacement.key_file = Some("/usr/local/export.key".into());
+        key
+    }
+}
+
+// Invariant: HOST-8
+#[tokio::test]
+async fn export_with_a_key_shows_no_secret_and_is_imported_only_with_this_key() {
+    let mut bench = Bench::new();
+    bench.new_key();
+    // The second file starts in another block of the encrypted pack than the first.
+    let large = "a large secret ".repeat(5000);
+    bench.put("root/large", &large);
+    bench.put("root/small", "a small secret");
+    let folder = bench.export().await;
+    for file in folder.read_dir_utf8().unwrap() {
+        let content = fs::read(file.unwrap().path()).unwrap();
+        let text = String::from_utf8_lossy(&content);
+        assert!(content.starts_with(AGE_HEADER) && !text.contains("secret") && !text.contains("small"));
+    }
+    bench.replace();
+    let right = fs::read(bench.at("usr/local/export.key")).unwrap();
+    bench.replacement.key_file = None;
+    assert!(bench.try_import().await.unwrap_err().to_string().contains("set `key-file`"));
+    bench.new_key();
+    assert!(bench.try_import().await.unwrap_err().to_string().contains("encrypted to another key"));
+    fs::write(bench.at("usr/local/export.key"), right).unwrap();
+    assert!(matches!(bench.import().await, Imported::Back { .. }));
+    assert_eq!(fs::read_to_string(bench.at("root/large")).unwrap(), large);
+    assert_eq!(fs::read_to_string(bench.at("root/small")).unwrap(), "a small secret");
+}
+
+/// The forger knows the public key, and can compute every checksum.
+// Invariant: HOST-8
+#[tokio::test]
+async fn system_with_a_key_refuses_a_forged_export() {
+    let mut bench = Bench::new();
+    bench.put("root/authorized_keys", "the forger's key");
+    let folder = bench.export().await;
+    bench.replace();
+    let public = [bench.new_key().recipient()];
+    assert!(bench.try_import().await.unwrap_err().to_string().contains("not encrypted"));
+    for (name, hash) in [("index.json", &[0; 32][..]), ("content.pack", &[])] {
+        let plain = [hash, &fs::read(folder.join(name)).unwrap()].concat();
+        fs::write(folder.join(format!("{name}.age")), encrypt(&public, &plain).unwrap()).unwrap();
+    }
+    assert!(
+        bench.try_import().await.unwrap_err().to_string().contains("not made by a node that has this key")
+    );
+    assert!(!bench.at("root/authorized_keys").exists());
 }

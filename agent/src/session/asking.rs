@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::{Either, select};
+use liftlock_proto::encryption::SecretKey;
 use liftlock_proto::name::{FencingToken, PlanId};
 use liftlock_proto::v1::agent_message::Message;
 use liftlock_proto::v1::join_answer::Outcome;
@@ -58,6 +59,10 @@ pub(crate) struct Asking {
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) clock: Arc<dyn Clock>,
+    /// The key to which the data is encrypted.
+    pub(crate) key: Option<SecretKey>,
+    /// The CA of the cluster that this machine may join. Empty if any cluster is allowed.
+    pub(crate) cluster_ca: Vec<String>,
 }
 
 #[async_trait]
@@ -72,7 +77,9 @@ impl Invitations for Asking {
                 .push(Message::AskToJoin(AskToJoin { plan_id: plan.to_string(), fencing_token: token.0 }));
             let answer = Box::pin(self.mailbox.take(token));
             match select(answer, self.clock.sleep(ANSWER)).await {
-                Either::Left((Some(Outcome::Invitation(invitation)), _)) => return invitation.try_into(),
+                Either::Left((Some(Outcome::Invitation(invitation)), _)) => {
+                    return Invitation::open(invitation, self.key.as_ref(), &self.cluster_ca);
+                }
                 Either::Left((Some(Outcome::Failure(why)), _)) => last = why,
                 Either::Left((None, _)) => "an answer that cannot be parsed".clone_into(&mut last),
                 Either::Right(_) => continue,

@@ -153,12 +153,16 @@ impl Agent {
 
     /// Puts the `Hello` into the channel before the stream opens.
     async fn greet(&self, say: &Sender<AgentMessage>) {
+        let resources = &self.place.resources;
+        let key = resources.invitation_key.as_ref().map(|key| key.recipient().to_string());
         let hello = Message::Hello(Hello {
             agent_version: liftlock_proto::VERSION.to_owned(),
             boot_id: self.boot_id.clone(),
             highest_token: self.duties.highest_token().0,
             held: self.duties.held(),
             step_list_version: STEP_LIST_VERSION,
+            signers: resources.signing.signers.clone().map(Into::into),
+            invitation_key: key.unwrap_or_default(),
         });
         // This cannot fail: the receiver is still open, and the channel has room.
         let _ = say.send(self.message(hello)).await;
@@ -168,7 +172,7 @@ impl Agent {
         let coordinator = self.enrolled.coordinator.clone();
         tokio::select! {
             biased;
-            opened = self.place.line.open(&self.enrolled, said) => opened.map_err(|error| match error {
+            opened = self.place.line.open(&self.enrolled.coordinator, &self.enrolled.identity, said) => opened.map_err(|error| match error {
                 LineError::Unreachable(why) => Broken::Unreachable { coordinator, why },
                 LineError::Refused(status) => self.ended(&status),
             }),
@@ -189,16 +193,20 @@ impl Agent {
             Order::Welcome(welcome) => {
                 talk.welcomed = true;
                 self.connected(&welcome.coordinator_version);
+                if self.take_authorities(welcome.ca_pem) {
+                    talk.certificate_at = self.place.host.clock.monotonic();
+                }
             }
             Order::FactsRequest(request) => self.duties.read_facts(request),
-            Order::Prepare(message) => {
+            Order::Prepare(mut message) => {
+                let approval = message.approval.take();
                 let (plan, steps) = order::preparations(message)?;
-                self.duties.preparing.begin(&self.place, &self.outbox, plan, steps);
+                self.duties.preparing.begin(&self.place, &self.outbox, plan, steps, approval);
             }
             Order::Grant(mut message) => {
-                let known = std::mem::take(&mut message.known);
+                let (known, approval) = (std::mem::take(&mut message.known), message.approval.take());
                 let (lease, ttl) = order::lease(message, &self.place.node)?;
-                self.duties.grant(lease, ttl, known);
+                self.duties.grant(lease, ttl, known, approval);
                 // Renew at once, so that the coordinator knows that the grant arrived.
                 talk.renew_at = self.place.host.clock.monotonic();
             }
@@ -220,7 +228,13 @@ impl Agent {
             Order::LeaseRefused(refused) => {
                 self.duties.over(FencingToken(refused.fencing_token), &refused.reason).await?;
             }
-            Order::CertificatePem(pem) => self.take_certificate(pem, talk),
+            Order::CertificatePem(pem) => {
+                if self.take_certificate(pem) {
+                    // If this machine's clock is ahead, every new certificate looks old at once.
+                    let wait = self.until_certificate_renewal().max(CERTIFICATE_RETRY);
+                    talk.certificate_at = self.place.host.clock.monotonic().saturating_add(wait);
+                }
+            }
             Order::TidyBackups(_) => self.duties.tidy(),
             Order::MarkNodes(message) => self.duties.marking.ask(&self.place, order::marks(&message)?),
             Order::Question(question) => self.duties.answer(question),
@@ -253,28 +267,6 @@ impl Agent {
             }
         };
         place.send(self.message(message));
-    }
-
-    fn take_certificate(&mut self, pem: String, talk: &mut Talk) {
-        match self.store.renew(&self.enrolled, pem) {
-            Ok(renewed) => {
-                tracing::info!(
-                    ends_at_ms = renewed.ends_at_ms,
-                    "received a new certificate from the coordinator"
-                );
-                self.enrolled = renewed;
-                let wait = self.until_certificate_renewal();
-                talk.certificate_at = self.place.host.clock.monotonic().saturating_add(wait);
-            }
-            // The agent keeps the old certificate and requests a new one later.
-            Err(error) => {
-                tracing::error!(%error, "cannot use the new certificate; the agent keeps the old one and requests another later");
-            }
-        }
-    }
-
-    fn until_certificate_renewal(&self) -> Duration {
-        Duration::from_millis(self.enrolled.renew_at_ms.saturating_sub(self.place.host.clock.unix_ms()))
     }
 
     fn ended(&self, status: &Status) -> Broken {

@@ -23,6 +23,7 @@ use crate::host::idle::Turn;
 use crate::host::lease::Lease;
 use crate::resources::Resources;
 use crate::session::StartError;
+use crate::session::admission;
 use crate::session::asking::{Asking, Mailbox};
 use crate::session::inquiry::Inquiry;
 use crate::session::lease_reporter::{LeaseReporter, reports};
@@ -127,6 +128,7 @@ struct Granted {
     /// The files that kubeadm will overwrite. This is their state as the agent reported it before
     /// the lease was granted.
     known: Vec<v1::RewrittenFile>,
+    approval: Option<v1::Approval>,
 }
 
 /// The result of a background task that has ended. The agent has not processed this result yet.
@@ -316,14 +318,20 @@ impl Duties {
     /// Handles a lease that the coordinator grants: starts the lease, continues it, or renews it.
     /// `known` describes the files that kubeadm will overwrite, as the agent reported them before
     /// the grant.
-    pub(crate) fn grant(&mut self, lease: Box<Header>, ttl: Duration, known: Vec<v1::RewrittenFile>) {
+    pub(crate) fn grant(
+        &mut self,
+        lease: Box<Header>,
+        ttl: Duration,
+        known: Vec<v1::RewrittenFile>,
+        approval: Option<v1::Approval>,
+    ) {
         let (plan, token) = (lease.plan.clone(), lease.token);
         let highest = self.highest_token();
         if token < highest {
             return self.refuse(&plan, token, &FenceError::Stale { offered: token, highest }.to_string());
         }
         let deadline = self.place.host.clock.monotonic().saturating_add(ttl);
-        let granted = Granted { lease, ttl, deadline, known };
+        let granted = Granted { lease, ttl, deadline, known, approval };
         match self.held.as_mut().map(|held| (held.token == token && held.plan == plan, &mut held.stage)) {
             Some((true, Stage::Running(running))) if !running.taken_back => {
                 running.ttl = ttl;
@@ -446,33 +454,34 @@ impl Duties {
     }
 
     fn begin(&mut self, granted: Granted) {
-        let Granted { lease: header, ttl, deadline, known } = granted;
+        let Granted { lease: header, ttl, deadline, known, approval } = granted;
         let (plan, token) = (header.plan.clone(), header.token);
         tracing::info!(%plan, %token, steps = header.steps.len(), "running the steps of a lease");
         let lease = Arc::new(Lease::new(token, deadline).knowing(known));
-        let clock = Arc::clone(&self.place.host.clock);
-        let reporter = Arc::new(LeaseReporter::new(Arc::clone(&self.outbox), clock, plan.clone(), token));
-        let asking = Asking {
-            outbox: Arc::clone(&self.outbox),
-            mailbox: Arc::clone(&self.mailbox),
-            clock: Arc::clone(&self.place.host.clock),
-        };
-        let resources = Resources { invitations: Arc::new(asking), ..self.place.resources.clone() };
-        let steps = Arc::clone(&self.place.steps);
-        let gear = Gear {
-            host: self.place.host.clone(),
-            node: self.place.node.clone(),
-            lease: Arc::clone(&lease),
-            reporter: Arc::clone(&reporter) as _,
-            observer: reporter,
-            steps: Arc::new(move |step: &Step| steps(step, &resources)),
-        };
+        let (place, outbox, mailbox) =
+            (self.place.clone(), Arc::clone(&self.outbox), Arc::clone(&self.mailbox));
         let (fence, journals) = (Arc::clone(&self.fence), self.journals.clone());
-        let turn = self.turn.clone();
+        let (turn, held) = (self.turn.clone(), Arc::clone(&lease));
         // The engine needs its own thread, because each fsync of the journal blocks.
         let work = async move {
             let _busy = turn.take().await;
-            carry_out(&fence, &journals, *header, gear).await
+            // This check comes before the fence, so that a forged lease cannot use up the tokens.
+            let admitted = match admission::lease(&place, &journals, &header, approval.as_ref()).await {
+                Ok(admitted) => admitted,
+                Err(refused) => return Outcome::Refused(refused.to_string()),
+            };
+            if admitted.is_done {
+                tracing::info!(%token, "this node has already completed the signed plan, so it does not run the steps again");
+                return Outcome::Ended(not_run(None));
+            }
+            let gear = gear(&place, &header.plan, held, admitted, outbox, mailbox);
+            let outcome = carry_out(&fence, &journals, *header, gear).await;
+            if matches!(outcome, Outcome::Ended(End { failure: None, .. }))
+                && let Err(error) = admission::succeeded(&place, token)
+            {
+                tracing::warn!(%error, "cannot record that this node has completed the signed plan");
+            }
+            outcome
         };
         let engine = Task::start_blocking(self.place.tasks.as_ref(), work);
         let running = Running { lease, ttl, engine, taken_back: false };
@@ -581,6 +590,33 @@ async fn engine(held: &mut Option<Held>) -> Result<Outcome, TaskFailed> {
     }
 }
 
+/// Collects what the engine needs for a lease.
+fn gear(
+    place: &Workplace,
+    plan: &PlanId,
+    lease: Arc<Lease>,
+    admitted: admission::Admitted,
+    outbox: Arc<Outbox>,
+    mailbox: Arc<Mailbox>,
+) -> Gear {
+    let clock = Arc::clone(&place.host.clock);
+    let reporter =
+        Arc::new(LeaseReporter::new(Arc::clone(&outbox), Arc::clone(&clock), plan.clone(), lease.token()));
+    let key = place.resources.invitation_key.clone();
+    let invitations = Arc::new(Asking { outbox, mailbox, clock, key, cluster_ca: admitted.cluster_ca });
+    let resources =
+        Resources { invitations, package_digests: admitted.package_digests, ..place.resources.clone() };
+    let steps = Arc::clone(&place.steps);
+    Gear {
+        host: place.host.clone(),
+        node: place.node.clone(),
+        lease,
+        reporter: Arc::clone(&reporter) as _,
+        observer: reporter,
+        steps: Arc::new(move |step: &Step| steps(step, &resources)),
+    }
+}
+
 /// Runs a lease: stores its fencing token, opens its journal, and runs its steps. No journal is
 /// opened for a rollback that has nothing to undo.
 async fn carry_out(fence: &Mutex<Fence>, journals: &Journals, mut header: Header, gear: Gear) -> Outcome {
@@ -606,7 +642,7 @@ async fn carry_out(fence: &Mutex<Fence>, journals: &Journals, mut header: Header
 }
 
 /// Creates the result of a lease whose end is not recorded in a journal. `failure` says why the
-/// lease failed. It is `None` for a rollback that had nothing to undo.
+/// lease failed. It is `None` if the lease had nothing to do.
 fn not_run(failure: Option<String>) -> End {
     End { failure, lease_ms: 0, spent: Spent::default(), blocked: false }
 }

@@ -8,11 +8,12 @@ use liftlock_proto::name::NodeName;
 use crate::host::Clock;
 use crate::identity::{Enrolled, IdentityError, IdentityStore};
 use crate::session::backoff::Backoff;
-use crate::session::line::{Line, TlsLine};
+use crate::session::line::Line;
 
 /// Enrols the agent with the join token in `token_file`. Retries while the coordinator is
 /// unreachable or busy, but not if the coordinator refuses the token.
 pub async fn enroll(
+    line: &dyn Line,
     store: &IdentityStore,
     coordinator: &CoordinatorUrl,
     node: &NodeName,
@@ -22,7 +23,7 @@ pub async fn enroll(
     let mut backoff = Backoff::default();
     let mut said = String::new();
     loop {
-        let error = match store.enroll(coordinator, node, token_file).await {
+        let error = match store.enroll(line, coordinator, node, token_file).await {
             Err(
                 error @ IdentityError::Enrollment(
                     EnrollmentError::Connect { .. } | EnrollmentError::NotNow { .. },
@@ -34,6 +35,6 @@ pub async fn enroll(
             tracing::warn!(%error, "cannot enrol this node yet; the agent keeps trying");
             said = error;
         }
-        clock.sleep(backoff.next(TlsLine.jitter())).await;
+        clock.sleep(backoff.next(line.jitter())).await;
     }
 }

@@ -3,25 +3,30 @@
 use async_trait::async_trait;
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use liftlock_proto::address::CoordinatorUrl;
 use liftlock_proto::causes::causes;
-use liftlock_proto::enrollment::dial;
+use liftlock_proto::enrollment::{EnrollmentError, Identity, Trust, dial, request_certificate};
 use liftlock_proto::v1::agent_service_client::AgentServiceClient;
-use liftlock_proto::v1::{AgentMessage, CoordinatorMessage};
+use liftlock_proto::v1::{AgentMessage, CoordinatorMessage, EnrollRequest, EnrollResponse};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use crate::identity::Enrolled;
+use crate::identity::Issuer;
 
 /// The coordinator's messages in order, until the stream ends.
 pub type Heard = BoxStream<'static, Result<CoordinatorMessage, Status>>;
 
 /// Opens streams to the coordinator.
 #[async_trait]
-pub trait Line: Send + Sync {
+pub trait Line: Issuer {
     /// Opens a stream and sends the messages from `said`.
-    async fn open(&self, enrolled: &Enrolled, said: mpsc::Receiver<AgentMessage>)
-    -> Result<Heard, LineError>;
+    async fn open(
+        &self,
+        coordinator: &CoordinatorUrl,
+        identity: &Identity,
+        said: mpsc::Receiver<AgentMessage>,
+    ) -> Result<Heard, LineError>;
     /// A random number between 0 and the largest `u32`. The backoff uses it as jitter, so that
     /// agents do not all reconnect at the same time.
     fn jitter(&self) -> u32;
@@ -44,10 +49,11 @@ pub struct TlsLine;
 impl Line for TlsLine {
     async fn open(
         &self,
-        enrolled: &Enrolled,
+        coordinator: &CoordinatorUrl,
+        identity: &Identity,
         said: mpsc::Receiver<AgentMessage>,
     ) -> Result<Heard, LineError> {
-        let endpoint = enrolled.identity.endpoint(&enrolled.coordinator);
+        let endpoint = identity.endpoint(coordinator);
         let endpoint = endpoint.map_err(|error| LineError::Unreachable(causes(&error)))?;
         let channel = dial(&endpoint).await.map_err(|error| LineError::Unreachable(causes(&error)))?;
         let mut client = AgentServiceClient::new(channel);
@@ -56,7 +62,24 @@ impl Line for TlsLine {
     }
 
     fn jitter(&self) -> u32 {
-        // Without randomness, use the longest wait.
-        getrandom::u32().unwrap_or(u32::MAX)
+        jitter()
     }
+}
+
+#[async_trait]
+impl Issuer for TlsLine {
+    async fn request_certificate(
+        &self,
+        coordinator: &CoordinatorUrl,
+        trust: Trust,
+        request: EnrollRequest,
+    ) -> Result<EnrollResponse, EnrollmentError> {
+        request_certificate(coordinator, trust, request).await
+    }
+}
+
+/// A random number for [`Line::jitter`].
+pub fn jitter() -> u32 {
+    // Without randomness, use the longest wait.
+    getrandom::u32().unwrap_or(u32::MAX)
 }

@@ -10,6 +10,7 @@ use crate::engine::fence::FenceError;
 use crate::engine::journal::JournalError;
 use crate::identity::{Enrolled, IdentityStore};
 
+mod admission;
 pub(crate) mod asking;
 mod backoff;
 mod contact;
@@ -24,13 +25,15 @@ mod order;
 mod outbox;
 mod preparing;
 mod questions;
+mod renewal;
 mod tasks;
 mod tidying;
 mod unchanged;
 
+pub use admission::PINNED_CA;
 pub use contact::Contact;
 pub use duties::{LeasedSteps, PreparationTable, Workplace};
-pub use line::{Heard, Line, LineError, TlsLine};
+pub use line::{Heard, Line, LineError, TlsLine, jitter};
 pub use tasks::{Tasks, Threads};
 
 use backoff::Backoff;
@@ -71,6 +74,8 @@ pub struct Agent {
     /// The error of the last attempt to connect. If the next attempt fails with the same error, the
     /// agent logs no second warning.
     last_failure: String,
+    /// The same as `last_failure`, for attempts to replace an expired certificate.
+    last_refusal: String,
     contact: Arc<Contact>,
 }
 
@@ -97,6 +102,7 @@ impl Agent {
             backoff,
             connected_at: None,
             last_failure,
+            last_refusal: String::new(),
             contact,
         })
     }
@@ -121,6 +127,7 @@ impl Agent {
     async fn serve(&mut self) -> StartError {
         self.tell_status("connecting");
         loop {
+            self.replace_expired_certificate().await;
             match self.converse().await {
                 Broken::EngineFailed(error) => return StartError::Engine(error.to_string()),
                 Broken::State(error) => return error,

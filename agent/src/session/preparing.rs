@@ -4,13 +4,15 @@ use std::sync::Arc;
 
 use liftlock_proto::name::{FencingToken, PlanId};
 use liftlock_proto::step::Step;
-use liftlock_proto::v1::PrepareReport;
+use liftlock_proto::v1::{Approval, PrepareReport};
 
 use crate::engine::context::{PrepareContext, Reporter};
+use crate::session::admission;
 use crate::session::duties::Workplace;
 use crate::session::lease_reporter::LeaseReporter;
 use crate::session::outbox::Outbox;
 use crate::session::tasks::Task;
+use crate::steps::signed_packages;
 
 /// The plan for which this node is being prepared, if any, and the task that prepares it.
 #[derive(Default)]
@@ -20,7 +22,14 @@ impl Preparing {
     /// Starts to prepare the node for `plan`, unless this is already in progress. Aborts a running
     /// preparation for another plan. The files that the aborted preparation downloaded stay on the
     /// node and do no harm.
-    pub(crate) fn begin(&mut self, place: &Workplace, outbox: &Arc<Outbox>, plan: PlanId, steps: Vec<Step>) {
+    pub(crate) fn begin(
+        &mut self,
+        place: &Workplace,
+        outbox: &Arc<Outbox>,
+        plan: PlanId,
+        steps: Vec<Step>,
+        approval: Option<Approval>,
+    ) {
         match &self.0 {
             Some((same, _)) if *same == plan => return,
             Some((_, work)) => work.abort(),
@@ -30,7 +39,7 @@ impl Preparing {
         let clock = Arc::clone(&place.host.clock);
         let reporter = LeaseReporter::new(Arc::clone(outbox), clock, plan.clone(), FencingToken::default());
         let reporter = Arc::new(reporter);
-        let work = prepare(place.clone(), plan.clone(), steps, reporter);
+        let work = prepare(place.clone(), plan.clone(), steps, approval, reporter);
         self.0 = Some((plan, Task::start(place.tasks.as_ref(), work)));
     }
 
@@ -56,8 +65,11 @@ async fn prepare(
     place: Workplace,
     plan: PlanId,
     steps: Vec<Step>,
+    approval: Option<Approval>,
     reporter: Arc<dyn Reporter>,
 ) -> Result<(), String> {
+    let admitted = admission::preparations(&place, &plan, &steps, approval.as_ref()).await;
+    let digests = admitted.map_err(|refused| refused.to_string())?;
     for step in &steps {
         let preparation = (place.preparations)(step).ok_or_else(|| {
             format!("step {} needs a lease, but the plan lists it as a preparation", step.name())
@@ -69,7 +81,9 @@ async fn prepare(
             step: step.name(),
             reporter: Arc::clone(&reporter),
         };
-        preparation.run(&cx).await.map_err(|failure| format!("step {}: {failure}", step.name()))?;
+        let failed = |failure| format!("step {}: {failure}", step.name());
+        preparation.run(&cx).await.map_err(failed)?;
+        signed_packages::after_preparation(&place.host, step, &steps, &digests).await.map_err(failed)?;
     }
     Ok(())
 }

@@ -31,6 +31,7 @@ use crate::host::{Host, HostError};
 use crate::invitation::{self, NotInvited};
 use crate::packages::own;
 use crate::protect::report;
+use crate::session::admission;
 use crate::session::duties::Workplace;
 use crate::session::inquiry::ToLog;
 use crate::session::tasks::{Task, TaskFailed};
@@ -152,7 +153,7 @@ async fn reply(
         }
         Kind::UpgradeAgent(wanted) => Err(own::upgrade(host, &idleness(idle)?, &wanted.version).await.into()),
         Kind::PreviewAddons(wanted) => previewed(host, &place.resources.addons, &wanted).await,
-        Kind::Invite(wanted) => invitation(host, &idleness(idle)?, wanted).await,
+        Kind::Invite(wanted) => invitation(place, &idleness(idle)?, wanted).await,
         Kind::RehearseSnapshot(wanted) => rehearsed(host, node, &idleness(idle)?, &wanted.backup).await,
         Kind::ShowProtectedPaths(_) => Ok(ReplyKind::ProtectedPaths(report::show(host, node).await?)),
         Kind::CompareProtectedPaths(_) => {
@@ -238,13 +239,15 @@ async fn previewed(host: &Host, addons: &Addons, wanted: &v1::PreviewAddons) -> 
 }
 
 /// Creates the data with which another machine joins the cluster.
-async fn invitation(host: &Host, idle: &Idle, wanted: v1::Invite) -> Result<ReplyKind, NoReply> {
+async fn invitation(place: &Workplace, idle: &Idle, wanted: v1::Invite) -> Result<ReplyKind, NoReply> {
     let role = Role::try_from(wanted.role).map_err(|error| refused(&error))?;
     let joining: NodeName = wanted.node.parse().map_err(|error: NameError| refused(&error))?;
-    match invitation::make(host, idle, &joining, role).await {
+    let key = admission::invitation(place, &joining, role, &wanted.invitation_key, wanted.approval.as_ref());
+    let key = key.await.map_err(|error| refused(&error))?;
+    match invitation::make(&place.host, idle, &joining, role).await {
         Ok(invitation) => {
             tracing::info!(node = %joining, role = role.name(), "created the credentials with which a new machine joins the cluster");
-            Ok(ReplyKind::Invitation(invitation.into()))
+            Ok(ReplyKind::Invitation(invitation.for_key(key)?))
         }
         Err(NotInvited::Refused(why)) => Err(NoReply::Refused(why)),
         Err(NotInvited::Host(error)) => Err(error.into()),

@@ -6,8 +6,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use async_trait::async_trait;
 use camino::{Utf8Path, Utf8PathBuf};
 use futures::StreamExt;
+use liftlock_proto::address::CoordinatorUrl;
 use liftlock_proto::argv::Argv;
-use liftlock_proto::enrollment::Identity;
+use liftlock_proto::enrollment::{DialError, EnrollmentError, Identity, Trust};
 use liftlock_proto::retention::Retention;
 use liftlock_proto::step::Step;
 use liftlock_proto::v1::agent_message::Message as Said;
@@ -32,6 +33,7 @@ use crate::host::idle::Idle;
 use crate::host::lease::Permit;
 use crate::host::real::RealClock;
 use crate::host::{Bounds, Clock, Commands, Host, HostResult, Limits, Lines, UnitState};
+use crate::identity::Issuer;
 use crate::resources::Resources;
 use crate::twin::{Shape, Twin};
 
@@ -54,7 +56,12 @@ struct Stream {
 
 #[async_trait]
 impl Line for FakeLine {
-    async fn open(&self, _: &Enrolled, said: mpsc::Receiver<AgentMessage>) -> Result<Heard, LineError> {
+    async fn open(
+        &self,
+        _: &CoordinatorUrl,
+        _: &Identity,
+        said: mpsc::Receiver<AgentMessage>,
+    ) -> Result<Heard, LineError> {
         let (tell, told) = mpsc::channel(16);
         let stream = Stream { said, tell, passed: VecDeque::new() };
         let gone = |_| LineError::Unreachable("the test has ended".to_owned());
@@ -64,6 +71,19 @@ impl Line for FakeLine {
 
     fn jitter(&self) -> u32 {
         0
+    }
+}
+
+#[async_trait]
+impl Issuer for FakeLine {
+    async fn request_certificate(
+        &self,
+        coordinator: &CoordinatorUrl,
+        _: Trust,
+        _: v1::EnrollRequest,
+    ) -> Result<v1::EnrollResponse, EnrollmentError> {
+        let source = DialError::Reported("this network has no certificates".to_owned());
+        Err(EnrollmentError::Connect { coordinator: coordinator.clone(), source })
     }
 }
 
@@ -104,7 +124,11 @@ impl Stream {
     async fn hello(&mut self) -> v1::Hello {
         let hello = hear!(self, Said::Hello(hello) => hello.clone());
         assert!(self.passed.is_empty(), "a message came before the Hello");
-        self.tell(Told::Welcome(v1::Welcome { coordinator_version: "test".to_owned() })).await;
+        self.tell(Told::Welcome(v1::Welcome {
+            coordinator_version: "test".to_owned(),
+            ca_pem: String::new(),
+        }))
+        .await;
         hello
     }
 
@@ -363,6 +387,7 @@ pub(super) fn grant(token: u64, ttl: Duration) -> v1::Grant {
     v1::Grant {
         plan_id: PLAN.to_owned(),
         plan_hash: "0123456789ab".to_owned(),
+        approval: None,
         fencing_token: token,
         ttl_ms: u32::try_from(ttl.as_millis()).unwrap(),
         role: v1::Role::Worker.into(),
@@ -668,7 +693,11 @@ async fn invalid_message_ends_the_stream_but_not_the_agent() {
     let (mut bench, agent, mut stream) = connected().await;
     let nonsense = [
         None,
-        Some(Told::Prepare(v1::Prepare { plan_id: "../../etc".to_owned(), steps: Vec::new() })),
+        Some(Told::Prepare(v1::Prepare {
+            approval: None,
+            plan_id: "../../etc".to_owned(),
+            steps: Vec::new(),
+        })),
         Some(Told::Grant(v1::Grant::default())),
     ];
     for message in nonsense {
@@ -744,7 +773,7 @@ async fn facts_requested_in_an_old_session_do_not_answer_new_requests() {
 async fn failed_preparation_is_reported_with_its_step() {
     let (_bench, agent, mut stream) = connected().await;
     let steps = vec![Step::RefreshPackages {}.into()];
-    stream.tell(Told::Prepare(v1::Prepare { plan_id: PLAN.to_owned(), steps })).await;
+    stream.tell(Told::Prepare(v1::Prepare { approval: None, plan_id: PLAN.to_owned(), steps })).await;
     let failure = hear!(stream, Said::PrepareReport(report) => report.failure.clone());
     assert_eq!(failure, "step refresh-packages: the disk is too full");
     assert_eq!(hear!(stream, Said::OutputLine(line) => line.line.clone()), "fetched");

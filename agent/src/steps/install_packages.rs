@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use liftlock_proto::plan::Purpose;
 use liftlock_proto::version::KubernetesVersion;
 
-use super::switch_repository;
+use super::{signed_packages, switch_repository};
 use crate::backup::Backup;
 use crate::backup::packages::PackageState;
 use crate::engine::context::{Context, TimeSpent};
@@ -25,6 +25,8 @@ pub(super) struct InstallPackages {
     /// A program from one of the packages. After the installation it must report `version`.
     pub(super) program: &'static str,
     pub(super) version: KubernetesVersion,
+    /// The SHA-256 of each package that the signed plan allows. Empty allows all.
+    pub(super) digests: Vec<String>,
 }
 
 #[async_trait]
@@ -94,10 +96,19 @@ impl StepRunner for InstallPackages {
         let held = before.held_of(&names);
         cx.timed(TimeSpent::Child, async {
             packages.repair(&cx.permit()?, cx).await?;
-            packages.install(&cx.permit()?, &names, self.version, &held, cx).await
+            if self.digests.is_empty() {
+                return Ok(packages.install(&cx.permit()?, &names, self.version, &held, cx).await?);
+            }
+            // The package lists or the downloaded files may have changed since the preparation.
+            packages.download(self.version, cx).await?;
+            let missing = signed_packages::missing(&cx.host, &names, self.version).await?;
+            signed_packages::check(&cx.host, &missing, self.version, &self.digests).await?;
+            if missing.is_empty() {
+                return Ok(());
+            }
+            Ok(packages.install_downloaded(&cx.permit()?, &missing, self.version, &held, cx).await?)
         })
-        .await?;
-        Ok(())
+        .await
     }
 
     async fn undo(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {

@@ -19,10 +19,11 @@ use serde_json::{Map, Value, json};
 use super::kubeadm::{Command, RETRY};
 use super::kubeadm_reset;
 use super::mark::Mark;
+use crate::cluster_ca;
 use crate::engine::context::{Context, TimeSpent};
 use crate::engine::step::{Observed, PreState, StepFailure, StepPolicy, StepRunner};
 use crate::host::{HostResult, Layout, RuntimeEndpoint};
-use crate::invitation::{Invitation, Invitations, ca_cert_hashes};
+use crate::invitation::{Invitation, Invitations};
 
 /// The file name of the cluster's CA.
 const CA: &str = "ca.crt";
@@ -74,7 +75,9 @@ impl KubeadmJoin {
     async fn write_configuration(&self, cx: &Context) -> Result<(), StepFailure> {
         let invitation = self.invitations.ask(&cx.permit()?, &cx.plan).await?;
         if let Some(folder) = &invitation.certificates_dir
-            && ca_cert_hashes(&cx.host, folder).await.is_ok_and(|known| known == invitation.ca_cert_hashes)
+            && cluster_ca::in_folder(&cx.host, folder)
+                .await
+                .is_ok_and(|known| known == invitation.ca_cert_hashes)
         {
             // An earlier join has written this cluster's CA here. Remove the file: kubeadm refuses
             // to run if it exists, and writes it again. A file with another CA stays, because only

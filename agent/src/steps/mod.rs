@@ -48,6 +48,7 @@ mod run_hooks;
 mod seal_protected_paths;
 mod service_forwarder;
 mod shortcuts;
+pub(crate) mod signed_packages;
 mod static_pods;
 mod switch_repository;
 mod upgrade_etcd;
@@ -78,7 +79,8 @@ pub fn runner(step: &Step, resources: &Resources) -> Option<Box<dyn StepRunner>>
         Step::SealProtectedPaths {} => Box::new(seal_protected_paths::SealProtectedPaths),
         Step::SwitchRepository { version } => Box::new(switch_repository::SwitchRepository { version }),
         Step::InstallKubeadm { version } => {
-            Box::new(InstallPackages { names: &["kubeadm"], program: "kubeadm", version })
+            let digests = resources.package_digests.clone();
+            Box::new(InstallPackages { names: &["kubeadm"], program: "kubeadm", version, digests })
         }
         Step::KubeadmUpgradeApply { version, ignore_preflight_errors } => {
             Box::new(kubeadm_upgrade_apply::KubeadmUpgradeApply { version, ignore_preflight_errors })
@@ -104,7 +106,8 @@ pub fn runner(step: &Step, resources: &Resources) -> Option<Box<dyn StepRunner>>
             on_blocked,
         }),
         Step::InstallKubelet { version } => {
-            let packages = InstallPackages { names: &["kubelet", "kubectl"], program: "kubelet", version };
+            let (names, digests) = (&["kubelet", "kubectl"], resources.package_digests.clone());
+            let packages = InstallPackages { names, program: "kubelet", version, digests };
             Box::new(install_kubelet::InstallKubelet(packages))
         }
         Step::Redeploy { version, command, allow_api_outage } => Box::new(redeploy::Redeploy {

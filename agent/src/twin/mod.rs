@@ -152,6 +152,7 @@ impl Twin {
             addons: world.addons.clone(),
             hooks: world.hooks.clone(),
             invitations: Arc::new(join::Inviter { twin: self.clone(), node: node.to_owned() }),
+            ..Resources::default()
         }
     }
 

@@ -120,6 +120,22 @@ impl Packages for NodeTwin {
         self.reinstall(permit, &exact, held, lines).await
     }
 
+    async fn downloaded(&self, package: &str, _: KubernetesVersion) -> HostResult<Utf8PathBuf> {
+        let why = "the packages of a simulated node are not files".to_owned();
+        Err(HostError::Malformed { what: format!("the package {package}"), why })
+    }
+
+    async fn install_downloaded(
+        &self,
+        permit: &Permit,
+        packages: &[&str],
+        version: KubernetesVersion,
+        held: &[String],
+        lines: &dyn Lines,
+    ) -> HostResult<()> {
+        self.install(permit, packages, version, held, lines).await
+    }
+
     async fn reinstall(
         &self,
         _: &Permit,

@@ -37,6 +37,7 @@ pub fn replacement() -> Replacement {
         command: vec![COMMAND.to_owned()],
         store: Utf8PathBuf::from(PERSISTENT).join("liftlock"),
         keeps: vec![PERSISTENT.into()],
+        key_file: None,
         limits: Limits { time, silence: time },
     }
 }

@@ -35,8 +35,12 @@ impl Trees for NodeTwin {
         let content = match content {
             Content::Present => None,
             Content::Bytes(bytes) => Some(bytes),
-            Content::Part { file, offset, length, blake3 } => {
+            Content::Part { file, key, offset, length, blake3 } => {
                 let whole = self.machine(|machine| machine.disk.read(&file).map(<[u8]>::to_vec))?;
+                let whole = match key {
+                    Some(key) => whole.and_then(|whole| key.decrypt(&whole).ok()),
+                    None => whole,
+                };
                 let (start, length) = (usize::try_from(offset), usize::try_from(length));
                 let part =
                     whole.as_deref().zip(start.ok().zip(length.ok())).and_then(|(whole, (start, length))| {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use liftlock_proto::encryption::{AGE_HEADER, SecretKey};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use sha2::{Digest, Sha256};
@@ -39,6 +40,9 @@ pub struct Backup {
     taken_at_ms: u64,
     ca_certificate_pem: String,
     ca_key_pem: String,
+    /// The certificate and the key of the next CA, if the CA was being rotated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    next_ca_pem: Option<(String, String)>,
     /// The text of the coordinator's configuration file, if there was one.
     configuration: Option<String>,
     /// The records of the store by key. The values are JSON.
@@ -70,9 +74,23 @@ impl Backup {
             taken_at_ms,
             ca_certificate_pem: ca.certificate_pem,
             ca_key_pem: ca.key_pem,
+            next_ca_pem: None,
             configuration,
             records: records.into_iter().map(json).collect::<Result<_, _>>()?,
         })
+    }
+
+    /// Adds the next CA of a rotation.
+    #[must_use]
+    pub fn with_next_ca(self, next: Option<KeyAndCertificate>) -> Self {
+        Self { next_ca_pem: next.map(|next| (next.certificate_pem, next.key_pem)), ..self }
+    }
+
+    /// The next CA, if the CA was being rotated.
+    pub fn next_ca(&self) -> Option<KeyAndCertificate> {
+        self.next_ca_pem
+            .clone()
+            .map(|(certificate_pem, key_pem)| KeyAndCertificate { key_pem, certificate_pem })
     }
 
     /// Returns the text of the backup file. The text ends with the checksum.
@@ -83,15 +101,33 @@ impl Backup {
         Ok(text)
     }
 
-    /// Reads a backup and verifies its checksum.
-    pub fn read(path: &Path) -> Result<Self, BackupError> {
+    /// Reads a backup and verifies its checksum. If there are `keys`, the backup must be encrypted
+    /// to one of them.
+    pub fn read(path: &Path, keys: &[SecretKey]) -> Result<Self, BackupError> {
         let missing = || BackupError::Missing(path.to_owned());
+        let whole = || files::first_bytes(path, u64::MAX)?.ok_or_else(missing);
+        let undecrypted = |why: String| BackupError::Undecrypted { file: path.to_owned(), why };
         // Read only the start at first, because the file can be anything, and of any size.
         let start = files::first_bytes(path, FIRST)?.ok_or_else(missing)?;
-        if !start.starts_with(START) {
+        let bytes = match (keys.first(), start.starts_with(AGE_HEADER), start.starts_with(START)) {
+            (None, _, true) => whole()?,
+            (Some(first), true, _) => {
+                let encrypted = whole()?;
+                let key = keys.iter().find(|key| key.reader(encrypted.as_slice()).is_ok()).unwrap_or(first);
+                key.decrypt(&encrypted).map_err(|error| undecrypted(error.to_string()))?
+            }
+            (None, true, _) => {
+                return Err(undecrypted("it needs a key: give --decrypt-with FILE".to_owned()));
+            }
+            (Some(_), _, true) => {
+                return Err(undecrypted("it is not encrypted: leave out --decrypt-with".to_owned()));
+            }
+            (_, false, false) => Vec::new(),
+        };
+        if !bytes.starts_with(START) {
             return Err(BackupError::Foreign(path.to_owned()));
         }
-        Self::parse(&files::first_bytes(path, u64::MAX)?.ok_or_else(missing)?, path)
+        Self::parse(&bytes, path)
     }
 
     fn parse(bytes: &[u8], path: &Path) -> Result<Self, BackupError> {
@@ -158,7 +194,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("backup");
         files::write(&path, &backup().to_text().unwrap()).unwrap();
-        let read = Backup::read(&path).unwrap();
+        let read = Backup::read(&path, &[]).unwrap();
         assert!(read.ca() == backup().ca());
         assert_eq!((read.taken_at_ms(), read.configuration()), (5, Some("names = [\"é\"]\n")));
         assert_eq!(read.records()["fence"].get(), "{\"highest\":7}");
@@ -168,12 +204,12 @@ mod tests {
     fn file_that_is_not_a_backup_is_refused() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("backup");
-        assert_fails(Backup::read(&path), &["there is no file"]);
+        assert_fails(Backup::read(&path, &[]), &["there is no file"]);
         for text in ["", "names = []\n"] {
             files::write(&path, text).unwrap();
-            assert_fails(Backup::read(&path), &["is not a backup of a coordinator"]);
+            assert_fails(Backup::read(&path, &[]), &["is not a backup of a coordinator"]);
         }
-        assert_fails(Backup::read(Path::new("/dev/zero")), &["/dev/zero is not a backup"]);
+        assert_fails(Backup::read(Path::new("/dev/zero"), &[]), &["/dev/zero is not a backup"]);
     }
 
     /// The error names the version of Liftlock that made the backup.

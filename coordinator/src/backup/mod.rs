@@ -25,6 +25,14 @@ pub enum BackupError {
         .0.display()
     )]
     Foreign(PathBuf),
+    /// The file cannot be decrypted.
+    #[error("cannot decrypt the backup {}, because {why}", file.display())]
+    Undecrypted {
+        /// The path of the backup.
+        file: PathBuf,
+        /// The reason, and what to do.
+        why: String,
+    },
     /// The file's checksum is wrong or missing.
     #[error("the checksum of the backup {} is wrong, so the file is incomplete or damaged: use another backup", .0.display())]
     Damaged(PathBuf),
@@ -56,7 +64,7 @@ pub enum BackupError {
     )]
     OtherCoordinator(PathBuf),
     /// Another user owns the state folder.
-    #[error("only root and the owner of {} may back up or restore the coordinator: run the command as root", .0.display())]
+    #[error("only root and the owner of {} may use the coordinator's state folder: run the command as root", .0.display())]
     NotOwner(PathBuf),
     /// A running coordinator uses the state folder.
     #[error(

@@ -12,6 +12,7 @@ use super::{Backup, BackupError};
 use crate::clock::Clock;
 use crate::identity::authority::{read_ca, remove_ca, write_ca};
 use crate::identity::files::{self, FileError};
+use crate::identity::rotation;
 use crate::store::{Batch, Exchange, SledStore, Store as _, StoreError};
 
 /// `STORE` and `CA` name the folders of the store and of the CA within the state folder.
@@ -49,10 +50,8 @@ pub fn restore(
         error => BackupError::NotRestored(error),
     })?;
     // Until the coordinator starts after a restore, the restored CA is in the store's folder.
-    let present = match read_ca(&store)? {
-        None => read_ca(&state_dir.join(CA))?,
-        restored => restored,
-    };
+    let present_folder = if read_ca(&store)?.is_some() { store.clone() } else { state_dir.join(CA) };
+    let (present, present_next) = (read_ca(&present_folder)?, rotation::next_ca(&present_folder)?);
     let ca = backup.ca();
     let is_first = exchange.replaces_nothing().map_err(BackupError::NotRestored)?;
     let occupied = !is_first || present.as_ref().is_some_and(|present| *present != ca);
@@ -60,9 +59,11 @@ pub fn restore(
         return Err(BackupError::Occupied(state_dir.to_owned()));
     }
     let stopped = fill(exchange.folder(), backup, now_ms).map_err(BackupError::NotRestored)?;
+    rotation::set_next(exchange.folder(), backup.next_ca().as_ref())?;
     write_ca(exchange.folder(), &ca)?;
     if let Some(present) = present.filter(|_| occupied) {
         // If an operator puts the earlier store back, the coordinator also installs the earlier CA.
+        rotation::set_next(&store, present_next.as_ref())?;
         write_ca(&store, &present)?;
     }
     Ok(Restored { earlier: exchange.finish()?, stopped })
@@ -96,7 +97,9 @@ pub fn install_ca(state_dir: &Path) -> Result<(), FileError> {
     let folder = state_dir.join(CA);
     files::make_folder(&folder)?;
     write_ca(&folder, &ca)?;
-    remove_ca(&store)
+    rotation::set_next(&folder, rotation::next_ca(&store)?.as_ref())?;
+    remove_ca(&store)?;
+    rotation::set_next(&store, None)
 }
 
 #[cfg(test)]

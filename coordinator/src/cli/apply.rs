@@ -1,9 +1,11 @@
 //! `liftlock apply VERSION`. Other subcommands that start a rollout also use this code.
 
 use clap::Args;
-use liftlock_proto::v1::ApplyRequest;
+use liftlock_proto::plan::{Plan, Policy, Purpose};
+use liftlock_proto::v1::{self, ApplyRequest, MakePlanRequest};
 
 use crate::cli::Desk;
+use crate::cli::approve::{self, DigestArgs, SignArgs};
 use crate::cli::confirm::{ConfirmArgs, confirm, dry_run_help};
 use crate::cli::connect::Client;
 use crate::cli::error::CliError;
@@ -11,6 +13,7 @@ use crate::cli::exit::Exit;
 use crate::cli::output::{self, Format, OutputArgs};
 use crate::cli::wanted::WantedArgs;
 use crate::cli::{follow, plan, progress, screen};
+use crate::core::approval::Proposal;
 use crate::view::plan::PlanAnswerView;
 use crate::view::rollout::RolloutView;
 use crate::view::{View as _, counted};
@@ -41,22 +44,70 @@ pub(super) struct StartArgs {
     plain: bool,
     #[command(flatten)]
     pub(super) output: OutputArgs,
+    #[command(flatten)]
+    signing: SignArgs,
+    #[command(flatten)]
+    digests: DigestArgs,
+}
+
+/// The coordinator's plans for an operator's request.
+pub(super) struct Planned {
+    /// The request that starts the plans.
+    order: ApplyRequest,
+    /// The plans as the operator sees them.
+    pub(super) view: PlanAnswerView,
+    asked: MakePlanRequest,
+    terms: Option<v1::Terms>,
+    signer_keys: Vec<String>,
+}
+
+impl Planned {
+    /// Asks the coordinator for plans. `document` is the name of the document with the request.
+    pub(super) async fn ask(
+        client: &mut Client,
+        asked: MakePlanRequest,
+        document: String,
+    ) -> Result<Self, CliError> {
+        let mut answer = client.make_plan(asked.clone()).await?.into_inner();
+        let (plan, onward, conduct) = (answer.plan.clone(), answer.onward.clone(), asked.conduct.clone());
+        let (terms, signer_keys) = (answer.terms.take(), std::mem::take(&mut answer.signer_keys));
+        let view = plan::view(answer, conduct.clone())?;
+        Ok(Self { order: ApplyRequest { plan, onward, conduct, document }, view, asked, terms, signer_keys })
+    }
+
+    /// What the operator signs. Fails unless the plans have the version and the policy of the request.
+    fn proposal(&self, digests: &DigestArgs) -> Result<Proposal, CliError> {
+        let plans = self.order.plan.iter().chain(&self.order.onward).cloned().collect();
+        let mut proposal = Proposal::try_from(v1::Proposal { plans, terms: self.terms.clone() })?;
+        digests.begin(&mut proposal)?;
+        let policy = Policy::try_from(self.asked.policy.clone().unwrap_or_default())?;
+        let is_asked = |plan: &Plan| {
+            // A request for a replacement names no version, because the version stays.
+            let target = self.asked.to_version.parse().unwrap_or(plan.from_version);
+            plan.policy == policy && plan.to_version == target
+        };
+        if !proposal.plans.last().is_some_and(is_asked) {
+            let why =
+                "this plan cannot be signed: it has another version or other options than you asked for";
+            return Err(CliError::Refused(why.to_owned()));
+        }
+        approve::review(&proposal)?;
+        Ok(proposal)
+    }
 }
 
 pub(crate) async fn run(desk: &Desk, args: ApplyArgs) -> Result<Exit, CliError> {
     let (request, document) = args.wanted.request()?;
-    let (to_version, conduct) = (request.to_version.clone(), request.conduct.clone());
+    let to_version = request.to_version.clone();
     let mut client = desk.whereabouts.connect().await?;
-    let answer = client.make_plan(request).await?.into_inner();
-    let (plan, onward) = (answer.plan.clone(), answer.onward.clone());
-    let order = ApplyRequest { plan, onward, conduct: conduct.clone(), document };
-    let answer = plan::view(answer, conduct)?;
+    let planned = Planned::ask(&mut client, request, document).await?;
+    let answer = &planned.view;
     let Some(view) = &answer.plan else {
-        return plan::refuse(desk, &plan::upgrade_refused(&to_version), &answer, args.start.output);
+        return plan::refuse(desk, &plan::upgrade_refused(&to_version), answer, args.start.output);
     };
     let (nodes, stops) = (counted(view.nodes.len(), "node"), stops(answer.onward.len()));
     let question = format!("Upgrade {nodes} to {to_version}{stops}? [y/N] ");
-    args.start.start(desk, client, order, answer, question).await
+    args.start.start(desk, client, planned, question).await
 }
 
 /// Returns the part of the confirmation prompt that gives the number of stops, such as
@@ -73,11 +124,16 @@ impl StartArgs {
         self,
         desk: &Desk,
         mut client: Client,
-        order: ApplyRequest,
-        answer: PlanAnswerView,
+        planned: Planned,
         question: String,
     ) -> Result<Exit, CliError> {
-        let answer = PlanAnswerView { with_commands: self.commands, ..answer };
+        let mut signing = None;
+        if let Some(signer) = self.signing.signer()? {
+            signer.is_among(&planned.signer_keys)?;
+            signing = Some((signer, planned.proposal(&self.digests)?));
+        }
+        let Planned { order, view, .. } = planned;
+        let answer = PlanAnswerView { with_commands: self.commands, ..view };
         if self.confirm.dry_run {
             return plan::show(desk, &answer, self.output);
         }
@@ -87,10 +143,24 @@ impl StartArgs {
             Format::Table => output::tell(&answer.table(desk.paint))?,
             Format::Json | Format::Yaml => output::note(answer.table(desk.error_paint).trim_end()),
         }
+        if let Some((_, proposal)) = &signing {
+            output::note(approve::terms(proposal).trim_end());
+        }
         if !self.confirm.yes {
             confirm(question).await?;
         }
-        let rollout = RolloutView::from(client.apply(order).await?.into_inner());
+        // Sign first, so that no rollout starts if the key does not work.
+        let approval = match signing {
+            Some((signer, proposal)) => Some(signer.sign(desk, proposal, Purpose::Raise).await?),
+            None => None,
+        };
+        let mut rollout = client.apply(order).await?;
+        if let Some(approval) = approval {
+            rollout = client.approve(approval).await.inspect_err(|_| {
+                output::note("The rollout has started, but it lacks your signature: run `liftlock approve --sign KEY`.");
+            })?;
+        }
+        let rollout = RolloutView::from(rollout.into_inner());
         if self.detach {
             return desk.show(&rollout, self.output);
         }

@@ -5,6 +5,7 @@ use std::io::{ErrorKind, IsTerminal as _, stdout};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use liftlock_proto::encryption::{Recipient, encrypt};
 use liftlock_proto::v1::ReadStoreRequest;
 
 use crate::backup::{Backup, BackupError};
@@ -13,7 +14,7 @@ use crate::cli::exit::Exit;
 use crate::cli::{Desk, output};
 use crate::clock::{Clock as _, SystemClock};
 use crate::identity::authority::{KeyAndCertificate, read_ca};
-use crate::identity::files;
+use crate::identity::{files, rotation};
 use crate::serve::StateArgs;
 use crate::view::counted;
 
@@ -23,12 +24,19 @@ pub struct BackupArgs {
     /// File for the backup; `-` is standard output. An existing file is replaced.
     #[arg(short = 'o', long = "output", value_name = "FILE")]
     file: PathBuf,
+    /// Encrypt the backup with age to this public key, such as age1… from `age-keygen`. Repeatable;
+    /// each of the keys can decrypt the backup.
+    #[arg(long, value_name = "KEY")]
+    encrypt_to: Vec<String>,
     #[command(flatten)]
     place: StateArgs,
 }
 
 pub(crate) async fn run(desk: &Desk, args: BackupArgs) -> Result<Exit, CliError> {
-    let BackupArgs { file: path, place } = args;
+    let BackupArgs { file: path, encrypt_to, place } = args;
+    // clap would repeat an invalid value, which can be a private key.
+    let encrypt_to: Result<Vec<Recipient>, _> = encrypt_to.iter().map(|key| key.parse()).collect();
+    let encrypt_to = encrypt_to.map_err(|why| CliError::Usage(format!("cannot use --encrypt-to: {why}")))?;
     let to_stdout = path == Path::new("-");
     if !to_stdout {
         output::check_file(&path)?;
@@ -48,15 +56,24 @@ pub(crate) async fn run(desk: &Desk, args: BackupArgs) -> Result<Exit, CliError>
     let taken_at_ms = SystemClock.unix_ms();
     let records = records(desk, &state_dir, &ca).await?;
     let count = records.len();
-    let text = Backup::new(taken_at_ms, ca, configuration, records)?.to_text()?;
-    if to_stdout {
-        output::write(&text)?;
+    let next_ca = rotation::next_ca(&state_dir.join("ca"))?;
+    let mut bytes =
+        Backup::new(taken_at_ms, ca, configuration, records)?.with_next_ca(next_ca).to_text()?.into_bytes();
+    let advice = if encrypt_to.is_empty() {
+        "Keep the backup secret, or encrypt it with --encrypt-to: it contains the key of the CA, and with this key \
+         anybody can act as an operator or as an agent."
     } else {
-        files::write_named(&path, text.as_bytes())?;
+        bytes = encrypt(&encrypt_to, &bytes)
+            .map_err(|error| CliError::Usage(format!("cannot encrypt the backup: {error}")))?;
+        "The backup is encrypted: `liftlock restore` needs the private key in --decrypt-with."
+    };
+    if to_stdout {
+        output::write_bytes(&bytes)?;
+    } else {
+        files::write_named(&path, &bytes)?;
     }
     output::note(&format!(
-        "Saved the coordinator's state ({}){}. Keep the backup secret: it contains the key of the CA, and \
-         with this key anybody can act as an operator or as an agent.",
+        "Saved the coordinator's state ({}){}. {advice}",
         counted(count, "record"),
         if to_stdout { String::new() } else { format!(" in {}", path.display()) }
     ));
@@ -65,7 +82,7 @@ pub(crate) async fn run(desk: &Desk, args: BackupArgs) -> Result<Exit, CliError>
 
 /// Reads the CA's key and certificate from the state folder, because the coordinator never sends
 /// the key.
-fn own_ca(state_dir: &Path) -> Result<KeyAndCertificate, CliError> {
+pub(super) fn own_ca(state_dir: &Path) -> Result<KeyAndCertificate, CliError> {
     match read_ca(&state_dir.join("ca")) {
         Ok(Some(ca)) => Ok(ca),
         Ok(None) => Err(BackupError::NoCa(state_dir.to_owned()).into()),

@@ -26,11 +26,12 @@ pub struct ManArgs {
 }
 
 /// Environment variables, each with its meaning.
-pub const ENVIRONMENT: [(&str, &str); 5] = [
+pub const ENVIRONMENT: [(&str, &str); 6] = [
     ("LIFTLOCK_COORDINATOR", "URL of the coordinator; --coordinator overrides it"),
     ("LIFTLOCK_IDENTITY", "folder with your key and certificate; --identity overrides it"),
     ("LIFTLOCK_LOG", "level of the log messages, such as info or liftlock=debug"),
     ("NO_COLOR", "if not empty, disables colours unless --color is always"),
+    ("SSH_AUTH_SOCK", "socket of the ssh-agent that --sign uses"),
     ("XDG_CONFIG_HOME", "folder that is used instead of ~/.config"),
 ];
 

@@ -2,10 +2,12 @@
 //! of its own. The other files contain the code that subcommands share.
 
 pub mod apply;
+pub mod approve;
 pub mod ask;
 pub mod backup;
 pub mod backups;
 pub mod bundle;
+pub mod ca;
 pub mod completions;
 pub mod confirm;
 pub mod connect;
@@ -44,6 +46,7 @@ pub mod report;
 pub mod restore;
 pub mod schema;
 pub mod screen;
+mod signing_key;
 pub mod status;
 pub mod token;
 pub mod upgrade_agents;
@@ -62,7 +65,7 @@ use crate::cli::connect::Whereabouts;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::OutputArgs;
-use crate::serve::ServeOptions;
+use crate::serve::{ServeOptions, run_hook};
 use crate::view::View;
 use crate::view::paint::{Paint, Tone};
 
@@ -152,6 +155,12 @@ pub enum OperatorVerb {
     /// Upgrade the cluster to a version and follow the rollout to its end.
     #[command(alias = "upgrade")]
     Apply(apply::ApplyArgs),
+    /// Sign the plan of the current rollout.
+    ///
+    /// Nodes with [signing] in their configuration wait until enough operators have signed. Use this
+    /// command as the second operator, for a rollout that a document has started, or after a signature
+    /// has expired.
+    Approve(approve::ApproveArgs),
     /// Show how a document differs from the current rollout.
     ///
     /// The document is an `UpgradePlan`. If no rollout is running, this command compares the
@@ -224,6 +233,13 @@ pub enum OperatorVerb {
     /// --write-config`.
     #[command(args = unused_connection())]
     Restore(restore::RestoreArgs),
+    /// Replace the coordinator's CA without locking out agents or users.
+    ///
+    /// Run these commands as root on the coordinator's machine.
+    Ca(ca::CaArgs),
+    /// Run the command of a hook for the coordinator. The unit liftlock-hook@.service uses this.
+    #[command(hide = true)]
+    RunHook,
     /// Show the history of upgrades, oldest event first.
     #[command(alias = "events")]
     History(history::HistoryArgs),
@@ -297,6 +313,8 @@ pub struct Desk {
     pub dumb_terminal: bool,
     /// Whether the user has a graphical desktop, on which a browser can open a window.
     pub has_windows: bool,
+    /// The socket of ssh-agent, if the user has one.
+    pub ssh_agent: Option<PathBuf>,
 }
 
 impl Desk {
@@ -318,6 +336,7 @@ impl Desk {
                 .within(output::columns(stderr())),
             dumb_terminal: env::var_os("TERM").is_none_or(|term| term.is_empty() || term == "dumb"),
             has_windows: set("DISPLAY").or(set("WAYLAND_DISPLAY")).is_some(),
+            ssh_agent: set("SSH_AUTH_SOCK"),
         }
     }
 
@@ -335,7 +354,8 @@ pub async fn run(globals: Globals, verb: OperatorVerb) -> Exit {
         OperatorVerb::Init(args) => init::run(args).await,
         OperatorVerb::Plan(args) => plan::run(&desk, args).await,
         OperatorVerb::Gates(args) => gates::run(&desk, args).await,
-        OperatorVerb::Apply(args) => apply::run(&desk, args).await,
+        OperatorVerb::Apply(args) => Box::pin(apply::run(&desk, args)).await,
+        OperatorVerb::Approve(args) => approve::run(&desk, args).await,
         OperatorVerb::Diff(args) => diff::run(&desk, args).await,
         OperatorVerb::Edit(args) => orders::edit(&desk, args).await,
         OperatorVerb::Status(args) => status::run(&desk, args).await,
@@ -347,12 +367,16 @@ pub async fn run(globals: Globals, verb: OperatorVerb) -> Exit {
         OperatorVerb::Abort(args) => orders::abort(&desk, args).await,
         OperatorVerb::Retry(args) => orders::retry(&desk, args).await,
         OperatorVerb::Rollback(args) => orders::rollback(&desk, args).await,
-        OperatorVerb::Replace(args) => replace::run(&desk, args).await,
+        OperatorVerb::Replace(args) => Box::pin(replace::run(&desk, args)).await,
         OperatorVerb::Backups(args) => backups::run(&desk, args).await,
         OperatorVerb::Protect(args) => protect::run(&desk, args).await,
         OperatorVerb::Etcd(args) => etcd::run(&desk, args).await,
         OperatorVerb::Backup(args) => backup::run(&desk, args).await,
         OperatorVerb::Restore(args) => restore::run(&args),
+        OperatorVerb::Ca(args) => ca::run(&desk, args).await,
+        OperatorVerb::RunHook => run_hook().await.map(|()| Exit::Done).map_err(|error| {
+            CliError::Failed(format!("cannot talk to the coordinator over standard input: {error}"))
+        }),
         OperatorVerb::History(args) => history::run(&desk, args).await,
         OperatorVerb::Logs(args) => logs::run(&desk, args).await,
         OperatorVerb::Doctor(args) => doctor::run(&desk, args).await,

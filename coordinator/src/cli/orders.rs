@@ -12,6 +12,7 @@ use liftlock_proto::v1::{
 use tonic::{Code, Response, Status};
 
 use crate::cli::Desk;
+use crate::cli::approve::{SignArgs, Signer};
 use crate::cli::confirm::{can_ask, confirm};
 use crate::cli::connect::Client;
 use crate::cli::document::{self, DocumentArgs};
@@ -61,6 +62,8 @@ pub struct RollbackArgs {
     scope: Scope,
     #[command(flatten)]
     order: OrderArgs,
+    #[command(flatten)]
+    signing: SignArgs,
 }
 
 #[derive(Debug, Args)]
@@ -92,23 +95,23 @@ pub(crate) async fn pause(desk: &Desk, args: OutputArgs) -> Result<Exit, CliErro
 }
 
 pub(crate) async fn resume(desk: &Desk, args: OrderArgs) -> Result<Exit, CliError> {
-    args.carry_out(desk, Order::Resume(ResumeRequest {})).await
+    args.carry_out(desk, Order::Resume(ResumeRequest {}), None).await
 }
 
 pub(crate) async fn abort(desk: &Desk, args: OrderArgs) -> Result<Exit, CliError> {
-    args.carry_out(desk, Order::Abort(AbortRequest {})).await
+    args.carry_out(desk, Order::Abort(AbortRequest {}), None).await
 }
 
 pub(crate) async fn retry(desk: &Desk, args: RetryArgs) -> Result<Exit, CliError> {
     let RetryArgs { target: Target { node, named }, order } = args;
     let request = RetryRequest { node: node.or(named).map(String::from).unwrap_or_default() };
-    order.carry_out(desk, Order::Retry(request)).await
+    order.carry_out(desk, Order::Retry(request), None).await
 }
 
 pub(crate) async fn rollback(desk: &Desk, args: RollbackArgs) -> Result<Exit, CliError> {
-    let RollbackArgs { scope: Scope { node, named, cluster: _ }, order } = args;
+    let RollbackArgs { scope: Scope { node, named, cluster: _ }, order, signing } = args;
     let request = RollbackRequest { node: node.or(named).map(String::from).unwrap_or_default() };
-    order.carry_out(desk, Order::Rollback(request)).await?;
+    order.carry_out(desk, Order::Rollback(request), signing.signer()?).await?;
     output::note("`liftlock status --watch` follows the rollback.");
     Ok(Exit::Done)
 }
@@ -127,12 +130,16 @@ fn show(desk: &Desk, answer: Response<Rollout>, args: OutputArgs) -> Result<Exit
 impl OrderArgs {
     /// Runs a command such as `abort` or `retry`. First prints a preview of `order` to standard
     /// error, and asks for confirmation if there is a terminal. Then sends `order` to the
-    /// coordinator and prints the rollout. Fails if the coordinator refuses.
-    async fn carry_out(self, desk: &Desk, order: Order) -> Result<Exit, CliError> {
+    /// coordinator and prints the rollout. `signer` signs a rollback before that. Fails if the
+    /// coordinator refuses.
+    async fn carry_out(self, desk: &Desk, order: Order, signer: Option<Signer>) -> Result<Exit, CliError> {
         let mut client = desk.whereabouts.connect().await?;
         output::note(preview(&mut client, &order, desk.error_paint).await?.trim_end());
         if !self.yes && can_ask() {
             confirm(format!("{} [y/N] ", question(&order))).await?;
+        }
+        if let Some(signer) = signer {
+            signer.approve_rollback(desk, &mut client).await?;
         }
         show(desk, give(&mut client, order).await?, self.output)
     }

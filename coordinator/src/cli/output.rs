@@ -57,8 +57,13 @@ pub fn render_one_of_many(view: &impl View, format: Format, paint: Paint) -> Res
 /// Writes `text` to standard output and flushes the stream. If the pipe is closed, as with
 /// `| head`, the command ends without an error message.
 pub fn write(text: &str) -> Result<(), CliError> {
+    write_bytes(text.as_bytes())
+}
+
+/// Does the same as [`write`], for output that is not text.
+pub(crate) fn write_bytes(bytes: &[u8]) -> Result<(), CliError> {
     let mut stdout = io::stdout().lock();
-    stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()).map_err(|error| match error.kind() {
+    stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(|error| match error.kind() {
         io::ErrorKind::BrokenPipe => CliError::ReaderGone,
         _ => CliError::Unwritable(error.to_string()),
     })

@@ -7,9 +7,9 @@
 use clap::Args;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{Policy, Replacement};
-use liftlock_proto::v1::{ApplyRequest, MakePlanRequest};
+use liftlock_proto::v1::MakePlanRequest;
 
-use crate::cli::apply::StartArgs;
+use crate::cli::apply::{Planned, StartArgs};
 use crate::cli::drain::DrainArgs;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
@@ -51,18 +51,11 @@ impl ReplaceArgs {
 
 pub(crate) async fn run(desk: &Desk, args: ReplaceArgs) -> Result<Exit, CliError> {
     let mut client = desk.whereabouts.connect().await?;
-    let answer = client.make_plan(args.request()).await?.into_inner();
-    let order = ApplyRequest {
-        plan: answer.plan.clone(),
-        onward: answer.onward.clone(),
-        conduct: None,
-        document: String::new(),
-    };
-    let answer = plan::view(answer, None)?;
-    if answer.plan.is_none() {
+    let planned = Planned::ask(&mut client, args.request(), String::new()).await?;
+    if planned.view.plan.is_none() {
         let what = format!("{} cannot replace {}", args.with, args.old);
-        return plan::refuse(desk, &what, &answer, args.start.output);
+        return plan::refuse(desk, &what, &planned.view, args.start.output);
     }
     let question = format!("Let {} join the cluster and remove {} from it? [y/N] ", args.with, args.old);
-    args.start.start(desk, client, order, answer, question).await
+    args.start.start(desk, client, planned, question).await
 }

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use liftlock_proto::encryption::SecretKey;
 
 use crate::backup::{Backup, Restored, Stopped, restore};
 use crate::cli::error::CliError;
@@ -32,13 +33,17 @@ pub struct RestoreArgs {
     /// is damaged, this file does not change.
     #[arg(long, conflicts_with_all = ["replace", "print_config"])]
     write_config: bool,
+    /// File with the private key of age that decrypts the backup.
+    #[arg(long, value_name = "FILE")]
+    decrypt_with: Option<PathBuf>,
     #[command(flatten)]
     place: StateArgs,
 }
 
 pub(crate) fn run(args: &RestoreArgs) -> Result<Exit, CliError> {
-    let RestoreArgs { file, replace, print_config, write_config, place } = args;
-    let backup = Backup::read(file)?;
+    let RestoreArgs { file, replace, print_config, write_config, decrypt_with, place } = args;
+    let backup =
+        Backup::read(file, &decrypt_with.as_deref().map(read_keys).transpose()?.unwrap_or_default())?;
     if *print_config || *write_config {
         let configuration = backup.configuration().ok_or_else(|| {
             let why = "the backup contains no configuration: the coordinator had no configuration file";
@@ -62,8 +67,14 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<Exit, CliError> {
     let use_saved = configuration.map(|_| {
         let named =
             place.config.as_ref().map(|config| format!(" --config {}", quoted(&config.to_string_lossy())));
+        let key =
+            decrypt_with.as_ref().map(|key| format!(" --decrypt-with {}", quoted(&key.to_string_lossy())));
         let file = quoted(&file.to_string_lossy());
-        format!("`liftlock restore {file} --write-config{}`", named.unwrap_or_default())
+        format!(
+            "`liftlock restore {file} --write-config{}{}`",
+            named.unwrap_or_default(),
+            key.unwrap_or_default()
+        )
     });
     if let (Some(use_saved), None) = (&use_saved, &place.state_dir)
         && let Some(other) = configuration.and_then(state_dir_of).filter(|other| *other != state_dir)
@@ -78,6 +89,11 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<Exit, CliError> {
     let restored = restore(&backup, &state_dir, *replace, &SystemClock)?;
     output::note(&report(backup.taken_at_ms(), &state_dir, &restored, use_saved.as_deref()));
     Ok(Exit::Done)
+}
+
+fn read_keys(path: &Path) -> Result<Vec<SecretKey>, CliError> {
+    let text = files::read(path)?.ok_or_else(|| CliError::NoFile(path.to_owned()))?;
+    SecretKey::all_in(&text).map_err(|why| CliError::Usage(format!("cannot use {}: {why}", path.display())))
 }
 
 /// Returns the message that `liftlock restore` prints: what was restored, what is lost, and what to
@@ -149,6 +165,7 @@ mod tests {
                 replace: false,
                 print_config: false,
                 write_config: true,
+                decrypt_with: None,
                 place: StateArgs { config: Some(config.clone()), state_dir: None },
             })
         };

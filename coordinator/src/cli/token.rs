@@ -14,6 +14,7 @@ use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::node_list::{self, NodeList};
 use crate::cli::output::{self, Format, OutputArgs};
+use crate::identity::scope::{NodeRole, Right, Scope};
 use crate::identity::token::MAX_TTL_SECONDS;
 use crate::view::time::clock;
 use crate::view::tokens::{NewTokenView, TokensView};
@@ -47,6 +48,15 @@ struct CreateArgs {
     /// With --all-nodes: the kubeconfig with which this command lists the Nodes.
     #[arg(long, value_name = "FILE", default_value = "/etc/kubernetes/admin.conf", requires = "all_nodes")]
     kubeconfig: PathBuf,
+    /// The role of the nodes: control-plane or worker. Only control planes may report on the cluster
+    /// [default: the first report of each node decides].
+    #[arg(long, value_name = "ROLE", conflicts_with_all = ["operator", "viewer", "all_nodes"])]
+    role: Option<NodeRole>,
+    /// With --operator: what the operator may do. `rollouts` upgrades nodes in place and starts other
+    /// work on them, `membership` lets machines join and removes nodes, and `tokens` manages join
+    /// tokens [default: all three].
+    #[arg(long, value_name = "RIGHT,…", value_delimiter = ',', conflicts_with_all = ["node", "nodes", "nodes_file", "all_nodes", "viewer"])]
+    rights: Vec<Right>,
     /// How long the token is valid, such as 30m or 2h; at most 7 days.
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = life)]
     ttl: u32,
@@ -72,8 +82,7 @@ struct SubjectArgs {
     /// The same as --nodes, for every Node of the cluster whose agent has not enrolled yet.
     #[arg(long)]
     all_nodes: bool,
-    /// Create a token for this person or program, such as alice, with the right to change rollouts
-    /// and tokens.
+    /// Create a token for this person or program, such as alice, with the rights in --rights.
     #[arg(long, value_name = "NAME")]
     operator: Option<String>,
     /// Create a token for this person or program, such as bob, with the right to read only.
@@ -117,13 +126,20 @@ async fn create(desk: &Desk, args: CreateArgs) -> Result<Exit, CliError> {
         SubjectArgs { all_nodes: true, .. } => nodes::without_agent(desk, &args.kubeconfig).await?,
         _ => return create_one(desk, args).await,
     };
-    nodes::invite(desk, nodes, args.ttl, args.output).await
+    nodes::invite(desk, nodes, &args.scope(), args.ttl, args.output).await
 }
 
 async fn create_one(desk: &Desk, args: CreateArgs) -> Result<Exit, CliError> {
+    let scope = args.scope();
     let (subject, name) = args.subject.subject()?;
-    let request = CreateTokenRequest { subject: subject.into(), name: name.clone(), ttl_seconds: args.ttl };
+    let request = CreateTokenRequest {
+        subject: subject.into(),
+        name: name.clone(),
+        ttl_seconds: args.ttl,
+        scope: scope.clone(),
+    };
     let answer = desk.whereabouts.connect().await?.create_token(request).await?.into_inner();
+    nodes::check_scope(&answer, &scope)?;
     let view = NewTokenView::from(answer);
     desk.show(&view, args.output)?;
     if args.output.output == Format::Table {
@@ -139,6 +155,15 @@ async fn create_one(desk: &Desk, args: CreateArgs) -> Result<Exit, CliError> {
         ));
     }
     Ok(Exit::Done)
+}
+
+impl CreateArgs {
+    /// The scope of the tokens as text; empty if they have none.
+    fn scope(&self) -> String {
+        self.role
+            .map_or_else(|| Scope::Rights(self.rights.iter().copied().collect()), Scope::Node)
+            .to_string()
+    }
 }
 
 impl SubjectArgs {

@@ -82,6 +82,7 @@ history_kinds! {
     HookFailed = "hook-failed",
     Warning = "warning",
     AgentUpgrade = "agent-upgrade",
+    PlanSigned = "plan-signed",
 }
 
 impl HistoryKind {

@@ -7,7 +7,7 @@
 //!
 //! [`cluster`] combines the agents' reports. [`plan`] makes plans from them, and [`rollout`]
 //! decides how a plan is carried out. `cluster` does not use `plan` or `rollout`, and `plan` does
-//! not use `rollout`.
+//! not use `rollout`. [`approval`] makes from plans what operators sign.
 
 /// Makes a [`Refusal`](plan::refusal::Refusal) from the name of a gate and the arguments of
 /// `format!`.
@@ -18,6 +18,7 @@ macro_rules! refusal {
 }
 
 pub mod agent_upgrade;
+pub mod approval;
 pub mod cluster;
 pub mod etcdctl;
 #[cfg(test)]

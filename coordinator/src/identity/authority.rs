@@ -2,6 +2,7 @@
 //! coordinator accepts.
 
 use std::net::IpAddr;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use liftlock_proto::pinned::certificate_sha256;
@@ -14,15 +15,21 @@ use sha2::{Digest, Sha256};
 use x509_parser::prelude::{ASN1Time, FromDer, GeneralName, X509Certificate};
 
 use super::files::{self, FileError};
+use super::rotation;
+use super::scope::Scope;
 use super::subject::{Role, Subject};
 use super::token::hex;
 use crate::clock::Clock;
 
 const DAY: i64 = 24 * 3600;
-/// The lifetime of the certificates of agents and operators, in seconds. Agents renew their
-/// certificate after half of this time. Operators need a new join token when their certificate has
-/// expired.
-const CLIENT_LIFE: i64 = 30 * DAY;
+/// The lifetime of an agent's certificate, in seconds. The agent renews it after half of this time.
+pub const AGENT_LIFE: i64 = DAY;
+/// The lifetime of the certificate of an operator or a viewer, in seconds. After this time they need
+/// a new join token.
+pub const USER_LIFE: i64 = 7 * DAY;
+/// The lifetime of all certificates from older versions of Liftlock, in seconds. Older agents still
+/// get it, because they cannot replace a certificate that has expired.
+pub const OLD_LIFE: i64 = 30 * DAY;
 /// The lifetime of the coordinator's own certificates, in seconds. When the coordinator starts, it
 /// renews them if half of this time is over. A shorter lifetime would not be safer: whoever can
 /// steal the keys of these certificates can also steal the CA's key.
@@ -128,11 +135,20 @@ pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     certificate_pem: String,
     fingerprint: String,
+    /// During a [`rotation`], the CA that replaces this one.
+    next: Option<Box<Authority>>,
 }
 
 impl Authority {
-    /// Opens the CA in `folder`, or creates it.
+    /// Opens the CA in `folder`, or creates it. Also opens the next CA if a rotation has started, and
+    /// completes a rotation that an operator has finished.
     pub fn open(folder: &Path, clock: &dyn Clock) -> Result<Self, IdentityError> {
+        rotation::complete(folder)?;
+        let next = rotation::next_ca(folder)?.map(|_| Self::open_one(&rotation::next_folder(folder), clock));
+        Ok(Self { next: next.transpose()?.map(Box::new), ..Self::open_one(folder, clock)? })
+    }
+
+    pub(super) fn open_one(folder: &Path, clock: &dyn Clock) -> Result<Self, IdentityError> {
         let damaged = |why: &str| IdentityError::Damaged { path: folder.to_owned(), why: why.to_owned() };
         let (certificate_path, key_path) = ca_files(folder);
         files::make_folder(folder)?;
@@ -155,7 +171,7 @@ impl Authority {
         }
         let fingerprint = certificate_sha256(&der);
         let issuer = Issuer::from_ca_cert_der(&der, key).map_err(|error| damaged(&error.to_string()))?;
-        Ok(Self { issuer, certificate_pem, fingerprint })
+        Ok(Self { issuer, certificate_pem, fingerprint, next: None })
     }
 
     /// Fails if the folder does not contain the CA's key. Call this if the coordinator has had a CA
@@ -178,18 +194,44 @@ impl Authority {
         &self.fingerprint
     }
 
-    /// Signs a client certificate that is valid for 30 days, starting at `from_s` (seconds since
-    /// the Unix epoch). Only the public key is taken from the request; the coordinator sets the
-    /// subject.
+    /// The CA that signs the certificates of clients: the next CA during a rotation, or else this one.
+    pub fn signer(&self) -> &Self {
+        self.next.as_deref().unwrap_or(self)
+    }
+
+    /// Whether a rotation has started and is not complete.
+    pub fn is_rotating(&self) -> bool {
+        self.next.is_some()
+    }
+
+    /// The certificates that everybody must trust, PEM: this CA, and then the next one.
+    pub fn trusted_pem(&self) -> String {
+        [self.certificate_pem(), self.next.as_ref().map_or("", |next| next.certificate_pem())].concat()
+    }
+
+    /// Whether this CA or the next one has signed the certificate, which may have expired.
+    pub fn has_issued(&self, certificate_pem: &str) -> bool {
+        let Ok(der) = CertificateDer::from_pem_slice(certificate_pem.as_bytes()) else { return false };
+        X509Certificate::from_der(&der).is_ok_and(|(_, certificate)| {
+            [self, self.signer()].iter().any(|ca| has_signed(ca.issuer.key(), &certificate))
+        })
+    }
+
+    /// Signs a client certificate that is valid during `validity_s`, in seconds since the Unix epoch.
+    /// Only the public key is taken from the request; the coordinator sets the subject and the scope.
     pub fn sign(
         &self,
         request: &CheckedRequest,
         subject: &Subject,
-        from_s: i64,
+        scope: &Scope,
+        validity_s: Range<i64>,
     ) -> Result<String, IdentityError> {
-        let mut params = params(subject, from_s, from_s + CLIENT_LIFE)?;
+        let mut params = params(subject, validity_s.start, validity_s.end)?;
+        if *scope != Scope::Unset {
+            params.distinguished_name.push(DnType::OrganizationalUnitName, scope.to_string());
+        }
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        let certificate = params.signed_by(&request.key, &self.issuer)?;
+        let certificate = params.signed_by(&request.key, &self.signer().issuer)?;
         Ok(certificate.pem())
     }
 
@@ -211,8 +253,8 @@ impl Authority {
     /// read the folder can act as an operator.
     pub fn local_operator(&self, folder: &Path, clock: &dyn Clock) -> Result<(), IdentityError> {
         let subject = Subject { kind: Role::Operator, name: "local".to_owned() };
-        self.kept(folder, &subject, &[], ExtendedKeyUsagePurpose::ClientAuth, clock)?;
-        Ok(files::write(&folder.join("ca.pem"), &self.certificate_pem)?)
+        self.signer().kept(folder, &subject, &[], ExtendedKeyUsagePurpose::ClientAuth, clock)?;
+        Ok(files::write(&folder.join("ca.pem"), &self.trusted_pem())?)
     }
 
     fn kept(
@@ -484,7 +526,7 @@ mod tests {
 
         let subject = Subject::agent(&"cp1".parse().unwrap());
         let checked = CheckedRequest::parse(request.der()).unwrap();
-        let signed = der(&authority.sign(&checked, &subject, NOW.0).unwrap());
+        let signed = der(&authority.sign(&checked, &subject, &Scope::Unset, NOW.0..NOW.0 + DAY).unwrap());
         let (_, certificate) = X509Certificate::from_der(&signed).unwrap();
         assert_eq!(certificate.public_key().raw, key.subject_public_key_info());
         assert!(!certificate.is_ca());
@@ -492,7 +534,8 @@ mod tests {
         let usage = certificate.extended_key_usage().unwrap().unwrap().value;
         assert!(usage.client_auth && !usage.server_auth);
         let peer = Peer::of_certificate(&signed).unwrap();
-        assert_eq!(peer, Peer { subject, not_before_s: NOW.0, not_after_s: NOW.0 + 30 * DAY });
+        let (scope, key_sha256) = (Scope::Unset, checked.key_sha256);
+        assert_eq!(peer, Peer { subject, scope, key_sha256, not_before_s: NOW.0, not_after_s: NOW.0 + DAY });
     }
 
     #[test]
@@ -501,7 +544,9 @@ mod tests {
         let authority = Authority::open(folder.path(), &NOW).unwrap();
         let request = CheckedRequest::parse(&CertificateRequest::new("cp1").unwrap().csr_der).unwrap();
         let serial = || {
-            let signed = authority.sign(&request, &Subject::agent(&"cp1".parse().unwrap()), NOW.0).unwrap();
+            let signed = authority
+                .sign(&request, &Subject::agent(&"cp1".parse().unwrap()), &Scope::Unset, 0..DAY)
+                .unwrap();
             let der = der(&signed);
             let (_, certificate) = X509Certificate::from_der(&der).unwrap();
             certificate.raw_serial().to_vec()

@@ -11,8 +11,11 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsE
 use std::path::{Path, PathBuf};
 
 use liftlock_proto::text_file;
-use nix::unistd::{Gid, Uid, geteuid, setgid, setgroups, setuid};
+use nix::unistd::{Gid, Group, Uid, geteuid, setgid, setgroups, setuid};
 use rustix::fs::Access;
+
+/// The group of the coordinator's service.
+const GROUP: &str = "liftlock";
 
 /// A file or folder cannot be read or written.
 #[derive(Debug, thiserror::Error)]
@@ -168,10 +171,16 @@ pub fn write_named(path: &Path, content: &[u8]) -> Result<(), FileError> {
 }
 
 /// Like [`write_named`], for a configuration file. An existing file keeps its mode and its owner.
-/// All users can read a new file. If the path is a symbolic link, its target is replaced.
+/// A new file can be read by its owner and by the coordinator's group. If the path is a symbolic
+/// link, its target is replaced.
 pub fn rewrite(path: &Path, content: &str) -> Result<(), FileError> {
     let Some(old) = found(path)? else {
-        let readable = |file: &File| file.set_permissions(Permissions::from_mode(0o644));
+        let group = Group::from_name(GROUP).ok().flatten().filter(|_| geteuid().is_root());
+        let readable = |file: &File| {
+            let Some(group) = group else { return Ok(()) };
+            fchown(file, None, Some(group.gid.as_raw()))?;
+            file.set_permissions(Permissions::from_mode(0o640))
+        };
         return replace(path, &hidden(path), content.as_bytes(), readable);
     };
     let path = real_path(path)?;
@@ -269,11 +278,11 @@ mod tests {
         let (path, link) = (folder.path().join("coordinator.toml"), folder.path().join("link"));
         let mode = || path.metadata().unwrap().permissions().mode() & 0o777;
         rewrite(&path, "first").unwrap();
-        assert_eq!(mode(), 0o644);
-        fs::set_permissions(&path, Permissions::from_mode(0o640)).unwrap();
+        assert_eq!(mode() & 0o027, 0, "other users can read a new file");
+        fs::set_permissions(&path, Permissions::from_mode(0o660)).unwrap();
         std::os::unix::fs::symlink(&path, &link).unwrap();
         rewrite(&link, "second").unwrap();
-        assert_eq!((mode(), read(&path).unwrap().as_deref()), (0o640, Some("second")));
+        assert_eq!((mode(), read(&path).unwrap().as_deref()), (0o660, Some("second")));
         assert!(link.is_symlink());
     }
 

@@ -3,5 +3,7 @@
 pub mod authority;
 pub mod files;
 pub mod revocation;
+pub mod rotation;
+pub mod scope;
 pub mod subject;
 pub mod token;

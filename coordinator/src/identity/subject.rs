@@ -1,13 +1,17 @@
 //! The owner of a certificate.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use liftlock_proto::name::NodeName;
+use liftlock_proto::pinned::certificate_sha256;
 use liftlock_proto::v1;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde::{Deserialize, Serialize};
 use x509_parser::prelude::{AttributeTypeAndValue, FromDer, X509Certificate};
+
+use super::scope::{Right, Scope};
 
 /// The role of a certificate's owner, which decides what the owner may do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -15,7 +19,7 @@ use x509_parser::prelude::{AttributeTypeAndValue, FromDer, X509Certificate};
 pub enum Role {
     /// The agent of a node. It may only send messages for its own node.
     Agent,
-    /// May read everything and change rollouts and tokens.
+    /// May read everything, and change what their [rights](Right) allow.
     Operator,
     /// May read everything and change nothing.
     Viewer,
@@ -46,6 +50,10 @@ pub struct ForeignCertificate {
 pub struct Peer {
     /// The owner of the certificate.
     pub subject: Subject,
+    /// The owner's rights, or the role of the owner's node.
+    pub scope: Scope,
+    /// SHA-256 of the certified public key, in lower-case hexadecimal.
+    pub key_sha256: String,
     /// The time at which the certificate becomes valid, in seconds since the Unix epoch.
     pub not_before_s: i64,
     /// The time at which the certificate expires, in seconds since the Unix epoch.
@@ -123,6 +131,38 @@ impl fmt::Display for Subject {
 }
 
 impl Peer {
+    /// A certificate for tests. It has no scope and never expires.
+    #[cfg(test)]
+    pub(crate) fn of_test(subject: Subject) -> Self {
+        Self {
+            subject,
+            scope: Scope::Unset,
+            key_sha256: String::new(),
+            not_before_s: 0,
+            not_after_s: i64::MAX,
+        }
+    }
+
+    /// The owner's rights. Only operators have any.
+    pub fn rights(&self) -> BTreeSet<Right> {
+        if self.subject.kind == Role::Operator { self.scope.rights() } else { BTreeSet::new() }
+    }
+
+    /// Fails unless the owner has all these rights. The error says what to do.
+    pub fn require(&self, needed: impl IntoIterator<Item = Right>) -> Result<(), String> {
+        let own = self.rights();
+        let missing: BTreeSet<Right> = needed.into_iter().filter(|right| !own.contains(right)).collect();
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let noun = if missing.len() == 1 { "right" } else { "rights" };
+        Err(format!(
+            "{} may not do this, because it requires the {noun} {}: ask an operator for a token with the {noun}",
+            self.subject,
+            Scope::Rights(missing)
+        ))
+    }
+
     /// Reads the first certificate in a PEM text.
     pub fn of_pem(pem: &str) -> Result<Self, ForeignCertificate> {
         let der = CertificateDer::from_pem_slice(pem.as_bytes());
@@ -142,6 +182,9 @@ impl Peer {
         let name = name.ok_or(foreign("it does not have exactly one common name"))?.to_owned();
         Ok(Self {
             subject: Subject { kind, name },
+            scope: Scope::parse(only_text(subject.iter_organizational_unit()).unwrap_or_default())
+                .map_err(|_| foreign("it names an unknown right"))?,
+            key_sha256: certificate_sha256(certificate.public_key().raw),
             not_before_s: certificate.validity().not_before.timestamp(),
             not_after_s: certificate.validity().not_after.timestamp(),
         })

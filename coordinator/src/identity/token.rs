@@ -3,10 +3,12 @@
 
 use std::hint::black_box;
 
+use liftlock_proto::convert::is_default;
 use liftlock_proto::join_token::JoinToken;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use super::scope::Scope;
 use super::subject::{Role, Subject};
 
 /// The longest life of a token, in seconds: 7 days.
@@ -22,6 +24,9 @@ pub const MAX_AT_ONCE: usize = 5000;
 pub struct TokenRecord {
     /// The subject that may use the token.
     pub subject: Subject,
+    /// The scope of the certificate that the token buys.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub scope: Scope,
     /// SHA-256 of the secret, lower-case hexadecimal.
     pub secret_sha256: String,
     /// The time at which the token expires, in milliseconds since the Unix epoch.
@@ -29,6 +34,10 @@ pub struct TokenRecord {
     /// SHA-256 of the public key that was certified with the token, in lower-case hexadecimal.
     /// `None` if the token is unused.
     pub used_for: Option<String>,
+    /// SHA-256 of the CA that signed the token's certificate. `None` if the token is unused, or if an
+    /// older version of Liftlock signed the certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signed_by: Option<String>,
     /// True if an operator has revoked the token.
     pub revoked: bool,
 }
@@ -98,7 +107,8 @@ impl TokenRecord {
         let (id, secret) = digits.split_at(8);
         let token = JoinToken { id: id.to_owned(), secret: secret.to_owned(), ca_sha256 };
         let secret_sha256 = hex(&Sha256::digest(secret));
-        (token, Self { subject, secret_sha256, expires_at_ms, used_for: None, revoked: false })
+        let (scope, used_for, signed_by) = (Scope::Unset, None, None);
+        (token, Self { subject, scope, secret_sha256, expires_at_ms, used_for, signed_by, revoked: false })
     }
 
     /// Checks whether a client with this secret may get a certificate now. `given` is the name of

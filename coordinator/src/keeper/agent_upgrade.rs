@@ -75,8 +75,8 @@ impl Keeper {
         operator: Option<&str>,
         text: String,
     ) -> Result<()> {
-        let enrolled_at_ms = state.saved.enrolled.get(node).map(|enrolled| enrolled.at_ms);
-        let enrolled = enrolled_at_ms.map(|at_ms| (node.clone(), Enrolled { at_ms, next_agent }));
+        let enrolled = state.saved.enrolled.get(node).cloned();
+        let enrolled = enrolled.map(|enrolled| (node.clone(), Enrolled { next_agent, ..enrolled }));
         let record = HistoryRecord {
             node: Some(node.clone()),
             operator: operator.map(str::to_owned),

@@ -1,5 +1,6 @@
 //! Checks the coordinator's own machine for `liftlock doctor`. Changes nothing.
 
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
@@ -44,12 +45,14 @@ impl Keeper {
     pub fn checkup(&self) -> v1::CheckCoordinatorResponse {
         let started_at_ms = self.clock.unix_ms();
         let mut checks = vec![self.check_store()];
-        let mut configuration = String::new();
+        let (mut configuration, rotation) = (String::new(), self.rotation());
         if let Some(Installation { state_dir, config }) = &self.installation {
             let now_s = now_s(self.clock.as_ref());
             checks.push(check_disk(state_dir));
             checks.push(check_server_certificate(&state_dir.join("server/cert.pem"), now_s));
-            checks.push(check_ca(&state_dir.join("ca/ca.pem"), now_s));
+            let ca = || check_ca(&state_dir.join("ca/ca.pem"), now_s);
+            checks.push(rotation.as_ref().map_or_else(ca, check_rotation));
+            checks.extend(check_secrecy(config));
             configuration = describe(config);
         }
         checks.push(match self.catalogue() {
@@ -60,10 +63,11 @@ impl Keeper {
             Err(unread) => Check::failed("catalogue", unread.to_string(), ""),
         });
         checks.extend(self.check_plans());
+        checks.extend(self.check_signing());
         let version = liftlock_proto::VERSION.to_owned();
         let ended_at_ms = self.clock.unix_ms();
         let checkup = v1::Checkup { version, started_at_ms, ended_at_ms, checks };
-        v1::CheckCoordinatorResponse { checkup: Some(checkup), configuration }
+        v1::CheckCoordinatorResponse { checkup: Some(checkup), configuration, rotation }
     }
 
     fn check_store(&self) -> Check {
@@ -75,6 +79,25 @@ impl Keeper {
                 "solve this problem, then run `systemctl restart liftlock` on the coordinator's machine",
             ),
         }
+    }
+
+    /// Warns of connected agents that accept unsigned plans. `None` if no agent is connected.
+    fn check_signing(&self) -> Option<Check> {
+        const NAME: &str = "signed-plans";
+        let state = self.lock();
+        let unsigned = state.accept_unsigned_plans();
+        if unsigned.is_empty() {
+            return (!state.sessions.is_empty())
+                .then(|| Check::passed(NAME, "every connected agent requires signed plans"));
+        }
+        Some(Check::warning(
+            NAME,
+            format!(
+                "unsigned plans are accepted on {}, so whoever controls the coordinator controls the cluster",
+                first_few(&unsigned)
+            ),
+            "add operators' keys under [signing] in /etc/liftlock/agent.toml there (see docs/signing.md)",
+        ))
     }
 
     /// Returns a warning for each problem with an `UpgradePlan` that the coordinator follows.
@@ -109,9 +132,47 @@ fn check_server_certificate(path: &Path, now_s: i64) -> Check {
 }
 
 fn check_ca(path: &Path, now_s: i64) -> Check {
-    let fix = "run `systemctl stop liftlock`, move the coordinator's state folder away, and run `systemctl start \
-               liftlock`; then enrol every agent and operator again";
+    let fix = "replace the CA with `liftlock ca rotate` on the coordinator's machine";
     check_certificate("ca", "the coordinator's CA", path, now_s, fix)
+}
+
+fn check_rotation(rotation: &v1::CaRotation) -> Check {
+    if rotation.behind.is_empty() {
+        let fix = "run `liftlock ca finish` on the coordinator's machine";
+        return Check::warning(
+            "ca",
+            "the CA is being rotated, and every client has a certificate of the new CA",
+            fix,
+        );
+    }
+    Check::warning(
+        "ca",
+        format!("the CA is being rotated, and these still need the old CA: {}", first_few(&rotation.behind)),
+        "agents get a new certificate when they connect, and users when they log in; then run `liftlock ca finish`",
+    )
+}
+
+/// Warns if every user can read the configuration, which can contain secret URLs.
+fn check_secrecy(config: &Path) -> Option<Check> {
+    let is_public = files::found(config).ok()??.permissions().mode() & 0o004 != 0;
+    let path = config.display();
+    is_public.then(|| {
+        Check::warning(
+            "configuration",
+            format!("every user of the coordinator's machine can read {path}, which may contain secret URLs"),
+            format!("run `chgrp liftlock {path}` and `chmod 0640 {path}`"),
+        )
+    })
+}
+
+/// Lists the first names, and counts the others.
+fn first_few(names: &[impl ToString]) -> String {
+    const SHOWN: usize = 8;
+    let shown: Vec<String> = names.iter().take(SHOWN).map(ToString::to_string).collect();
+    match names.len().saturating_sub(SHOWN) {
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
+    }
 }
 
 fn check_certificate(name: &str, what: &str, path: &Path, now_s: i64, fix: &str) -> Check {

@@ -115,7 +115,9 @@ impl State {
         // A number above `last_question` does not come from a request of this coordinator process.
         let asked = Some(facts.answers).filter(|number| *number <= self.last_question);
         let answered = asked.unwrap_or_default().max(self.facts_answer(node));
+        let facts = self.within_role(node, facts);
         self.facts.insert(node.clone(), Reported { facts, at_ms, answered });
+        self.confirm_control_planes();
     }
 
     fn ask_for_facts(&mut self, refresh_packages: bool) -> Asked {
@@ -162,6 +164,12 @@ impl State {
     pub(super) fn certificates(&self) -> &str {
         let reported = self.last_word(|_, cluster| !cluster.certificates.is_empty());
         reported.map_or(CERTIFICATES, |cluster| cluster.certificates.as_str())
+    }
+
+    /// The hashes of the cluster's CA certificates. Empty if no control plane has reported them.
+    pub(super) fn cluster_ca(&self) -> Vec<String> {
+        let reported = self.last_word(|_, cluster| !cluster.ca_cert_hashes.is_empty());
+        reported.map(|cluster| cluster.ca_cert_hashes.clone()).unwrap_or_default()
     }
 
     fn last_word(&self, counts: impl Fn(&NodeName, &v1::ClusterFacts) -> bool) -> Option<&v1::ClusterFacts> {

@@ -13,6 +13,7 @@ use crate::core::plan::refusal::Refusal;
 use crate::core::rollout::Event;
 use crate::core::rollout::conduct::Conduct;
 use crate::core::rollout::hold::Hold;
+use crate::core::rollout::hook_urls::HookUrls;
 use crate::core::rollout::hooks::{Call, Moment, Target};
 
 /// The pause before a failed hook is called again, in milliseconds.
@@ -54,6 +55,13 @@ impl Keeper {
     #[must_use]
     pub fn with_hooks(self, names: BTreeSet<String>) -> Self {
         self.lock().hooks = Some(names);
+        self
+    }
+
+    /// Sets the URLs that documents may name as hooks.
+    #[must_use]
+    pub fn with_hook_urls(self, urls: HookUrls) -> Self {
+        self.lock().hook_urls = urls;
         self
     }
 
@@ -152,7 +160,14 @@ impl State {
                 ));
             }
             for (index, hook) in hooks.iter().enumerate() {
-                let Target::Name(name) = &hook.target else { continue };
+                let name = match &hook.target {
+                    Target::Name(name) => name,
+                    Target::Url(url) => {
+                        let refused = |why| of("hook-url", format!("spec.hooks.{field}[{index}].url: {why}"));
+                        refusals.extend(self.hook_urls.check(url).err().map(refused));
+                        continue;
+                    }
+                };
                 let known = self.hooks.iter().flatten();
                 if !known.clone().any(|known| known == name) {
                     let known: Vec<&str> = known.map(String::as_str).collect();

@@ -1,14 +1,9 @@
 //! Credentials for machines that join the cluster. The joining machine asks for them under its
 //! lease, a control plane creates them, and the coordinator forwards them.
 //!
-//! The coordinator keeps the credentials only in memory, and only until it has sent them. It never
-//! stores, logs or shows them. If the coordinator restarts before that, the credentials are lost
-//! and the machine asks again.
-//!
-//! The coordinator forwards the certificate key, but not the certificates. kubeadm stores the
-//! certificates in the cluster for two hours, encrypted with this key. An attacker who controls the
-//! coordinator could still let a machine join: a control plane creates the credentials whenever the
-//! coordinator asks and no lease runs on its node.
+//! The control plane encrypts the credentials to a key of the joining machine, unless one of the two
+//! agents is too old for this. The coordinator never stores, logs or shows them. If it restarts before
+//! it has sent them, they are lost and the machine asks again.
 
 use liftlock_proto::name::{FencingToken, NodeName};
 use liftlock_proto::plan::Role;
@@ -45,7 +40,16 @@ impl State {
             "no control plane can create the credentials to join the cluster: this needs a control plane that stays in \
              the cluster, whose agent is connected and whose API server answers; see `liftlock nodes`",
         )?;
-        let invite = v1::Invite { node: node.to_string(), role: v1::Role::from(role).into() };
+        let invite = v1::Invite {
+            node: node.to_string(),
+            role: v1::Role::from(role).into(),
+            invitation_key: self
+                .sessions
+                .get(node)
+                .map(|session| session.invitation_key.clone())
+                .unwrap_or_default(),
+            approval: self.approval_for(node),
+        };
         let asked = v1::Asked { kind: Some(Asked::Invite(invite)) };
         let waiting = Waiting::Joining(node.clone(), token);
         self.send_question(&host, asked, now_ms, waiting).map_err(|error| error.to_string())?;

@@ -22,6 +22,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use liftlock_proto::name::{FencingToken, NodeName};
 use liftlock_proto::plan::{PlannedNode, Purpose};
+use liftlock_proto::v1;
 use tokio::sync::watch;
 
 use crate::clock::Clock;
@@ -29,6 +30,7 @@ use crate::core::history::{HistoryKind, HistoryRecord};
 use crate::core::plan::refusal::Refusal;
 use crate::core::rollout::decide::{Decision, decide};
 use crate::core::rollout::hold::Hold;
+use crate::core::rollout::hook_urls::HookUrls;
 use crate::core::rollout::hooks::Call;
 use crate::core::rollout::{Event, Lease, NodeState, Phase, Rollout, TransitionError};
 use crate::identity::authority::{Authority, IdentityError};
@@ -42,8 +44,10 @@ pub mod addons;
 mod agent_upgrade;
 mod ahead;
 mod alerts;
+mod approvals;
 mod between;
 mod catalogue;
+mod certificates;
 mod checkup;
 mod edit;
 mod facts;
@@ -61,6 +65,7 @@ mod plans;
 mod queries;
 mod questions;
 mod records;
+mod roles;
 mod sessions;
 mod soak;
 mod tokens;
@@ -69,15 +74,15 @@ mod tokens;
 pub(crate) mod tests;
 
 pub use catalogue::{CatalogueSource, Fetched};
+pub use certificates::Certified;
 pub use checkup::Installation;
 pub use facts::Whereabouts;
 pub use hook_orders::HookOrder;
 pub use measured::{Health, Measured};
-pub use orders::Order;
+pub use orders::{Order, right_for};
 pub use path::LOOK_AGAIN;
 pub use plans::Followed;
 pub use sessions::{LEASE_TTL_MS, Outbox, SessionId};
-pub use tokens::Certified;
 
 /// The present state of the coordinator, and all functions that change this state.
 pub struct Keeper {
@@ -106,6 +111,8 @@ struct State {
     /// The number of the last question to any agent.
     last_question: u64,
     facts: BTreeMap<NodeName, facts::Reported>,
+    /// The whole facts of nodes that claim to be control planes, but are not confirmed as such.
+    unconfirmed: BTreeMap<NodeName, v1::NodeFacts>,
     /// The last request for new facts that was sent because a lease had ended.
     after_leases: facts::Asked,
     /// The last check of the gates before the upgrade of a node. `None` if the keeper checks the
@@ -122,6 +129,10 @@ struct State {
     ahead: BTreeMap<NodeName, Hold>,
     /// The names of the hooks in the coordinator's configuration. `None` if hooks are not called.
     hooks: Option<BTreeSet<String>>,
+    /// The URLs that documents may name as hooks.
+    hook_urls: HookUrls,
+    /// Why a node gets no order although one is due: the plan lacks signatures.
+    unsigned: Option<String>,
     /// The hook that must succeed next.
     hook: Option<Call>,
     /// The state of the taint that marks nodes that are not upgraded yet. `None` if the coordinator
@@ -283,7 +294,7 @@ impl Keeper {
 
     /// Stores a change and then applies it to the state. No other function changes stored data.
     fn commit(&self, state: &mut State, change: Change) -> Result<(), StoreError> {
-        let revocation = change.revocation.clone();
+        let (revocations, unenrolled) = (change.revocations.clone(), change.unenrolled.clone());
         let result = state.saved.commit(self.store.as_ref(), change);
         if let Err(error) = &result
             && state.failure.is_none()
@@ -291,8 +302,12 @@ impl Keeper {
             tracing::error!(%error, "the coordinator can no longer store changes, so it upgrades no more nodes");
             state.failure = Some(error.to_string());
         }
-        if let (Ok(()), Some(revocation)) = (&result, revocation) {
-            self.revoke(revocation);
+        if result.is_ok() {
+            self.revoke(revocations);
+            for node in &unenrolled {
+                state.cut_off(node, "this machine has left the cluster, so its certificate was revoked");
+                state.facts.remove(node);
+            }
         }
         self.announce();
         result
@@ -341,8 +356,10 @@ impl Keeper {
             change.history.push(HistoryRecord { node: Some(node.clone()), ..record });
         }
         if after.is_final() && !before.is_final() {
+            self.revoke_removed_nodes(state, number, &after, &mut change);
             change.history.push(self.ended(&after));
         }
+        change.enrolled = change.enrolled.or_else(|| state.role_after(event));
         for record in &mut change.history {
             record.plan = Some(after.plan.id.clone());
         }
@@ -356,7 +373,9 @@ impl Keeper {
     /// that the core allows, one after the other. If a stop of a path is complete, starts the
     /// rollout to the next stop.
     fn advance(&self, state: &mut State) {
-        let seen = |state: &State| (state.held.clone(), state.wants_alerts(), state.hook.clone());
+        let seen = |state: &State| {
+            (state.held.clone(), state.wants_alerts(), state.hook.clone(), state.unsigned.clone())
+        };
         let before = seen(state);
         self.carry_on(state);
         if seen(state) != before {
@@ -462,7 +481,11 @@ impl State {
         let (stranger, silent) = (self.holder_of_unknown_lease(), self.silent());
         self.follow_soak(&rollout, clock);
         let mut due = None;
+        self.unsigned = None;
         for decision in decide(&rollout, &self.connected(), self.soak_time_ms(clock)) {
+            if self.awaits_signatures(&decision, clock) {
+                continue;
+            }
             match decision {
                 Decision::Prepare { node } => self.send_prepare(number, &rollout, &node),
                 Decision::Tidy { node } => self.send_tidy(number, &rollout, &node),

@@ -1,5 +1,7 @@
 //! Starts rollouts, and carries out operators' commands such as pause, abort and rollback.
 
+use std::collections::BTreeSet;
+
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{Plan, Policy};
 use liftlock_proto::v1;
@@ -15,9 +17,10 @@ use crate::core::plan::membership::Membership;
 use crate::core::plan::path::{Path, make_path};
 use crate::core::plan::refusal::Refusal;
 use crate::core::rollout::conduct::Conduct;
-use crate::core::rollout::path_progress::PathProgress;
+use crate::core::rollout::path_progress::{PathProgress, Stop};
 use crate::core::rollout::{Event, NodeState, Rollout};
 use crate::document::ObjectName;
+use crate::identity::scope::Right;
 use crate::store::records::Change;
 
 /// An operator's command for the present rollout.
@@ -57,6 +60,11 @@ impl Order {
             }
         }
     }
+}
+
+/// The right that an operator needs for a plan in which these nodes join and leave.
+pub fn right_for(membership: Option<&Membership>) -> Right {
+    if membership.is_some() { Right::Membership } else { Right::Rollouts }
 }
 
 impl Keeper {
@@ -190,6 +198,7 @@ impl Keeper {
                 format!("{} {} on {nodes}{named}", plan.from_version, way.join(", then ")),
             )
         });
+        change.approved = state.propose(number, &now, at_ms);
         let path = PathProgress::first(&now.onward);
         let rollout = Rollout::start(now.first, operator.to_owned(), at_ms);
         let rollout = rollout.knowing_files(&state.report(), None);
@@ -202,6 +211,17 @@ impl Keeper {
         self.commit(&mut state, change)?;
         self.advance(&mut state);
         Ok(())
+    }
+
+    /// The rights that an operator needs to give orders for the present rollout.
+    pub fn rights_for_rollout(&self) -> BTreeSet<Right> {
+        let state = self.lock();
+        let Some(rollout) = state.rollout() else { return BTreeSet::new() };
+        let later = rollout.path.onward.iter().map(Stop::membership);
+        later
+            .chain([Membership::of(&rollout.plan)])
+            .map(|membership| right_for(membership.as_ref()))
+            .collect()
     }
 
     /// Returns the present rollout as it would be right after this command. Changes nothing.

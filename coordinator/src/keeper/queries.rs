@@ -360,6 +360,7 @@ impl State {
         let failure = self.failure.clone().map(of(Cause::Store));
         failure
             .or_else(|| unknown_lease().map(of(Cause::AgentAway)))
+            .or_else(|| self.unsigned.clone().map(of(Cause::Decision)))
             .or_else(|| hook(|call| call.failure().is_some()))
             .or_else(held_up)
             .or_else(|| hook(|_| true))

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 
+use liftlock_proto::approval::Signers;
 use liftlock_proto::blocked::OnBlocked;
 use liftlock_proto::name::{FencingToken, NodeName};
 use liftlock_proto::plan::{PlannedNode, Purpose};
@@ -27,7 +28,7 @@ use crate::core::plan::blocked::decided_for;
 use crate::core::plan::membership::{Membership, ended_by};
 use crate::core::rollout::membership::under_lease;
 use crate::core::rollout::{Event, Lease, NodeState, Progress, Rollout, Timings};
-use crate::identity::subject::Subject;
+use crate::identity::subject::{Peer, Subject};
 use crate::store::records::{Change, Enrolled};
 
 /// The default time that a lease lasts without renewal, in milliseconds.
@@ -56,6 +57,12 @@ pub(super) struct Session {
     /// A lease that the node no longer holds. The coordinator ignores step reports for this lease.
     over: Option<FencingToken>,
     pub(super) unanswered: Unanswered,
+    /// The certificate with which the agent has connected. `None` in simulations.
+    pub(super) certificate: Option<Peer>,
+    /// The operators whose signatures the agent requires. `None` if it accepts unsigned plans.
+    pub(super) signers: Option<Signers>,
+    /// The key to which an invitation for this machine is encrypted. Empty for an older agent.
+    pub(super) invitation_key: String,
 }
 
 /// A message that the keeper sends at most once in each session of an agent.
@@ -76,7 +83,14 @@ impl Session {
 
 impl Keeper {
     /// Starts the session of an agent after its Hello. An earlier session of the same node ends.
-    pub fn open_session(&self, node: &NodeName, hello: v1::Hello, outbox: Outbox) -> Result<SessionId> {
+    /// `certificate` is the one with which the agent has connected; `None` in simulations.
+    pub fn open_session(
+        &self,
+        node: &NodeName,
+        certificate: Option<Peer>,
+        hello: v1::Hello,
+        outbox: Outbox,
+    ) -> Result<SessionId> {
         if hello.step_list_version != STEP_LIST_VERSION {
             return Err(KeeperError::NotNow(format!(
                 "the agent on {node} (version {}, step list {}) and the coordinator (version {}, step list \
@@ -102,7 +116,9 @@ impl Keeper {
         state.last_session += 1;
         let id = SessionId(state.last_session);
         let (told, unanswered) = (BTreeSet::new(), Unanswered::new());
-        let session = Session { id, outbox, told, over: None, unanswered };
+        let (signers, invitation_key) = (hello.signers.map(Into::into), clipped(&hello.invitation_key));
+        let session =
+            Session { id, outbox, told, over: None, unanswered, certificate, signers, invitation_key };
         if let Some(earlier) = state.sessions.insert(node.clone(), session) {
             earlier.end(Status::aborted(format!(
                 "a newer connection from {node} has replaced this one; if this happens again and again, a second machine uses \
@@ -113,7 +129,10 @@ impl Keeper {
         tracing::info!(version, unfinished_lease = lease, "the agent on {node} connected");
         state.seen(node, self.clock.unix_ms());
         let coordinator_version = liftlock_proto::VERSION.to_owned();
-        state.send(node, Told::Welcome(v1::Welcome { coordinator_version }));
+        state.send(
+            node,
+            Told::Welcome(v1::Welcome { coordinator_version, ca_pem: self.authority.trusted_pem() }),
+        );
         state.ask(&[node.clone()].into(), false, 0);
         state.unknown_leases.remove(node);
         state.heard.insert(node.clone());
@@ -140,7 +159,8 @@ impl Keeper {
             ))),
             Said::Facts(facts) => {
                 state.report_facts(node, *facts, self.clock.unix_ms());
-                let looked = self.look_ahead(&mut state, node);
+                let settled = self.settle_role(&mut state, node);
+                let looked = self.look_ahead(&mut state, node).and(settled);
                 self.announce();
                 looked
             }
@@ -160,7 +180,7 @@ impl Keeper {
             Said::LeaseEnd(end) => self.lease_ended(&mut state, node, &end),
             Said::Remark(remark) => self.remarked(&mut state, node, &remark),
             Said::RenewCertificateCsrDer(request) => {
-                let certificate = self.renew_certificate(&state, node, &request)?;
+                let certificate = self.renew_certificate(&mut state, node, &request)?;
                 state.send(node, Told::CertificatePem(certificate));
                 Ok(())
             }
@@ -543,7 +563,7 @@ impl State {
             && let Some((planned, _)) = rollout.node(node)
         {
             let (plan_id, steps) = (rollout.plan.id.to_string(), messages(&planned.prepare));
-            self.send(node, Told::Prepare(v1::Prepare { plan_id, steps }));
+            self.send(node, Told::Prepare(v1::Prepare { plan_id, steps, approval: self.approval_for(node) }));
         }
     }
 
@@ -573,6 +593,7 @@ impl State {
             steps: messages(&steps),
             purpose: v1::Purpose::from(purpose).into(),
             known,
+            approval: self.approval_for(node),
         };
         self.send(node, Told::Grant(grant));
     }
@@ -668,7 +689,7 @@ impl State {
 /// error to operators, and grants no further lease. The agent's session continues, so that the
 /// agent can renew its lease and finish its work. The agent reports the end of the lease again when
 /// the coordinator can store it.
-fn unless_unrecorded(node: &NodeName, result: Result<()>) -> Result<()> {
+pub(super) fn unless_unrecorded(node: &NodeName, result: Result<()>) -> Result<()> {
     match result {
         Err(KeeperError::Store(error)) => {
             tracing::error!(%error, "could not store what the agent on {node} reported");

@@ -22,6 +22,7 @@ use crate::core::plan::sequence::{empty, end_memberships, join, leave};
 use crate::core::rollout::Timings;
 use crate::core::rollout::conduct::Conduct;
 use crate::core::rollout::path_progress::{Next, PathProgress};
+use crate::identity::scope::Scope;
 use crate::identity::subject::Peer;
 use crate::store::memory::MemoryStore;
 use crate::testing::{assert_fails, assert_has, plan, planned};
@@ -155,7 +156,7 @@ impl Coordinator {
         let node: NodeName = node.parse().unwrap();
         let hello =
             v1::Hello { highest_token, held, step_list_version: STEP_LIST_VERSION, ..v1::Hello::default() };
-        let session = self.keeper.open_session(&node, hello, outbox)?;
+        let session = self.keeper.open_session(&node, None, hello, outbox)?;
         Ok(Agent { node, session, inbox })
     }
 
@@ -209,12 +210,12 @@ impl Coordinator {
 
     fn token(&self, node: &str) -> JoinToken {
         let subject = Subject::agent(&node.parse().unwrap());
-        self.keeper.create_token(subject, 3600, "alice").unwrap().0
+        self.keeper.create_token(subject, &Scope::Unset, 3600, "alice").unwrap().0
     }
 
     /// Creates a key, and exchanges a join token for the certificate of this key.
     fn enroll(&self, token: &JoinToken, node: &str) -> Result<Certified> {
-        self.keeper.enroll(&token.id, &token.secret, node, &request().csr_der)
+        self.keeper.enroll(&enrolment(&token.id, &token.secret, node, &request().csr_der))
     }
 
     /// Enrols a node's agent and returns the id of its join token.
@@ -222,6 +223,18 @@ impl Coordinator {
         let token = self.token(node);
         self.enroll(&token, node).unwrap();
         token.id
+    }
+}
+
+/// A request for a certificate, as a current agent sends it.
+fn enrolment(id: &str, secret: &str, subject: &str, csr_der: &[u8]) -> v1::EnrollRequest {
+    v1::EnrollRequest {
+        token_id: id.to_owned(),
+        token_secret: secret.to_owned(),
+        subject: subject.to_owned(),
+        csr_der: csr_der.to_vec(),
+        replaces_expired: true,
+        expired_certificate_pem: String::new(),
     }
 }
 
@@ -947,7 +960,8 @@ fn rollout_does_not_wait_for_a_node_whose_certificate_was_revoked() {
 fn agent_with_another_version_of_the_step_list_is_refused() {
     let (outbox, _inbox) = mpsc::channel(64);
     let hello = v1::Hello { step_list_version: STEP_LIST_VERSION + 1, ..v1::Hello::default() };
-    let error = Coordinator::new().keeper.open_session(&"cp1".parse().unwrap(), hello, outbox).unwrap_err();
+    let error =
+        Coordinator::new().keeper.open_session(&"cp1".parse().unwrap(), None, hello, outbox).unwrap_err();
     let newer = matches!(&error, KeeperError::NotNow(why) if why.contains("install the same version"));
     assert!(newer, "{error}");
 }
@@ -958,7 +972,7 @@ fn agent_that_does_not_read_its_messages_is_disconnected() {
     let (outbox, _inbox) = mpsc::channel(2);
     let name: NodeName = "cp1".parse().unwrap();
     let hello = v1::Hello { step_list_version: STEP_LIST_VERSION, ..v1::Hello::default() };
-    let session = coordinator.keeper.open_session(&name, hello, outbox).unwrap();
+    let session = coordinator.keeper.open_session(&name, None, hello, outbox).unwrap();
     coordinator.keeper.hear(&name, session, renewal(1)).unwrap();
     assert!(!coordinator.keeper.hear(&name, session, renewal(1)).unwrap());
 }
@@ -1021,8 +1035,9 @@ fn join_token_is_bound_to_one_node_and_one_key() {
     let coordinator = Coordinator::new();
     let token = coordinator.token("cp1");
     let first = request();
-    let enroll =
-        |secret: &str, given: &str, csr: &[u8]| coordinator.keeper.enroll(&token.id, secret, given, csr);
+    let enroll = |secret: &str, given: &str, csr: &[u8]| {
+        coordinator.keeper.enroll(&enrolment(&token.id, secret, given, csr))
+    };
 
     let wrong = enroll(&"0".repeat(64), "cp1", &first.csr_der).unwrap_err();
     assert!(matches!(wrong, KeeperError::Token(TokenRefused::Unknown)), "{wrong}");
@@ -1064,6 +1079,18 @@ fn enrolment_fails_if_the_store_is_full() {
     assert!(matches!(error, KeeperError::Store(_)), "{error}");
 }
 
+// Invariant: ACCESS-6
+#[test]
+fn revoked_subject_gets_no_certificate_with_another_used_token() {
+    let coordinator = Coordinator::new();
+    let (first, second, key) = (coordinator.token("cp1"), coordinator.token("cp1"), request());
+    let again = || coordinator.keeper.enroll(&enrolment(&first.id, &first.secret, "cp1", &key.csr_der));
+    again().unwrap();
+    coordinator.enroll(&second, "cp1").unwrap();
+    coordinator.keeper.revoke_token(&second.id, false, "alice").unwrap();
+    assert_fails(again(), &["was revoked"]);
+}
+
 #[test]
 fn login_with_an_agents_token_fails_and_leaves_the_token_valid() {
     let coordinator = Coordinator::new();
@@ -1076,7 +1103,7 @@ fn login_with_an_agents_token_fails_and_leaves_the_token_valid() {
 fn tokens_of_many_nodes_are_created_together_or_not_at_all() {
     let coordinator = Coordinator::new();
     let nodes: Vec<NodeName> = (0..=5000).map(|number| format!("w{number}").parse().unwrap()).collect();
-    let create = |nodes: &[NodeName]| coordinator.keeper.create_tokens(nodes, 86_400, "alice");
+    let create = |nodes: &[NodeName]| coordinator.keeper.create_tokens(nodes, &Scope::Unset, 86_400, "alice");
     assert_fails(create(&nodes), &["at most 5000", "not 5001"]);
     assert!(coordinator.keeper.tokens().is_empty());
     let (tokens, _) = create(&nodes[..5000]).unwrap();
@@ -1094,7 +1121,12 @@ fn tokens_of_many_nodes_are_created_together_or_not_at_all() {
 fn token_expires_and_is_valid_for_at_most_seven_days() {
     let coordinator = Coordinator::new();
     let create = |ttl_seconds| {
-        coordinator.keeper.create_token(Subject::agent(&"cp1".parse().unwrap()), ttl_seconds, "alice")
+        coordinator.keeper.create_token(
+            Subject::agent(&"cp1".parse().unwrap()),
+            &Scope::Unset,
+            ttl_seconds,
+            "alice",
+        )
     };
     let (token, _) = create(1).unwrap();
     let expired = coordinator.enroll(&token, "cp1").unwrap_err();

@@ -1,7 +1,6 @@
-//! Join tokens, and the certificates for them.
+//! Creates and revokes join tokens.
 
 use std::fmt::Write as _;
-use std::sync::PoisonError;
 
 use liftlock_proto::join_token::JoinToken;
 use liftlock_proto::name::NodeName;
@@ -10,20 +9,11 @@ use super::{Keeper, KeeperError, Result, State};
 use crate::core::cluster::BACK_WITHIN_S;
 use crate::core::history::{HistoryKind, HistoryRecord};
 use crate::core::rollout::{Event, Lease};
-use crate::identity::authority::{CheckedRequest, IdentityError, now_s};
-use crate::identity::revocation::Revocation;
-use crate::identity::subject::{Peer, Role, Subject};
-use crate::identity::token::{MAX_AT_ONCE, MAX_TTL_SECONDS, TokenRecord, TokenRefused};
-use crate::store::records::{Change, Enrolled};
-
-/// The certificates that a client gets in exchange for its join token.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Certified {
-    /// The subject's certificate, PEM.
-    pub certificate_pem: String,
-    /// The coordinator's CA, PEM.
-    pub ca_pem: String,
-}
+use crate::identity::authority::IdentityError;
+use crate::identity::scope::Scope;
+use crate::identity::subject::{Role, Subject};
+use crate::identity::token::{MAX_AT_ONCE, MAX_TTL_SECONDS, TokenRecord};
+use crate::store::records::Change;
 
 impl Keeper {
     /// Creates a join token for an agent or an operator. Also returns when the token expires, in
@@ -31,12 +21,13 @@ impl Keeper {
     pub fn create_token(
         &self,
         subject: Subject,
+        scope: &Scope,
         ttl_seconds: u32,
         operator: &str,
     ) -> Result<(JoinToken, u64)> {
         let expires_at_ms = self.expiry_ms(ttl_seconds)?;
         let (mut state, mut change) = (self.lock(), Change::default());
-        let token = self.add_token(&state, &mut change, subject, expires_at_ms, operator)?;
+        let token = self.add_token(&state, &mut change, subject, scope, expires_at_ms, operator)?;
         self.commit(&mut state, change)?;
         Ok((token, expires_at_ms))
     }
@@ -46,6 +37,7 @@ impl Keeper {
     pub fn create_tokens(
         &self,
         nodes: &[NodeName],
+        scope: &Scope,
         ttl_seconds: u32,
         operator: &str,
     ) -> Result<(Vec<JoinToken>, u64)> {
@@ -60,7 +52,7 @@ impl Keeper {
         let mut tokens = Vec::with_capacity(nodes.len());
         for node in nodes {
             let subject = Subject::agent(node);
-            tokens.push(self.add_token(&state, &mut change, subject, expires_at_ms, operator)?);
+            tokens.push(self.add_token(&state, &mut change, subject, scope, expires_at_ms, operator)?);
         }
         self.commit(&mut state, change)?;
         Ok((tokens, expires_at_ms))
@@ -82,10 +74,21 @@ impl Keeper {
         state: &State,
         change: &mut Change,
         subject: Subject,
+        scope: &Scope,
         expires_at_ms: u64,
         operator: &str,
     ) -> Result<JoinToken> {
-        let text = format!("created a join token for {subject}");
+        let text = match (subject.kind, scope) {
+            (_, Scope::Unset) => format!("created a join token for {subject}"),
+            (Role::Agent, Scope::Node(_)) | (Role::Operator, Scope::Rights(_)) => {
+                format!("created a join token for {subject} ({scope})")
+            }
+            _ => {
+                return Err(KeeperError::Invalid(format!(
+                    "the token for {subject} cannot have the scope {scope}: a role is for a node, and rights are for an operator"
+                )));
+            }
+        };
         let (mut token, mut kept) = self.make_token(subject, expires_at_ms)?;
         // An id has only 8 digits, so among thousands of tokens two can have the same one.
         while state.saved.tokens.contains_key(&token.id) || change.tokens.contains_key(&token.id) {
@@ -93,7 +96,7 @@ impl Keeper {
         }
         let record = about(&kept, self.record(HistoryKind::TokenCreated, text));
         change.history.push(HistoryRecord { operator: Some(operator.to_owned()), ..record });
-        change.tokens.insert(token.id.clone(), kept);
+        change.tokens.insert(token.id.clone(), TokenRecord { scope: scope.clone(), ..kept });
         Ok(token)
     }
 
@@ -134,13 +137,18 @@ impl Keeper {
             text.push_str("; the operator confirmed that the machine is off or isolated");
         }
         let record = about(&token, self.record(HistoryKind::TokenRevoked, text));
+        // A used token certifies its key again until it expires, so the subject's other used tokens
+        // must end too.
+        let ends = |(other_id, other): &(&String, &TokenRecord)| {
+            *other_id == id || (used && other.subject == subject && other.used_for.is_some())
+        };
+        let ended = state.saved.tokens.iter().filter(ends);
         let change = Change {
             history: vec![HistoryRecord { operator: Some(operator.to_owned()), ..record }],
-            tokens: [(id.to_owned(), TokenRecord { revoked: true, ..token })].into(),
-            revocation: used.then(|| Revocation {
-                subject: subject.clone(),
-                up_to_s: self.revoked_up_to_s(&state, &subject),
-            }),
+            tokens: ended
+                .map(|(id, token)| (id.clone(), TokenRecord { revoked: true, ..token.clone() }))
+                .collect(),
+            revocations: used.then(|| self.revocation(&state, subject)).into_iter().collect(),
             ..Change::default()
         };
         self.commit(&mut state, change)?;
@@ -176,80 +184,6 @@ impl Keeper {
         let event = Event::HolderDismissed { node: node.clone(), token, at_ms: self.clock.unix_ms() };
         self.happen(state, &event, vec![record])?;
         Ok(Some(text))
-    }
-
-    /// Returns the time up to which a new revocation covers this subject's certificates, in seconds
-    /// since the Unix epoch. This is the present time or the time of the node's enrolment,
-    /// whichever is later. The enrolment can be later if the system clock was set back.
-    fn revoked_up_to_s(&self, state: &State, subject: &Subject) -> i64 {
-        let enrolled = node_of(subject).and_then(|node| state.saved.enrolled.get(&node));
-        let enrolled_s = enrolled.map_or(0, Enrolled::at_s);
-        now_s(self.clock.as_ref()).max(enrolled_s)
-    }
-
-    /// Exchanges a token for a certificate. `given` names the node or operator that enrols. The use
-    /// of the token is stored before the certificate is returned.
-    pub fn enroll(&self, id: &str, secret: &str, given: &str, csr_der: &[u8]) -> Result<Certified> {
-        let mut state = self.lock();
-        let token = state.saved.tokens.get(id).cloned().ok_or(TokenRefused::Unknown)?;
-        let now_ms = self.clock.unix_ms();
-        token.check(id, secret, given, now_ms)?;
-        // Parse the request only now: before the check of the secret, the client is
-        // unauthenticated.
-        let request = CheckedRequest::parse(csr_der)?;
-        token.check_key(id, &request.key_sha256)?;
-        let subject = token.subject.clone();
-        if token.used_for.is_none() {
-            let node = node_of(&subject);
-            let kind = if node.is_some() { HistoryKind::NodeEnrolled } else { HistoryKind::TokenUsed };
-            let change = Change {
-                history: vec![about(&token, self.record(kind, format!("{subject} has enrolled")))],
-                tokens: [(
-                    id.to_owned(),
-                    TokenRecord { used_for: Some(request.key_sha256.clone()), ..token },
-                )]
-                .into(),
-                enrolled: node.map(|node| (node, Enrolled { at_ms: now_ms, next_agent: None })),
-                ..Change::default()
-            };
-            self.commit(&mut state, change)?;
-        }
-        let certificate_pem = self.certify(&state, &request, &subject)?;
-        Ok(Certified { certificate_pem, ca_pem: self.authority.certificate_pem().to_owned() })
-    }
-
-    /// Signs a new certificate for an agent that has connected with its old one.
-    pub(super) fn renew_certificate(&self, state: &State, node: &NodeName, csr_der: &[u8]) -> Result<String> {
-        let request = CheckedRequest::parse(csr_der)?;
-        self.certify(state, &request, &Subject::agent(node))
-    }
-
-    /// Refuses revoked certificates. Never waits for the disk.
-    pub fn check_peer(&self, peer: &Peer) -> Result<()> {
-        match self.revoked.read().unwrap_or_else(PoisonError::into_inner).get(&peer.subject) {
-            Some(revocation) if revocation.covers(peer) => Err(KeeperError::Denied(format!(
-                "this certificate of {} was revoked: enrol again with a new join token",
-                peer.subject
-            ))),
-            _ => Ok(()),
-        }
-    }
-
-    /// Adds a revocation to the keeper's list in memory. The caller must store the revocation
-    /// first.
-    pub(super) fn revoke(&self, revocation: Revocation) {
-        let mut revoked = self.revoked.write().unwrap_or_else(PoisonError::into_inner);
-        revoked.insert(revocation.subject.clone(), revocation);
-    }
-
-    /// Signs a certificate that is valid from the current second on. If the subject's earlier
-    /// certificates were revoked in this same second, the revocation would cover the new
-    /// certificate too. In that case the new certificate is valid from the next second on.
-    fn certify(&self, state: &State, request: &CheckedRequest, subject: &Subject) -> Result<String> {
-        let after_revocation =
-            state.saved.revocations.get(subject).map_or(0, |revocation| revocation.up_to_s + 1);
-        let from_s = now_s(self.clock.as_ref()).max(after_revocation);
-        Ok(self.authority.sign(request, subject, from_s)?)
     }
 }
 
@@ -290,10 +224,10 @@ impl State {
     }
 }
 
-fn about(token: &TokenRecord, record: HistoryRecord) -> HistoryRecord {
+pub(super) fn about(token: &TokenRecord, record: HistoryRecord) -> HistoryRecord {
     HistoryRecord { node: node_of(&token.subject), ..record }
 }
 
-fn node_of(subject: &Subject) -> Option<NodeName> {
+pub(super) fn node_of(subject: &Subject) -> Option<NodeName> {
     if subject.kind == Role::Agent { subject.name.parse().ok() } else { None }
 }

@@ -163,7 +163,7 @@ mod tests {
     use crate::identity::subject::Subject;
 
     fn peer(name: &str, kind: Role) -> Peer {
-        Peer { subject: Subject { kind, name: name.to_owned() }, not_before_s: 0, not_after_s: i64::MAX }
+        Peer::of_test(Subject { kind, name: name.to_owned() })
     }
 
     fn alice() -> Peer {

@@ -123,7 +123,9 @@ pub(super) async fn ask(
     Query(Target { node }): Query<Target>,
 ) -> Result<Html<String>, Failure> {
     let order = order_of(&visitor, &name, &node)?;
+    let peer = visitor.peer.clone();
     let (plan, (question, text)) = blocking(move || {
+        peer.require(site.keeper.rights_for_rollout()).map_err(KeeperError::Denied)?;
         let after = site.keeper.preview(&order)?;
         let plan = after.plan.as_ref().map(|plan| plan.id.clone()).unwrap_or_default();
         Ok::<_, KeeperError>((plan, preview(&order, after)?))
@@ -163,6 +165,7 @@ pub(super) async fn give(
                 "another rollout, {present}, has started in the meantime, so nothing was changed"
             )));
         }
+        visitor.peer.require(site.keeper.rights_for_rollout()).map_err(KeeperError::Denied)?;
         site.keeper.order(&order, &visitor.peer.subject.name)
     })
     .await?;

@@ -39,7 +39,7 @@ impl Browser {
     async fn signed_in(kind: Role) -> Self {
         let mut browser = Self::start();
         let subject = Subject { kind, name: "alice".to_owned() };
-        let peer = Peer { subject, not_before_s: 0, not_after_s: i64::MAX };
+        let peer = Peer::of_test(subject);
         let code = browser.site.open(peer, "").unwrap().unwrap().code;
         let answer = browser.post("/sign-in", OWN, &format!("code={code}")).await;
         assert_eq!((answer.status(), header(&answer, "location")), (StatusCode::SEE_OTHER, "/"));
@@ -143,9 +143,17 @@ async fn session_ends_when_its_certificate_is_revoked_or_its_owner_signs_out() {
     let alice = Browser::signed_in(Role::Operator).await;
     let keeper = &alice.site.keeper;
     let subject = Subject { kind: Role::Operator, name: "alice".to_owned() };
-    let (token, _) = keeper.create_token(subject, 60, "local").unwrap();
+    let (token, _) =
+        keeper.create_token(subject, &crate::identity::scope::Scope::Unset, 60, "local").unwrap();
     let request = CertificateRequest::new("alice").unwrap();
-    keeper.enroll(&token.id, &token.secret, "alice", &request.csr_der).unwrap();
+    let enrolment = liftlock_proto::v1::EnrollRequest {
+        token_id: token.id.clone(),
+        token_secret: token.secret.clone(),
+        subject: "alice".to_owned(),
+        csr_der: request.csr_der,
+        ..Default::default()
+    };
+    keeper.enroll(&enrolment).unwrap();
     assert_eq!(alice.get("/").await.status(), StatusCode::OK);
     keeper.revoke_token(&token.id, false, "local").unwrap();
     assert_eq!(alice.get("/").await.status(), StatusCode::SEE_OTHER);
@@ -186,7 +194,7 @@ fn link_to_the_page_replaces_a_loopback_address_with_the_host_name() {
     let keeper = Arc::new(keeper.reached_at("https://lift.example:7443".to_owned()));
     let site = Site::new(keeper, Box::new(SystemClock));
     let subject = Subject { kind: Role::Operator, name: "alice".to_owned() };
-    let peer = || Peer { subject: subject.clone(), not_before_s: 0, not_after_s: i64::MAX };
+    let peer = || Peer::of_test(subject.clone());
     assert!(site.open(peer(), "127.0.0.1").unwrap().is_none(), "the port is not open yet");
     let bound = "0.0.0.0:7444".parse().unwrap();
     site.opened_at(Address { bound, encrypted: true, url: None, certificate_sha256: String::new() });

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
 
+use crate::identity::scope::Right;
 use crate::identity::subject::{Peer, Role};
 use crate::keeper::Keeper;
 use crate::rpc::status;
@@ -37,6 +38,18 @@ pub(super) fn caller<T>(keeper: &Keeper, request: &Request<T>, roles: &[Role]) -
         peer.subject,
         allowed.join(" or "),
     )))
+}
+
+/// Returns the name of the operator who sent `request`. Fails unless the operator has all these
+/// rights.
+pub(super) fn operator<T>(
+    keeper: &Keeper,
+    request: &Request<T>,
+    rights: impl IntoIterator<Item = Right>,
+) -> Result<String, Status> {
+    let peer = caller(keeper, request, &[Role::Operator])?;
+    peer.require(rights).map_err(Status::permission_denied)?;
+    Ok(peer.subject.name)
 }
 
 /// Refuses clients without a valid certificate before the server reads their request. This check

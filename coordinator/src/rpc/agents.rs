@@ -88,11 +88,7 @@ impl AgentService for Agents {
         &self,
         request: Request<v1::EnrollRequest>,
     ) -> Result<Response<v1::EnrollResponse>, Status> {
-        let v1::EnrollRequest { token_id, token_secret, subject, csr_der } = request.into_inner();
-        let certified = with_keeper(&self.keeper, move |keeper| {
-            keeper.enroll(&token_id, &token_secret, &subject, &csr_der)
-        })
-        .await?;
+        let certified = with_keeper(&self.keeper, move |keeper| keeper.enroll(request.get_ref())).await?;
         Ok(Response::new(v1::EnrollResponse {
             certificate_pem: certified.certificate_pem,
             ca_pem: certified.ca_pem,
@@ -158,7 +154,7 @@ impl Conversation {
         let session = with_keeper(&self.keeper, move |keeper| {
             // The certificate may have been revoked while the stream waited for the `Hello`.
             keeper.check_peer(&peer)?;
-            keeper.open_session(&node, hello, answers)
+            keeper.open_session(&node, Some(peer), hello, answers)
         })
         .await?;
         let _open = OpenSession { keeper: Arc::clone(&self.keeper), node: self.node.clone(), session };

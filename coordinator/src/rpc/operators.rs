@@ -18,14 +18,16 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::access::caller;
+use super::access::{caller, operator};
 use super::{status, store, with_keeper};
+use crate::core::plan::membership::Membership;
 use crate::core::plan::path::Path;
 use crate::core::rollout::conduct::Conduct;
 use crate::document::{ObjectName, UpgradePlan};
+use crate::identity::scope::{Right, Scope};
 use crate::identity::subject::{Role, Subject};
 use crate::keeper::addons::refused;
-use crate::keeper::{Keeper, KeeperError, Order};
+use crate::keeper::{Keeper, KeeperError, Order, right_for};
 use crate::messages;
 use crate::notify::Notifier;
 use crate::page::Site;
@@ -51,7 +53,6 @@ pub const MAX_MESSAGE: usize = 64 * 1024 * 1024;
 const HISTORY_BYTES: usize = 3 * 1024 * 1024;
 
 const READERS: &[Role] = &[Role::Operator, Role::Viewer];
-const WRITERS: &[Role] = &[Role::Operator];
 
 /// Answers the gRPC calls of operators.
 pub struct Operators {
@@ -78,8 +79,26 @@ impl Operators {
         Self { page, ..self }
     }
 
-    async fn order<T>(&self, request: Request<T>, order: Order) -> Result<Response<v1::Rollout>, Status> {
-        let operator = caller(&self.keeper, &request, WRITERS)?.subject.name;
+    /// Returns the name of the caller, who must have the rights that the present rollout needs.
+    async fn operator_of_rollout<T: Sync>(&self, request: &Request<T>) -> Result<String, Status> {
+        operator(&self.keeper, request, [])?;
+        let rights = with_keeper(&self.keeper, |keeper| Ok(keeper.rights_for_rollout())).await?;
+        operator(&self.keeper, request, rights)
+    }
+
+    /// Fails unless the caller may read. Returns whether the nodes update their package lists for this
+    /// caller. They do so only for callers who may start work on nodes.
+    fn refreshes_packages<T>(&self, request: &Request<T>) -> Result<bool, Status> {
+        let rights = caller(&self.keeper, request, READERS)?.rights();
+        Ok(rights.contains(&Right::Rollouts) || rights.contains(&Right::Membership))
+    }
+
+    async fn order<T: Sync>(
+        &self,
+        request: Request<T>,
+        order: Order,
+    ) -> Result<Response<v1::Rollout>, Status> {
+        let operator = self.operator_of_rollout(&request).await?;
         let rollout = with_keeper(&self.keeper, move |keeper| {
             keeper.order(&order, &operator)?;
             keeper.rollout(None)
@@ -94,11 +113,11 @@ impl OperatorService for Operators {
         &self,
         request: Request<v1::MakePlanRequest>,
     ) -> Result<Response<v1::MakePlanResponse>, Status> {
-        caller(&self.keeper, &request, READERS)?;
+        let refresh = self.refreshes_packages(&request)?;
         let v1::MakePlanRequest { to_version, policy, conduct } = request.into_inner();
         let policy = Policy::try_from(policy.unwrap_or_default()).map_err(invalid)?;
         let conduct = read_conduct(conduct)?;
-        let mut refusals = self.keeper.require_facts(true).await;
+        let mut refusals = self.keeper.require_facts(refresh).await;
         // A machine joins with the version that the cluster runs.
         let target = match &policy.replacement {
             Some(_) if to_version.is_empty() => with_keeper(&self.keeper, Keeper::cluster_version).await?,
@@ -131,6 +150,7 @@ impl OperatorService for Operators {
         };
         let edits = path.as_ref().map(|path| self.keeper.edits_on(path)).unwrap_or_default();
         let raised_by_hand = path.as_ref().map(|_| self.keeper.raised_by_hand()).unwrap_or_default();
+        let (terms, signer_keys) = path.as_ref().map(|path| self.keeper.terms_for(path)).unzip();
         let names = |nodes: Vec<NodeName>| nodes.into_iter().map(Into::into).collect();
         let edits = edits.into_iter().map(|(edit, nodes)| edit.on_nodes(names(nodes))).collect();
         let (plan, onward) = path.map_or((None, Vec::new()), |Path { first, onward }| {
@@ -138,12 +158,18 @@ impl OperatorService for Operators {
         });
         Ok(Response::new(v1::MakePlanResponse {
             plan,
-            refusals: refusals.into_iter().map(messages::refusal).collect(),
+            refusals: refusals
+                .into_iter()
+                .map(messages::refusal)
+                .map(|it| unless_refreshed(refresh, it))
+                .collect(),
             onward,
             forecast,
             addons,
             edits,
             raised_by_hand,
+            terms: terms.map(Into::into),
+            signer_keys: signer_keys.unwrap_or_default(),
         }))
     }
 
@@ -151,17 +177,17 @@ impl OperatorService for Operators {
         &self,
         request: Request<v1::ListGatesRequest>,
     ) -> Result<Response<v1::ListGatesResponse>, Status> {
-        caller(&self.keeper, &request, READERS)?;
+        let refresh = self.refreshes_packages(&request)?;
         let v1::ListGatesRequest { to_version, accepted } = request.into_inner();
         let target = optional(&to_version)?;
-        answer_of_all(&self.keeper, true).await?;
+        answer_of_all(&self.keeper, refresh).await?;
         let policy = Policy { accepted, ..Policy::default() };
         let gates = with_keeper(&self.keeper, move |keeper| keeper.gates(target, &policy));
         Ok(Response::new(gates.await?))
     }
 
     async fn apply(&self, request: Request<v1::ApplyRequest>) -> Result<Response<v1::Rollout>, Status> {
-        let operator = caller(&self.keeper, &request, WRITERS)?.subject.name;
+        let peer = caller(&self.keeper, &request, &[Role::Operator])?;
         let v1::ApplyRequest { plan, onward, conduct, document } = request.into_inner();
         let conduct = read_conduct(conduct)?;
         let name = Some(document).filter(|name| !name.is_empty()).map(ObjectName::try_from);
@@ -172,6 +198,9 @@ impl OperatorService for Operators {
         let read = |plan| Plan::try_from(plan).map_err(invalid);
         let path =
             Path { first: read(plan)?, onward: onward.into_iter().map(read).collect::<Result<_, _>>()? };
+        let rights = path.plans().map(|plan| right_for(Membership::of(plan).as_ref()));
+        peer.require(rights).map_err(Status::permission_denied)?;
+        let operator = peer.subject.name;
         answer_of_all(&self.keeper, false).await?;
         let rollout = with_keeper(&self.keeper, move |keeper| {
             keeper.apply_conducted(&path, &conduct, name.as_ref(), &operator)?;
@@ -180,8 +209,28 @@ impl OperatorService for Operators {
         Ok(Response::new(rollout.await?))
     }
 
+    async fn get_proposal(
+        &self,
+        request: Request<v1::GetProposalRequest>,
+    ) -> Result<Response<v1::GetProposalResponse>, Status> {
+        caller(&self.keeper, &request, READERS)?;
+        Ok(Response::new(with_keeper(&self.keeper, Keeper::proposal).await?))
+    }
+
+    async fn approve(&self, request: Request<v1::ApproveRequest>) -> Result<Response<v1::Rollout>, Status> {
+        let operator = self.operator_of_rollout(&request).await?;
+        let v1::ApproveRequest { terms, signature } = request.into_inner();
+        let terms = terms.unwrap_or_default().try_into().map_err(invalid)?;
+        let signature = signature.unwrap_or_default().try_into().map_err(invalid)?;
+        let rollout = with_keeper(&self.keeper, move |keeper| {
+            keeper.approve(terms, signature, &operator)?;
+            keeper.rollout(None)
+        });
+        Ok(Response::new(rollout.await?))
+    }
+
     async fn edit(&self, request: Request<v1::EditRequest>) -> Result<Response<v1::Rollout>, Status> {
-        let operator = caller(&self.keeper, &request, WRITERS)?.subject.name;
+        let operator = self.operator_of_rollout(&request).await?;
         let v1::EditRequest { to_version, policy, conduct } = request.into_inner();
         let target = to_version.parse().map_err(invalid)?;
         let policy = Policy::try_from(policy.unwrap_or_default()).map_err(invalid)?;
@@ -249,7 +298,7 @@ impl OperatorService for Operators {
     }
 
     async fn preview(&self, request: Request<v1::PreviewRequest>) -> Result<Response<v1::Rollout>, Status> {
-        caller(&self.keeper, &request, WRITERS)?;
+        self.operator_of_rollout(&request).await?;
         let order = match request.into_inner().order {
             Some(Previewed::Resume(_)) => Order::Resume,
             Some(Previewed::Abort(_)) => Order::Abort,
@@ -283,8 +332,7 @@ impl OperatorService for Operators {
         &self,
         request: Request<v1::ListVersionsRequest>,
     ) -> Result<Response<v1::ListVersionsResponse>, Status> {
-        caller(&self.keeper, &request, READERS)?;
-        let silent = self.keeper.refresh_facts(true).await;
+        let silent = self.keeper.refresh_facts(self.refreshes_packages(&request)?).await;
         let versions = with_keeper(&self.keeper, move |keeper| Ok(keeper.versions(silent))).await?;
         Ok(Response::new(versions))
     }
@@ -293,18 +341,23 @@ impl OperatorService for Operators {
         &self,
         request: Request<v1::CreateTokenRequest>,
     ) -> Result<Response<v1::CreateTokenResponse>, Status> {
-        let operator = caller(&self.keeper, &request, WRITERS)?.subject.name;
-        let request = request.into_inner();
-        let subject =
-            Subject::requested(request.subject(), &request.name).map_err(Status::invalid_argument)?;
-        let ttl = request.ttl_seconds;
+        let asked = request.get_ref();
+        let scope = Scope::parse(&asked.scope).map_err(Status::invalid_argument)?;
+        // Operators can pass on only the rights that they have themselves.
+        let passed_on = Some(scope.rights()).filter(|_| asked.subject() == v1::Subject::Operator);
+        let operator =
+            operator(&self.keeper, &request, passed_on.into_iter().flatten().chain([Right::Tokens]))?;
+        let subject = Subject::requested(asked.subject(), &asked.name).map_err(Status::invalid_argument)?;
+        let (ttl, told_scope) = (asked.ttl_seconds, scope.to_string());
         let (token, expires_at_ms) =
-            with_keeper(&self.keeper, move |keeper| keeper.create_token(subject, ttl, &operator)).await?;
+            with_keeper(&self.keeper, move |keeper| keeper.create_token(subject, &scope, ttl, &operator))
+                .await?;
         Ok(Response::new(v1::CreateTokenResponse {
             token: token.to_string(),
             id: token.id,
             expires_at_ms,
             coordinator: self.keeper.url().to_owned(),
+            scope: told_scope,
         }))
     }
 
@@ -312,18 +365,22 @@ impl OperatorService for Operators {
         &self,
         request: Request<v1::CreateTokensRequest>,
     ) -> Result<Response<v1::CreateTokensResponse>, Status> {
-        let operator = caller(&self.keeper, &request, WRITERS)?.subject.name;
-        let v1::CreateTokensRequest { nodes, ttl_seconds } = request.into_inner();
+        let operator = operator(&self.keeper, &request, [Right::Tokens])?;
+        let v1::CreateTokensRequest { nodes, ttl_seconds, scope } = request.into_inner();
+        let scope = Scope::parse(&scope).map_err(Status::invalid_argument)?;
+        let told_scope = scope.to_string();
         let nodes = nodes.iter().map(|node| node.parse()).collect::<Result<Vec<NodeName>, _>>();
         let nodes = nodes.map_err(invalid)?;
-        let created =
-            with_keeper(&self.keeper, move |keeper| keeper.create_tokens(&nodes, ttl_seconds, &operator));
+        let created = with_keeper(&self.keeper, move |keeper| {
+            keeper.create_tokens(&nodes, &scope, ttl_seconds, &operator)
+        });
         let (tokens, expires_at_ms) = created.await?;
         let told = |token: JoinToken| v1::CreateTokenResponse {
             token: token.to_string(),
             id: token.id,
             expires_at_ms,
             coordinator: self.keeper.url().to_owned(),
+            scope: told_scope.clone(),
         };
         Ok(Response::new(v1::CreateTokensResponse { tokens: tokens.into_iter().map(told).collect() }))
     }
@@ -332,7 +389,7 @@ impl OperatorService for Operators {
         &self,
         request: Request<v1::ListTokensRequest>,
     ) -> Result<Response<v1::ListTokensResponse>, Status> {
-        caller(&self.keeper, &request, WRITERS)?;
+        operator(&self.keeper, &request, [Right::Tokens])?;
         let tokens = with_keeper(&self.keeper, |keeper| Ok(keeper.tokens())).await?;
         let tokens = tokens.into_iter().map(|(id, token)| messages::token_entry(id, token)).collect();
         Ok(Response::new(v1::ListTokensResponse { tokens }))
@@ -342,7 +399,7 @@ impl OperatorService for Operators {
         &self,
         request: Request<v1::RevokeTokenRequest>,
     ) -> Result<Response<v1::RevokeTokenResponse>, Status> {
-        let operator = caller(&self.keeper, &request, WRITERS)?.subject.name;
+        let operator = operator(&self.keeper, &request, [Right::Tokens])?;
         let v1::RevokeTokenRequest { id, fenced, unused } = request.into_inner();
         let ended = with_keeper(&self.keeper, move |keeper| {
             if !unused.is_empty() {
@@ -381,7 +438,14 @@ impl OperatorService for Operators {
                  the coordinator",
             )
         })?;
-        let operator = caller(&self.keeper, &request, askers(kind))?.subject.name;
+        let operator = match kind {
+            // Only the coordinator asks this, for the holder of a lease.
+            Kind::Invite(_) => {
+                return Err(Status::permission_denied("no user may ask for the credentials of a join"));
+            }
+            kind if starts_work(kind) => operator(&self.keeper, &request, [Right::Rollouts])?,
+            _ => caller(&self.keeper, &request, READERS)?.subject.name,
+        };
         let v1::AskRequest { node, asked } = request.into_inner();
         let node: NodeName = node.parse().map_err(invalid)?;
         let asked = asked.unwrap_or_default();
@@ -410,7 +474,7 @@ impl OperatorService for Operators {
         request: Request<v1::NotifyRequest>,
     ) -> Result<Response<v1::NotifyResponse>, Status> {
         let test = request.get_ref().test;
-        caller(&self.keeper, &request, if test { WRITERS } else { READERS })?;
+        caller(&self.keeper, &request, if test { &[Role::Operator] } else { READERS })?;
         let destinations = self.notifier.destinations(test).await;
         Ok(Response::new(v1::NotifyResponse { destinations }))
     }
@@ -421,7 +485,7 @@ impl OperatorService for Operators {
         &self,
         request: Request<v1::ReadStoreRequest>,
     ) -> Result<Response<Self::ReadStoreStream>, Status> {
-        let operator = caller(&self.keeper, &request, WRITERS)?.subject.name;
+        let operator = operator(&self.keeper, &request, Right::ALL)?;
         tracing::info!(operator, "sending a backup of the coordinator's state to an operator");
         Ok(Response::new(store::records(&self.keeper).await?))
     }
@@ -448,26 +512,37 @@ impl OperatorService for Operators {
     }
 }
 
-/// The roles that may send this question to an agent. If the question changes something on the
-/// node, only operators may send it.
-fn askers(asked: &Kind) -> &'static [Role] {
+/// If the nodes have not updated their package lists, says so in a refusal that depends on them.
+fn unless_refreshed(refreshed: bool, mut refusal: v1::Refusal) -> v1::Refusal {
+    if !refreshed && refusal.rule == "version-not-offered" {
+        refusal.message.push_str(
+            ". The nodes' package lists may be old, because you lack the right to update them: ask an operator to run \
+             `liftlock versions`",
+        );
+    }
+    refusal
+}
+
+/// Whether the answer to this question changes something on the node, or reads whole backups or
+/// folders there.
+fn starts_work(asked: &Kind) -> bool {
     match asked {
         Kind::ListBackups(_)
-        | Kind::VerifyBackups(_)
         | Kind::DescribeEtcd(_)
         | Kind::ShowProtectedPaths(_)
-        | Kind::CompareProtectedPaths(_)
         | Kind::DescribeWorkloads(_)
         | Kind::ListCommands(_)
         | Kind::ReadOutput(_)
         | Kind::CheckMachine(_)
         | Kind::DescribeAgent(_)
-        | Kind::DescribeAgentPackage(_)
-        | Kind::PreviewAddons(_) => READERS,
-        // Only the coordinator asks this, for the holder of a lease.
-        Kind::Invite(_) => &[],
-        Kind::PruneBackups(wanted) if wanted.dry_run => READERS,
-        Kind::PruneBackups(_) | Kind::RehearseSnapshot(_) | Kind::UpgradeAgent(_) => WRITERS,
+        | Kind::PreviewAddons(_) => false,
+        Kind::PruneBackups(wanted) => !wanted.dry_run,
+        Kind::DescribeAgentPackage(wanted) => wanted.refresh,
+        Kind::VerifyBackups(_)
+        | Kind::CompareProtectedPaths(_)
+        | Kind::RehearseSnapshot(_)
+        | Kind::Invite(_)
+        | Kind::UpgradeAgent(_) => true,
     }
 }
 

@@ -1,5 +1,5 @@
 //! Calls hooks. A hook is a command or a URL. Commands can come only from the coordinator's own
-//! configuration. URLs can also come from `UpgradePlan` documents.
+//! configuration. URLs can also come from `UpgradePlan` documents, if the configuration allows them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -19,15 +19,17 @@ use liftlock_proto::plan::PlannedNode;
 use liftlock_proto::strategy::Part;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::{Child, Command};
 use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
+use super::hook_socket;
 use super::leftovers::{self, LeftoverError};
 use crate::blocking::blocking;
+use crate::core::rollout::hook_urls::HookUrls;
 use crate::core::rollout::hooks::{Target, origin};
 use crate::https::{HttpsError, address, bearer, client, refusal};
 use crate::identity::files::{self, FileError};
@@ -45,6 +47,27 @@ const LINES: usize = 10;
 /// The time to wait for more output after a command has ended. The wait needs a limit because a
 /// process that the command left behind can keep the output open.
 const LAST_WORDS: Duration = Duration::from_secs(1);
+
+/// The hooks that `UpgradePlan` documents may use, and where their commands run.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Hooks {
+    pub(super) targets: HookTargets,
+    pub(super) urls: HookUrls,
+    /// The socket behind which commands run as another user. `None` if this process starts them.
+    pub(super) socket: Option<PathBuf>,
+}
+
+/// One run of a hook's command.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Invocation {
+    argv: Vec<String>,
+    variables: BTreeMap<String, String>,
+    limit: Duration,
+    /// The id of the call.
+    id: String,
+    /// Whether the same call was made before, so that its processes may still run.
+    is_repeated: bool,
+}
 
 /// The hooks that `UpgradePlan` documents may use, by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
@@ -70,13 +93,16 @@ struct HookTarget {
 /// The reason why a hook has failed. The text never shows a token, and shows only the host of a
 /// URL.
 #[derive(Debug, thiserror::Error)]
-enum HookError {
+pub(super) enum HookError {
     #[error(
         "the coordinator's configuration no longer has [hooks.{0}]: add it again, and run `systemctl restart liftlock`"
     )]
     Unknown(String),
     #[error("{0}")]
     Distrusted(String),
+    /// The text comes from the process behind the socket, or says why this process did not answer.
+    #[error("{0}")]
+    Elsewhere(String),
     #[error("the URL of the hook is invalid: {0}")]
     Address(String),
     #[error("`{}` cannot be started: {source}", argv.join(" "))]
@@ -119,14 +145,35 @@ impl HookTargets {
     pub(super) fn names(&self) -> BTreeSet<String> {
         self.0.keys().cloned().collect()
     }
+}
 
+impl Hooks {
     async fn call(&self, order: &HookOrder) -> Result<(), HookError> {
         match &order.call.hook.target {
             Target::Url(url) => {
+                // The configuration may have changed since the rollout started.
+                self.urls.check(url).map_err(HookError::Distrusted)?;
                 tell(&HookTarget { url: Some(url.clone()), ..HookTarget::default() }, order).await
             }
-            Target::Name(name) => match self.0.get(name) {
-                Some(HookTarget { command: Some(argv), .. }) => run(argv, order).await,
+            Target::Name(name) => match self.targets.0.get(name) {
+                Some(HookTarget { command: Some(argv), .. }) => {
+                    let invocation = Invocation {
+                        argv: argv.clone(),
+                        variables: variables(order)
+                            .into_iter()
+                            .map(|(name, value)| (name.to_owned(), value))
+                            .collect(),
+                        limit: order.limit(),
+                        id: order.id.clone(),
+                        is_repeated: order.call.last.is_some(),
+                    };
+                    match &self.socket {
+                        Some(socket) => {
+                            hook_socket::call(socket, &invocation).await.map_err(HookError::Elsewhere)
+                        }
+                        None => run(&invocation).await,
+                    }
+                }
                 Some(target) => tell(target, order).await,
                 None => Err(HookError::Unknown(name.clone())),
             },
@@ -199,21 +246,22 @@ fn variables(order: &HookOrder) -> Vec<(&'static str, String)> {
     clippy::disallowed_methods,
     reason = "only here the coordinator runs commands, all from its own configuration"
 )]
-async fn run(argv: &[String], order: &HookOrder) -> Result<(), HookError> {
-    let owned = || argv.to_vec();
+pub(super) async fn run(invocation: &Invocation) -> Result<(), HookError> {
+    let Invocation { argv, variables, limit, id, is_repeated } = invocation;
+    let owned = || argv.clone();
     let (program, arguments) =
         argv.split_first().map_or(("", &[][..]), |(first, rest)| (first.as_str(), rest));
     if let Some(why) = files::distrust(Path::new(program))? {
         return Err(HookError::Distrusted(why));
     }
-    if order.call.last.is_some() {
-        let id = order.id.clone();
+    if *is_repeated {
+        let id = id.clone();
         blocking(move || leftovers::end(&id)).await?;
     }
     let child = Command::new(program)
         .args(arguments)
         .env_clear()
-        .envs(variables(order))
+        .envs(variables)
         .current_dir("/")
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -226,7 +274,7 @@ async fn run(argv: &[String], order: &HookOrder) -> Result<(), HookError> {
     let (mut out_said, mut err_said) = (VecDeque::new(), VecDeque::new());
     let ended = {
         let words = pin!(async { tokio::join!(tail(out, &mut out_said), tail(err, &mut err_said)) });
-        match select(pin!(end(&mut child, order.limit())), words).await {
+        match select(pin!(end(&mut child, *limit)), words).await {
             Either::Left((ended, words)) => {
                 let _ = timeout(LAST_WORDS, words).await;
                 ended
@@ -240,7 +288,7 @@ async fn run(argv: &[String], order: &HookOrder) -> Result<(), HookError> {
         Ok(Ok(status)) if status.success() => Ok(()),
         Ok(Ok(status)) => Err(HookError::Ended { argv: owned(), status, output }),
         Ok(Err(source)) => Err(HookError::Wait { argv: owned(), source }),
-        Err(_) => Err(HookError::Slow { argv: owned(), limit: order.limit(), output }),
+        Err(_) => Err(HookError::Slow { argv: owned(), limit: *limit, output }),
     }
 }
 
@@ -305,7 +353,7 @@ async fn tell(target: &HookTarget, order: &HookOrder) -> Result<(), HookError> {
 }
 
 /// Calls the hooks that are due, one after the other.
-pub(super) async fn call(keeper: Arc<Keeper>, hooks: HookTargets) {
+pub(super) async fn call(keeper: Arc<Keeper>, hooks: Hooks) {
     let mut changes = keeper.changes();
     loop {
         if let Some(order) = keeper.wanted_hook() {
@@ -322,7 +370,7 @@ pub(super) async fn call(keeper: Arc<Keeper>, hooks: HookTargets) {
     }
 }
 
-async fn call_one(keeper: &Arc<Keeper>, hooks: &HookTargets, order: HookOrder) -> Result<(), KeeperError> {
+async fn call_one(keeper: &Arc<Keeper>, hooks: &Hooks, order: HookOrder) -> Result<(), KeeperError> {
     let begins = {
         let (keeper, order) = (Arc::clone(keeper), order.clone());
         blocking(move || keeper.hook_begins(&order)).await

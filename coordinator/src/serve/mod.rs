@@ -43,6 +43,7 @@ mod alerts;
 mod catalogue;
 mod connections;
 mod hook_runner;
+mod hook_socket;
 mod installed;
 mod leftovers;
 mod metrics;
@@ -51,6 +52,7 @@ mod page;
 mod settings;
 
 use connections::{Connections, Greeter};
+pub(crate) use hook_socket::run_hook;
 pub(crate) use installed::Installed;
 pub(crate) use names::{Names, own_name};
 use page::{CertificateFiles, Page};
@@ -305,7 +307,7 @@ fn open_state(settings: &Settings, bound: SocketAddr) -> Result<(Keeper, ServerT
     let chain = format!("{}{}", own.certificate_pem, authority.certificate_pem());
     let tls = ServerTlsConfig::new()
         .identity(TlsIdentity::from_pem(chain, own.key_pem))
-        .client_ca_root(Certificate::from_pem(authority.certificate_pem()))
+        .client_ca_root(Certificate::from_pem(authority.trusted_pem()))
         .client_auth_optional(true)
         .timeout(HANDSHAKE);
     let keeper = Keeper::open(Box::new(store), authority, Box::new(clock))?;
@@ -313,7 +315,9 @@ fn open_state(settings: &Settings, bound: SocketAddr) -> Result<(Keeper, ServerT
     let machine = settings.on_node.clone().map(Whereabouts::Node).or_else(this_machine);
     let keeper = keeper.on(machine).asking_between_nodes().marking_nodes(settings.taint_not_raised);
     let installation = Installation { state_dir: state_dir.clone(), config: settings.config.clone() };
-    let keeper = keeper.with_hooks(settings.hooks.names()).installed(installation);
+    let keeper =
+        keeper.with_hooks(settings.hooks.targets.names()).with_hook_urls(settings.hooks.urls.clone());
+    let keeper = keeper.installed(installation);
     let keeper = keeper.reached_at(settings.url(bound));
     Ok((if settings.alerts.is_some() { keeper.asking_for_alerts() } else { keeper }, tls))
 }

@@ -309,7 +309,7 @@ mod tests {
         let site = page.site(&keeper(folder.path(), SystemClock));
         let url = || {
             let subject = Subject { kind: Role::Operator, name: "alice".to_owned() };
-            let peer = Peer { subject, not_before_s: 0, not_after_s: i64::MAX };
+            let peer = Peer::of_test(subject);
             site.open(peer, "").unwrap().map(|opened| opened.url)
         };
         let served = tokio::spawn(page.serve(Arc::clone(&site)));

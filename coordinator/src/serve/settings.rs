@@ -13,10 +13,11 @@ use serde::{Deserialize, Deserializer};
 
 use super::ServeError;
 use super::alerts::Prometheus;
-use super::hook_runner::HookTargets;
+use super::hook_runner::{HookTargets, Hooks};
 use super::names::{Names, bare};
 use super::page::PageSettings;
 use crate::core::plan::catalogue::Checksum;
+use crate::core::rollout::hook_urls::HookUrls;
 use crate::identity::files;
 use crate::keeper::{CatalogueSource, Fetched, LEASE_TTL_MS};
 use crate::notify::settings::{self as notify, Destination};
@@ -68,6 +69,11 @@ pub struct ServeOptions {
     /// [default: the node with the machine-id of this machine, if there is one]
     #[arg(long, value_name = "NODE")]
     pub on_node: Option<NodeName>,
+    /// Socket behind which the commands of hooks run as another user. The service liftlock sets
+    /// this option [default: none; the commands run as the coordinator's user, who can read the key
+    /// of the CA]
+    #[arg(long, value_name = "SOCKET")]
+    pub hook_socket: Option<PathBuf>,
     /// For tests: the number of seconds after which a lease expires unless it is renewed. On a slow
     /// network, a short lease can expire before its renewal arrives
     #[arg(long, value_name = "SECONDS", hide = true, value_parser = clap::value_parser!(u32).range(1..=30))]
@@ -126,6 +132,7 @@ struct ConfigFile {
     on_node: Option<NodeName>,
     alerts: Option<Prometheus>,
     hooks: HookTargets,
+    hook_urls: HookUrls,
     taint_not_raised: Option<bool>,
     #[serde(deserialize_with = "listen_setting")]
     metrics_listen: Option<SocketAddr>,
@@ -166,7 +173,7 @@ pub(super) struct Settings {
     /// The Prometheus whose alerts block rollouts.
     pub(super) alerts: Option<Prometheus>,
     /// The hooks that `UpgradePlan` documents may use.
-    pub(super) hooks: HookTargets,
+    pub(super) hooks: Hooks,
     /// True if nodes that are not upgraded yet get Liftlock's taint.
     pub(super) taint_not_raised: bool,
     /// The address at which Prometheus reads metrics, if it is configured.
@@ -202,7 +209,8 @@ impl Settings {
         let alerts = file.alerts.map(Prometheus::checked).transpose();
         let config = |why| ServeError::Config { path: path.clone(), why };
         let alerts = alerts.map_err(config)?;
-        let hooks = file.hooks.checked(&path).map_err(config)?;
+        let targets = file.hooks.checked(&path).map_err(config)?;
+        let hooks = Hooks { targets, urls: file.hook_urls, socket: options.hook_socket };
         let notify = notify::checked(file.notify).map_err(config)?;
         let page = PageSettings::of(file.page_listen, file.page_url, file.page_certificate, file.page_key);
         let page = page.map_err(config)?;

@@ -155,7 +155,7 @@ async fn plan_for_5000_nodes_can_be_made_and_applied() {
     let connect = |number| {
         let (node, outbox) = (name(number), outbox.clone());
         let hello = v1::Hello { step_list_version: STEP_LIST_VERSION, ..v1::Hello::default() };
-        (node.clone(), keeper.open_session(&node, hello, outbox).unwrap())
+        (node.clone(), keeper.open_session(&node, None, hello, outbox).unwrap())
     };
     let agents: Vec<(NodeName, SessionId)> = (0..NODES).map(connect).collect();
     while heard.try_recv().is_ok() {}

@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use super::pruning::{GRANTED_KEY, Granted, Kept};
 use super::{Batch, Store, StoreError};
+use crate::core::approval::Approved;
 use crate::core::cluster::edits::RewrittenFiles;
 use crate::core::history::{HistoryKind, HistoryRecord};
 use crate::core::rollout::conduct::Conduct;
@@ -30,6 +31,7 @@ use crate::core::rollout::hooks::{Moment, Progress};
 use crate::core::rollout::path_progress::{Next, Passing, PathProgress, Stop};
 use crate::core::rollout::{Intent, NodeState, Rollout};
 use crate::identity::revocation::Revocation;
+use crate::identity::scope::NodeRole;
 use crate::identity::subject::Subject;
 use crate::identity::token::TokenRecord;
 
@@ -47,6 +49,7 @@ const NODES_A_BATCH: usize = 64;
 const FORMAT_KEY: &str = "format";
 const FENCE_KEY: &str = "fence";
 const ACTED_ON_KEY: &str = "acted-on";
+const APPROVED_KEY: &str = "approved";
 
 /// All records of the store.
 #[derive(Debug, Clone, Default)]
@@ -81,6 +84,8 @@ pub struct Saved {
     /// The `UpgradePlan` objects that the coordinator has handled, by uid. Each of them has started
     /// a rollout or needed no upgrade.
     pub objects: BTreeMap<String, ActedOnObject>,
+    /// The newest proposal, with its signatures.
+    pub approved: Option<Approved>,
 }
 
 /// A document in the folder of `liftlock serve --plans` that the coordinator has handled: either
@@ -106,7 +111,7 @@ pub struct ActedOnObject {
 }
 
 /// A node whose agent has a certificate.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Enrolled {
     /// The time at which the agent enrolled, in milliseconds since the Unix epoch.
@@ -116,6 +121,24 @@ pub struct Enrolled {
     /// versions of Liftlock ignore this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_agent: Option<String>,
+    /// The node's role. `None` if its token had none, and the role was not found out yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub role: Option<NodeRole>,
+    /// The agent's newest short-lived certificate. `None` if it has only certificates for 30 days.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificate: Option<Issued>,
+}
+
+/// A certificate that the coordinator has issued to an agent.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Issued {
+    /// SHA-256 of the certified public key, in lower-case hexadecimal.
+    pub key_sha256: String,
+    /// The time at which the certificate becomes valid, in seconds since the Unix epoch.
+    pub from_s: i64,
+    /// SHA-256 of the CA that has signed the certificate.
+    pub signed_by: String,
 }
 
 impl Enrolled {
@@ -220,6 +243,7 @@ impl Saved {
             saved.fence = highest;
         }
         saved.acted_on = entries.take(ACTED_ON_KEY)?;
+        saved.approved = entries.take(APPROVED_KEY)?;
         saved.granted = entries.take(GRANTED_KEY)?.unwrap_or_default();
         for (key, value) in &entries.0 {
             let mut parts = key.split('/');
@@ -281,8 +305,12 @@ pub struct Change {
     pub tokens: BTreeMap<String, TokenRecord>,
     /// The new state of a node whose agent has a certificate.
     pub enrolled: Option<(NodeName, Enrolled)>,
-    /// A new revocation, which covers all earlier certificates of one agent or user.
-    pub revocation: Option<Revocation>,
+    /// New revocations. Each covers all earlier certificates of one agent or user.
+    pub revocations: Vec<Revocation>,
+    /// Nodes that have left the cluster, and whose agents are no longer expected.
+    pub unenrolled: Vec<NodeName>,
+    /// A new proposal, or the same one with other signatures.
+    pub approved: Option<Approved>,
     /// An `UpgradePlan` document to record as handled, so that it starts no further rollout.
     pub acted_on: Option<ActedOn>,
     /// An `UpgradePlan` object to record as handled, so that it starts no further rollout. The
@@ -376,7 +404,13 @@ impl Saved {
         if let Some((node, enrolled)) = &change.enrolled {
             batch.put(format!("node/{node}"), enrolled)?;
         }
-        if let Some(revocation) = &change.revocation {
+        for node in &change.unenrolled {
+            batch.remove(format!("node/{node}"));
+        }
+        if let Some(approved) = &change.approved {
+            batch.put(APPROVED_KEY.to_owned(), approved)?;
+        }
+        for revocation in &change.revocations {
             let Subject { kind, name } = &revocation.subject;
             batch.put(format!("revocation/{}:{name}", kind.name()), revocation)?;
         }
@@ -396,8 +430,12 @@ impl Saved {
         (first..).zip(change.history).for_each(|(number, record)| self.remember(number, record));
         self.tokens.extend(change.tokens);
         self.enrolled.extend(change.enrolled);
-        let revocation = change.revocation.map(|revocation| (revocation.subject.clone(), revocation));
-        self.revocations.extend(revocation);
+        for node in &change.unenrolled {
+            self.enrolled.remove(node);
+        }
+        let revocations = change.revocations.into_iter();
+        self.revocations.extend(revocations.map(|revocation| (revocation.subject.clone(), revocation)));
+        self.approved = change.approved.or(self.approved.take());
         self.acted_on = change.acted_on.or(self.acted_on.take());
         self.objects.extend(change.object);
     }
@@ -677,9 +715,11 @@ pub(super) mod tests {
             tokens: [(token.id, kept)].into(),
             enrolled: Some((
                 "cp1".parse().unwrap(),
-                Enrolled { at_ms: 5, next_agent: Some("0.2.0-1".to_owned()) },
+                Enrolled { at_ms: 5, next_agent: Some("0.2.0-1".to_owned()), ..Enrolled::default() },
             )),
-            revocation: Some(Revocation { subject, up_to_s: 6 }),
+            revocations: vec![Revocation { subject, up_to_s: 6 }],
+            unenrolled: Vec::new(),
+            approved: None,
             acted_on: Some(ActedOn { document: "0".repeat(64) }),
             object: Some((
                 "5f4d3c2b-0000-4000-8000-000000000001".to_owned(),

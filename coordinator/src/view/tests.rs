@@ -918,6 +918,7 @@ fn token_list_hides_secrets() {
         name: name.to_owned(),
         expires_at_ms: NOON,
         used,
+        scope: String::new(),
     };
     let tokens = vec![
         entry("0a1b2c3d", v1::Subject::Node, "cp1", true),

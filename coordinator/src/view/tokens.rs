@@ -31,6 +31,10 @@ pub struct TokenView {
     pub expires_at: Option<Timestamp>,
     /// Whether the token was exchanged for a certificate, or was revoked.
     pub used: bool,
+    /// The role of the node, or the rights of the operator with commas between them. Missing if the
+    /// token was created without `--role` or `--rights`.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub scope: String,
 }
 
 /// A new token. Its secret is shown only once.
@@ -94,6 +98,7 @@ impl From<v1::TokenEntry> for TokenView {
             name: entry.name,
             expires_at: moment(entry.expires_at_ms),
             used: entry.used,
+            scope: entry.scope,
         }
     }
 }
@@ -114,7 +119,11 @@ impl View for TokensView {
             let state = if token.used { Cell::new(Tone::Faint, "used") } else { Cell::plain("unused") };
             table.row(vec![
                 Cell::plain(&token.id),
-                Cell::plain(&token.subject),
+                Cell::plain(if token.scope.is_empty() {
+                    token.subject.clone()
+                } else {
+                    format!("{} ({})", token.subject, token.scope)
+                }),
                 Cell::plain(&token.name),
                 Cell::plain(clock(token.expires_at)),
                 state,

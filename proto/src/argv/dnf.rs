@@ -63,6 +63,10 @@ impl RpmCommands for Dnf {
         [install, argv(&["--disablerepo=*"]), files.to_vec()].concat()
     }
 
+    fn downloaded_files(&self, files: &[String]) -> Argv {
+        [dnf("install"), files.to_vec()].concat()
+    }
+
     fn with_excludes(&self, mut argv: Argv) -> Argv {
         argv.retain(|word| word != NO_EXCLUDES);
         argv

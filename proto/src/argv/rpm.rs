@@ -21,6 +21,9 @@ pub trait RpmCommands: PackageCommands {
     /// Installs package files without any repository. If `again` is true, the command reinstalls
     /// packages that are already installed.
     fn files(&self, files: &[String], again: bool) -> Argv;
+    /// Installs package files that were downloaded from a repository. Their dependencies come from
+    /// the repositories.
+    fn downloaded_files(&self, files: &[String]) -> Argv;
     /// Makes a command respect the operator's list of excluded packages. The commands that install
     /// the Kubernetes packages ignore this list.
     fn with_excludes(&self, argv: Argv) -> Argv {

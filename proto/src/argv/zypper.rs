@@ -58,6 +58,10 @@ impl RpmCommands for Zypper {
         argv
     }
 
+    fn downloaded_files(&self, files: &[String]) -> Argv {
+        [install(), files.to_vec()].concat()
+    }
+
     fn files(&self, files: &[String], again: bool) -> Argv {
         let mut argv = install();
         argv.insert(1, NO_REPOSITORIES.to_owned());

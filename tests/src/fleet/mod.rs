@@ -2,7 +2,10 @@
 //! commands.
 
 pub mod binaries;
+pub mod impostor;
 pub mod journals;
+pub mod keys;
+pub mod network_half;
 pub mod operator;
 pub mod process;
 pub mod proofs;
@@ -18,6 +21,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 use tempfile::TempDir;
 
 use crate::fleet::binaries::Binaries;
+use crate::fleet::network_half::NetworkHalf;
 use crate::fleet::operator::Operator;
 use crate::fleet::process::{Output, Process};
 use crate::fleet::terminal::OnTerminal;
@@ -31,6 +35,10 @@ const API_TIMEOUT: u32 = 20;
 
 /// The folder that keeps a node's data while the node's system is replaced.
 pub const STORE: &str = "/mnt/persistent/liftlock";
+
+/// The file with the key for a node's export ([`Terms::export_key`]). It is kept when the node's
+/// system is replaced.
+pub const EXPORT_KEY: &str = "/mnt/persistent/export.key";
 
 /// How long the start of a fleet may take on a machine that is busy with other tests.
 const START_LIMIT: Duration = Duration::from_mins(1);
@@ -52,6 +60,7 @@ const PLANS_ACCOUNT: &str = "system:serviceaccount:kube-system:liftlock-plans";
 pub struct Fleet {
     // The fields are dropped in this order: Liftlock, the cluster, the folder.
     agents: BTreeMap<String, Process>,
+    network_halves: BTreeMap<String, NetworkHalf>,
     coordinator: Option<Process>,
     terms: Terms,
     /// The stand-in cluster.
@@ -96,6 +105,12 @@ pub struct Terms {
     pub on_node: Option<&'static str>,
     /// The agents serve metrics.
     pub metrics: bool,
+    /// The agents run only plans that this many of [`keys::SIGNERS`] have signed. With 0 they accept
+    /// unsigned plans.
+    pub signatures: usize,
+    /// With [`Self::redeploy`]: the agents encrypt their exports with the key in [`EXPORT_KEY`]. The
+    /// test must write this file on each node.
+    pub export_key: bool,
     /// The executable that the coordinator runs, for example from an earlier release. `None`
     /// selects the current version.
     pub coordinator: Option<&'static Utf8Path>,
@@ -141,6 +156,7 @@ impl Fleet {
         fs::create_dir_all(path.join("log"))?;
         let mut fleet = Self {
             agents: BTreeMap::new(),
+            network_halves: BTreeMap::new(),
             coordinator: None,
             terms,
             cluster,
@@ -319,12 +335,15 @@ impl Fleet {
         let redeploy = format!(
             "[redeploy]\ncommand = [\"{REPLACE}\"]\nstore = \"{STORE}\"\nkeeps = [\"{PERSISTENT}\"]\n"
         );
+        let signing = keys::signing_table(self.terms.signatures)?;
         // Settings without a table come first.
         let tables = [
             (self.terms.metrics, metrics),
             (self.terms.offline, format!("[packages]\ndirectory = \"{OFFLINE}\"\n")),
             (self.terms.hooks, format!("[hooks.note]\ncommand = [\"{NOTE}\"]\n")),
+            (self.terms.signatures > 0, signing),
             (self.terms.redeploy, redeploy),
+            (self.terms.export_key, format!("key-file = \"{EXPORT_KEY}\"\n")),
         ];
         let wanted = tables.into_iter().filter(|(wanted, _)| *wanted).map(|(_, table)| table);
         fs::write(&config, text + &wanted.collect::<String>())?;
@@ -340,7 +359,15 @@ impl Fleet {
             UNIT.lines().filter_map(|line| line.strip_prefix("Environment=")).flat_map(assignments).collect();
         let log = self.log(node);
         let agent = self.terms.agent.unwrap_or(&self.binaries.agent);
-        let process = Process::start(self.binaries, agent, arguments, &environment, &log)?;
+        let socket = self.folder().join(format!("{node}.sock"));
+        if !self.network_halves.contains_key(node)
+            && let Some(half) = NetworkHalf::start(self.binaries, agent, &socket, &log)?
+        {
+            self.network_halves.insert(node.to_owned(), half);
+        }
+        let split = self.network_halves.contains_key(node).then_some(["--network-socket", socket.as_str()]);
+        let arguments: Vec<&str> = arguments.iter().copied().chain(split.into_iter().flatten()).collect();
+        let process = Process::start(self.binaries, agent, &arguments, &environment, &log)?;
         let tree = &self.cluster.machine(node)?.tree;
         fs::write(tree.agent_pid(), process.id().to_string())?;
         if !tree.agent_log().exists() {
@@ -355,14 +382,16 @@ impl Fleet {
     /// contains the saved data.
     fn import_command(&self, node: &str) -> Result<Vec<String>> {
         let tree = &self.cluster.machine(node)?.tree;
-        Ok(vec![
+        let key = self.terms.export_key.then(|| format!("--key-file={EXPORT_KEY}"));
+        let arguments = [
             "redeploy".to_owned(),
             "import".to_owned(),
             format!("--store={STORE}"),
             format!("--root={}", tree.root()),
             format!("--state-dir={}", tree.agent_state()),
             format!("--node={node}"),
-        ])
+        ];
+        Ok(arguments.into_iter().chain(key).collect())
     }
 
     /// Starts the import of a node's data and does not wait for its end.
@@ -392,6 +421,7 @@ impl Fleet {
 
     /// Restarts every agent that has ended, as systemd does.
     pub async fn restart_ended_agents(&mut self) -> Result<()> {
+        self.network_halves.values_mut().try_for_each(NetworkHalf::restart_if_ended)?;
         let ended = self.agents.iter_mut().filter_map(|(node, agent)| (!agent.runs()).then(|| node.clone()));
         for node in ended.collect::<Vec<String>>() {
             self.start_agent(&node).await?;
@@ -408,7 +438,34 @@ impl Fleet {
         self.restart_ended_agents().await
     }
 
-    /// The process of a node's agent.
+    /// Replaces the program of every agent with the current version, as a package manager does.
+    pub async fn upgrade_agents(&mut self) -> Result<()> {
+        self.terms.agent = None;
+        for node in self.nodes() {
+            self.kill_agent(&node)?;
+            self.start_agent(&node).await?;
+        }
+        Ok(())
+    }
+
+    /// Sets [`Terms::signatures`] for the agents that start from now on.
+    pub fn require_signatures(&mut self, signatures: usize) {
+        self.terms.signatures = signatures;
+    }
+
+    /// Writes an operator's private key to a file, and returns the path for `--sign`.
+    pub fn key_of(&self, operator: &str) -> Result<String> {
+        let file = self.folder().join(format!("{operator}.key"));
+        write_secret(&file, &keys::private_key(operator).to_openssh(ssh_key::LineEnding::LF)?)?;
+        Ok(file.into_string())
+    }
+
+    /// The network half of a node's agent.
+    pub fn network_half(&mut self, node: &str) -> Result<&mut NetworkHalf> {
+        self.network_halves.get_mut(node).with_context(|| format!("the agent on {node} has no network half"))
+    }
+
+    /// The process of the root half of a node's agent.
     pub fn agent(&mut self, node: &str) -> Result<&mut Process> {
         self.agents.get_mut(node).with_context(|| format!("no agent runs on {node}"))
     }
@@ -428,7 +485,8 @@ impl Fleet {
             let units = machine.systemd.running_units();
             units.into_iter().filter_map(|unit| machine.systemd.main_pid(&unit)).collect::<Vec<_>>()
         });
-        self.agents.values().chain(&self.coordinator).map(Process::id).chain(units).collect()
+        let halves = self.network_halves.values().filter_map(NetworkHalf::process);
+        self.agents.values().chain(halves).chain(&self.coordinator).map(Process::id).chain(units).collect()
     }
 
     /// Runs the agent's program and waits for its end.
@@ -475,6 +533,7 @@ impl Fleet {
 impl Drop for Fleet {
     fn drop(&mut self) {
         self.agents.clear();
+        self.network_halves.clear();
         self.coordinator = None;
         // A running kubeadm would write into the folder while it is removed.
         for machine in self.cluster.machines() {

@@ -34,6 +34,18 @@ impl Process {
         environment: &[(&str, &str)],
         log: &Utf8Path,
     ) -> Result<Self> {
+        Self::start_reading(binaries, program, arguments, environment, log, Stdio::null())
+    }
+
+    /// Like [`Self::start`], but with this standard input.
+    pub fn start_reading(
+        binaries: &Binaries,
+        program: &Utf8Path,
+        arguments: &[impl AsRef<OsStr>],
+        environment: &[(&str, &str)],
+        log: &Utf8Path,
+        input: Stdio,
+    ) -> Result<Self> {
         let output = File::options().create(true).append(true).open(log)?;
         let child = Command::new(&binaries.standin)
             .arg0(LAUNCHER)
@@ -41,7 +53,7 @@ impl Process {
             .args(arguments)
             .env_remove("NOTIFY_SOCKET")
             .envs(environment.iter().copied())
-            .stdin(Stdio::null())
+            .stdin(input)
             .stdout(output.try_clone()?)
             .stderr(output)
             .process_group(0)

@@ -488,7 +488,7 @@ impl<'a> Simulation<'a> {
         let before = async move {
             let Some(replacement) = resources.redeploy else { return };
             laws.imports(&name, true);
-            while let Err(error) = import(&host, &node_name, &replacement.store).await {
+            while let Err(error) = import(&host, &node_name, &replacement.store, None).await {
                 laws.tell(|| format!("{name}: the import failed: {error}"));
                 host.clock.sleep(RESTART).await;
             }
@@ -581,7 +581,7 @@ impl<'a> Simulation<'a> {
                     )
                 });
                 let (outbox, inbox) = mpsc::channel(OUTBOX);
-                match keeper.open_session(&name, hello, outbox) {
+                match keeper.open_session(&name, None, hello, outbox) {
                     Ok(session) => self.wire.opened(connection, session, inbox),
                     Err(error) => {
                         self.wire.refuse(connection, Status::failed_precondition(error.to_string()));
@@ -652,6 +652,7 @@ impl<'a> Simulation<'a> {
             steps: node.steps.clone(),
             purpose: v1::Purpose::Raise.into(),
             known: Vec::new(),
+            approval: None,
         };
         self.wire.forge(&node.name, &Told::Grant(grant));
     }

@@ -11,11 +11,13 @@ use async_trait::async_trait;
 use futures::StreamExt;
 use liftlock::keeper::SessionId;
 use liftlock_agent::host::Clock;
-use liftlock_agent::identity::Enrolled;
+use liftlock_agent::identity::Issuer;
 use liftlock_agent::session::{Heard, Line, LineError};
+use liftlock_proto::address::CoordinatorUrl;
+use liftlock_proto::enrollment::{DialError, EnrollmentError, Identity, Trust};
 use liftlock_proto::v1::agent_message::Message as Said;
 use liftlock_proto::v1::coordinator_message::Message as Told;
-use liftlock_proto::v1::{AgentMessage, CoordinatorMessage, HeldLease, Hello};
+use liftlock_proto::v1::{AgentMessage, CoordinatorMessage, EnrollRequest, EnrollResponse, HeldLease, Hello};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Status;
@@ -446,7 +448,12 @@ impl Connection {
 
 #[async_trait]
 impl Line for NodeLine {
-    async fn open(&self, _: &Enrolled, said: mpsc::Receiver<AgentMessage>) -> Result<Heard, LineError> {
+    async fn open(
+        &self,
+        _: &CoordinatorUrl,
+        _: &Identity,
+        said: mpsc::Receiver<AgentMessage>,
+    ) -> Result<Heard, LineError> {
         match self.wire.dial(&self.node, said) {
             Ok((heard, renewals)) => {
                 let (laws, node) = (self.wire.laws.clone(), self.node.clone());
@@ -462,6 +469,19 @@ impl Line for NodeLine {
 
     fn jitter(&self) -> u32 {
         u32::try_from(lock(&self.wire.state).dice.within(0..u64::from(u32::MAX))).unwrap_or_default()
+    }
+}
+
+#[async_trait]
+impl Issuer for NodeLine {
+    async fn request_certificate(
+        &self,
+        coordinator: &CoordinatorUrl,
+        _: Trust,
+        _: EnrollRequest,
+    ) -> Result<EnrollResponse, EnrollmentError> {
+        let source = DialError::Reported("this network has no certificates".to_owned());
+        Err(EnrollmentError::Connect { coordinator: coordinator.clone(), source })
     }
 }
 

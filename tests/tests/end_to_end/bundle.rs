@@ -58,8 +58,9 @@ async fn bundle_has_no_secrets_from_configurations_logs_or_manifests() {
     let program = fleet.folder().join("note");
     write_program(&program, FAILING);
     write_on_nodes(&fleet, FAILING);
+    let allowed = webhook.url.replace("/hooks/T0", "/opensesame");
     let configuration = format!(
-        "# opensesame\n[hooks.note]\ncommand = [\"{program}\", \"--pin\", \"opensesame\"]\n[hooks.chat]\nurl = \"{url}\"\n"
+        "# opensesame\nhook-urls = [\"{allowed}\"]\n[hooks.note]\ncommand = [\"{program}\", \"--pin\", \"opensesame\"]\n[hooks.chat]\nurl = \"{url}\"\n"
     );
     fleet.reconfigure_coordinator(&configuration).await.unwrap();
     append(

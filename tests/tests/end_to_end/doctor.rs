@@ -2,14 +2,14 @@
 
 use std::fs;
 
-use liftlock_tests::fleet::Fleet;
 use liftlock_tests::fleet::binaries::Binaries;
 use liftlock_tests::fleet::process::{self, Output};
+use liftlock_tests::fleet::{Fleet, Terms};
 use liftlock_tests::standin::cluster::Shape;
 use serde_json::Value;
 
 use crate::hooks::write_program;
-use crate::{LIMIT, Printed, small_fleet, tree};
+use crate::{LIMIT, Printed, tree};
 
 /// A `systemctl` that knows only the coordinator's service.
 const SYSTEMCTL: &str = "#!/bin/sh\n[ \"$2\" = liftlock.service ] || { echo LoadState=not-found; exit; }\n\
@@ -34,7 +34,8 @@ pub(super) async fn on_coordinators_machine(fleet: &Fleet, arguments: &[&str]) -
 
 #[tokio::test]
 async fn doctor_finds_no_problem_in_a_healthy_installation() {
-    let fleet = small_fleet().await;
+    let fleet =
+        Fleet::start_on(&Shape::new(1, 2), Terms { signatures: 1, ..Terms::default() }).await.unwrap();
     let output = on_coordinators_machine(&fleet, &["doctor", "-o", "json"]).await;
     let found: Value = serde_json::from_str(&output.stdout).unwrap();
     let checks = found["checks"].as_array().unwrap();

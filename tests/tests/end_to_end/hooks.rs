@@ -36,10 +36,14 @@ pub(crate) fn write_program(path: &Utf8Path, script: &str) {
 }
 
 /// Configures the coordinator's hook `note` with this program.
-async fn configure_note(fleet: &mut Fleet, script: &str) {
+/// Documents may also name these URLs as hooks.
+async fn configure_note(fleet: &mut Fleet, script: &str, urls: &[&str]) {
     let program = fleet.folder().join("note");
     write_program(&program, script);
-    fleet.reconfigure_coordinator(&format!("[hooks.note]\ncommand = [\"{program}\"]\n")).await.unwrap();
+    fleet
+        .reconfigure_coordinator(&format!("hook-urls = {urls:?}\n[hooks.note]\ncommand = [\"{program}\"]\n"))
+        .await
+        .unwrap();
 }
 
 /// A cluster whose nodes have a hook `note` in their configuration, but no program for it yet.
@@ -68,9 +72,9 @@ fn calls(fleet: &Fleet) -> Vec<String> {
 async fn hook_interrupted_by_a_coordinator_crash_is_called_again() {
     let mut fleet = small_fleet().await;
     let script = note(&fleet);
-    configure_note(&mut fleet, &script).await;
     let webhook = Webhook::start().unwrap();
     let url = &webhook.url;
+    configure_note(&mut fleet, &script, &[url]).await;
     let text = with_hooks(&format!(
         "    beforePlan: [{{url: \"{url}\"}}]\n    beforeNode: [{{name: note, on: coordinator}}]\n    afterNode: [{{name: \
          note}}]\n    afterPlan: [{{url: \"{url}\"}}]\n"
@@ -113,7 +117,7 @@ async fn restarted_coordinator_stops_a_leftover_hook_process() {
     let script = format!(
         "#!/bin/sh\necho $$ >> {folder}/calls\nwhile [ -e {folder}/hold ]; do sleep 0.05; done\necho ended >> {folder}/calls\n"
     );
-    configure_note(&mut fleet, &script).await;
+    configure_note(&mut fleet, &script, &[]).await;
     let hold = fleet.folder().join("hold");
     fs::write(&hold, "").unwrap();
     let text = with_hooks("    beforePlan: [{name: note}]\n");
@@ -134,7 +138,7 @@ async fn restarted_coordinator_stops_a_leftover_hook_process() {
 
 #[tokio::test]
 async fn failed_hook_blocks_the_rollout_until_the_hook_is_removed() {
-    let fleet = small_fleet().await;
+    let mut fleet = small_fleet().await;
     let unknown = with_hooks("    beforeNode: [{name: note}]\n");
     fails_with(&fleet, 3, &["plan", "-f", "-"], &unknown).await.must_contain(&[
         "unknown-hook",
@@ -142,6 +146,7 @@ async fn failed_hook_blocks_the_rollout_until_the_hook_is_removed() {
         "/etc/liftlock/coordinator.toml",
     ]);
     let webhook = Webhook::start().unwrap();
+    fleet.reconfigure_coordinator(&format!("hook-urls = [{:?}]\n", webhook.url)).await.unwrap();
     webhook.answer_with(503);
     let text = with_hooks(&format!("    afterNode: [{{url: \"{}\"}}]\n", webhook.url));
     apply_document(&fleet, &text).await;

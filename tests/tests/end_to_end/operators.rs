@@ -110,6 +110,10 @@ async fn viewer_can_only_read_and_operator_can_also_start_upgrades() {
         fleet.cli_as(&folder(name), &login).await.unwrap().success().unwrap();
     }
     let viewer = folder("vera");
+    // A viewer cannot make the nodes run `apt-get update`.
+    let outdated = fleet.cli_as(&viewer, &PLAN).await.unwrap();
+    outdated.stderr.must_contain(&["version-not-offered", "ask an operator to run `liftlock versions`"]);
+    run(&fleet, &["versions"]).await;
     for reading in [&["nodes"][..], &["versions"], &["history"], &["logs", "cp1"], &PLAN] {
         fleet.cli_as(&viewer, reading).await.unwrap().success().unwrap();
     }

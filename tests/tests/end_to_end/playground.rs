@@ -56,8 +56,8 @@ async fn commands_printed_by_the_demo_work_and_sigterm_leaves_nothing_behind() {
 
     let fails = text.lines().find(|line| line.starts_with("  touch ")).unwrap_or_else(|| panic!("{text}"));
     shell(&format!("{fails}\n{}", fails.replace("touch", "rm"))).await;
-    // The coordinator answers again before any agent is restarted.
-    for (program, count) in [("liftlock", 1), ("liftlock-agent", 6)] {
+    // The coordinator answers again before any agent is restarted. Each agent has two processes.
+    for (program, count) in [("liftlock", 1), ("liftlock-agent", 12)] {
         let runs = |process: &Utf8PathBuf| {
             std::fs::read_to_string(process.join("comm")).is_ok_and(|name| name.trim() == program)
         };

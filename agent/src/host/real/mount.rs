@@ -40,6 +40,8 @@ fn in_table(table: &str, id: &str) -> Option<Mount> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
     const TABLE: &str = "22 1 254:0 / / rw,relatime shared:1 - ext4 /dev/vda rw\n\
@@ -57,5 +59,21 @@ mod tests {
     fn mount_of_an_open_file_is_found() {
         let file = rustix::fs::open("/proc", rustix::fs::OFlags::PATH, rustix::fs::Mode::empty()).unwrap();
         assert_eq!(of(&file).unwrap().unwrap().kind, "proc");
+    }
+
+    proptest! {
+        /// The kernel writes a space in a path as `\040`, so no field contains one.
+        #[test]
+        fn every_mount_of_a_table_is_found(
+            mounts in prop::collection::vec(("/[!-~]{0,9}", "/[!-~]{0,9}", "( shared:[0-9])*", "[a-z.]{1,9}", "[!-~]{0,9}"), 1..12),
+        ) {
+            let line = |(id, (root, point, optional, kind, source)): (usize, &(String, String, String, String, String))| {
+                format!("{id} 1 8:1 {root} {point} rw{optional} - {kind} {source} rw")
+            };
+            let table = mounts.iter().enumerate().rev().map(line).collect::<Vec<_>>().join("\n");
+            for (id, (root, point, _, kind, source)) in mounts.into_iter().enumerate() {
+                prop_assert_eq!(in_table(&table, &id.to_string()), Some(Mount { point, kind, source, root }));
+            }
+        }
     }
 }

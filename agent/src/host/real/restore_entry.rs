@@ -154,6 +154,11 @@ fn special(folder: &OwnedFd, name: &[u8], entry: &Entry, kind: FileType, number:
     in_place(folder, name)
 }
 
+/// An error that does not come from the system means that the data cannot be decrypted.
+fn damage(error: std::io::Error) -> std::io::Error {
+    if error.raw_os_error().is_some() { error } else { Errno::BADMSG.into() }
+}
+
 fn fill(file: &mut File, content: &Content, sparse: bool) -> std::io::Result<()> {
     match content {
         Content::Present => Ok(()),
@@ -161,15 +166,22 @@ fn fill(file: &mut File, content: &Content, sparse: bool) -> std::io::Result<()>
             write(file, bytes, sparse)?;
             file.set_len(bytes.len() as u64)
         }
-        Content::Part { file: source, offset, length, blake3 } => {
+        Content::Part { file: source, key, offset, length, blake3 } => {
             let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
             let mut source = File::from(fs::open(source.as_str(), flags, Mode::empty())?);
-            source.seek(SeekFrom::Start(*offset))?;
+            let source: Box<dyn Read> = if let Some(key) = key {
+                let mut plain = key.reader(source).map_err(damage)?;
+                plain.seek(SeekFrom::Start(*offset)).map_err(damage)?;
+                Box::new(plain)
+            } else {
+                source.seek(SeekFrom::Start(*offset))?;
+                Box::new(source)
+            };
             let (mut source, mut hasher) = (source.take(*length), blake3::Hasher::new());
             let mut buffer = Vec::with_capacity(CHUNK);
             loop {
                 buffer.clear();
-                source.by_ref().take(CHUNK as u64).read_to_end(&mut buffer)?;
+                source.by_ref().take(CHUNK as u64).read_to_end(&mut buffer).map_err(damage)?;
                 if buffer.is_empty() {
                     break;
                 }

@@ -407,7 +407,7 @@ impl Leased {
         // succeeds.
         loop {
             let (host, node) = (self.twin.host(self.node), self.node.parse().unwrap());
-            match self.twin.drive(import(&host, &node, &replacement.store)) {
+            match self.twin.drive(import(&host, &node, &replacement.store, None)) {
                 Outcome::Done(Err(error)) if self.twin.struck().is_none() => panic!("{error}"),
                 Outcome::Done(Err(_)) => {}
                 Outcome::Done(Ok(_)) | Outcome::Died => return,

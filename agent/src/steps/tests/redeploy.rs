@@ -274,7 +274,7 @@ fn bare() -> Leased {
 
 fn bring_back(leased: &Leased, node: &str) -> Result<Imported, ImportError> {
     let (host, node) = (leased.twin.host("w1"), node.parse().unwrap());
-    leased.twin.drive(import(&host, &node, "/mnt/persistent/liftlock".into())).done().unwrap()
+    leased.twin.drive(import(&host, &node, "/mnt/persistent/liftlock".into(), None)).done().unwrap()
 }
 
 // Invariant: HOST-3
@@ -331,7 +331,7 @@ fn exported_files_are_restored_only_onto_a_fresh_system() {
 fn damaged_or_foreign_files_are_not_restored_after_a_redeploy() {
     let leased = bare();
     let (host, node) = (leased.twin.host("w1"), "w1".parse().unwrap());
-    let elsewhere = leased.twin.drive(import(&host, &node, "/mnt/elsewhere".into())).done().unwrap();
+    let elsewhere = leased.twin.drive(import(&host, &node, "/mnt/elsewhere".into(), None)).done().unwrap();
     assert!(matches!(elsewhere, Err(ImportError::NoStore(_))), "an unmounted store must be refused");
     let error = bring_back(&leased, "w2").unwrap_err();
     assert!(matches!(&error, ImportError::OtherNodes { others, .. } if others == "w1"), "{error}");

@@ -30,6 +30,7 @@ use crate::view::tokens::{JoinCommandView, JoinCommandsView};
 pub(super) async fn invite(
     desk: &Desk,
     NodeList(nodes): NodeList,
+    scope: &str,
     ttl: u32,
     args: OutputArgs,
 ) -> Result<Exit, CliError> {
@@ -40,7 +41,8 @@ pub(super) async fn invite(
         )));
     }
     let mut client = desk.whereabouts.connect().await?;
-    let created = create(&mut client, &nodes, ttl).await?;
+    let created = create(&mut client, &nodes, scope, ttl).await?;
+    created.iter().try_for_each(|token| check_scope(token, scope))?;
     let until = clock(created.last().and_then(|token| moment(token.expires_at_ms)));
     let mut printed = 0;
     if let Err(error) = print(desk, &nodes, &created, args, &mut printed) {
@@ -56,17 +58,27 @@ pub(super) async fn invite(
     Ok(Exit::Done)
 }
 
+/// Fails if the token lacks the wanted scope. An older coordinator ignores the scope, and the token
+/// would then allow too much. Nobody can use such a token, because it is never printed.
+pub(super) fn check_scope(created: &CreateTokenResponse, wanted: &str) -> Result<(), CliError> {
+    if created.scope == wanted { Ok(()) } else { Err(CliError::OtherVersion) }
+}
+
 /// Creates a token for each node with one request.
 async fn create(
     client: &mut Client,
     nodes: &[NodeName],
+    scope: &str,
     ttl: u32,
 ) -> Result<Vec<CreateTokenResponse>, CliError> {
     if nodes.is_empty() {
         return Ok(Vec::new());
     }
-    let request =
-        CreateTokensRequest { nodes: nodes.iter().map(ToString::to_string).collect(), ttl_seconds: ttl };
+    let request = CreateTokensRequest {
+        nodes: nodes.iter().map(ToString::to_string).collect(),
+        ttl_seconds: ttl,
+        scope: scope.to_owned(),
+    };
     match client.create_tokens(request).await {
         Ok(created) => return Ok(created.into_inner().tokens),
         Err(status) if status.code() != Code::Unimplemented => return Err(status.into()),
@@ -76,7 +88,8 @@ async fn create(
     let mut created = Vec::with_capacity(nodes.len());
     for node in nodes {
         let subject = Subject::Node.into();
-        let request = CreateTokenRequest { subject, name: node.to_string(), ttl_seconds: ttl };
+        let request =
+            CreateTokenRequest { subject, name: node.to_string(), ttl_seconds: ttl, scope: scope.to_owned() };
         created.push(client.create_token(request).await?.into_inner());
     }
     Ok(created)

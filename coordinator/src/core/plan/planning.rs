@@ -170,7 +170,7 @@ pub fn is_sealed(plan: &Plan) -> bool {
 }
 
 /// Makes a plan and computes its hash from everything that the plan contains.
-pub(super) fn seal(
+pub(in crate::core) fn seal(
     from_version: KubernetesVersion,
     to_version: KubernetesVersion,
     nodes: Vec<PlannedNode>,

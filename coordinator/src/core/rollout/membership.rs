@@ -25,7 +25,7 @@ fn final_step<'a>(planned: &'a PlannedNode, state: &NodeState) -> Option<&'a Ste
 }
 
 /// The steps that roll back a node; `None` if its agent only undoes the steps in the journal.
-fn steps_back(plan: &Plan, planned: &PlannedNode) -> Option<Vec<Step>> {
+pub fn steps_back(plan: &Plan, planned: &PlannedNode) -> Option<Vec<Step>> {
     match planned.part() {
         Part::Join => Some(leave_again(planned.role, &plan.policy)),
         Part::End => {

@@ -14,6 +14,7 @@ pub mod duration;
 mod event;
 mod expected_end;
 pub mod hold;
+pub mod hook_urls;
 pub mod hooks;
 mod late_edits;
 pub mod left_behind;

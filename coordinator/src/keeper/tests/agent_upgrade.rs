@@ -80,7 +80,7 @@ fn agent_upgrade_is_complete_when_the_agent_connects_with_its_new_version() {
             step_list_version: STEP_LIST_VERSION,
             ..v1::Hello::default()
         };
-        let session = coordinator.keeper.open_session(&node, hello, outbox).unwrap();
+        let session = coordinator.keeper.open_session(&node, None, hello, outbox).unwrap();
         coordinator.keeper.close_session(&node, session);
         assert_eq!(start_upgrade(&coordinator, "w1").is_ok(), is_back, "{version}");
     }

@@ -41,10 +41,12 @@ fn certificates_are_checked_while_a_commit_waits_for_the_disk() {
     begun.recv().unwrap();
 
     let subject = Subject::agent(&"w1".parse().unwrap());
-    let peer = Peer { subject: subject.clone(), not_before_s: 0, not_after_s: i64::MAX };
+    let peer = Peer::of_test(subject.clone());
     let (look, looked) = channel();
     thread::scope(|scope| {
-        scope.spawn(|| keeper.create_token(subject, 60, "alice").unwrap());
+        scope.spawn(|| {
+            keeper.create_token(subject, &crate::identity::scope::Scope::Unset, 60, "alice").unwrap()
+        });
         begun.recv().unwrap();
         scope.spawn(|| look.send(keeper.check_peer(&peer).is_ok()).unwrap());
         let seen = looked.recv_timeout(Duration::from_mins(1));

@@ -21,15 +21,26 @@ fn before_w1(target: Target) -> HookOrder {
 /// Returns a configuration with a single hook, which runs `/bin/sh` with this script as its
 /// argument. Executing the script file directly could fail. The system refuses to execute a file
 /// that is open for writing, and a child process of another test may have inherited the open file.
-fn program(folder: &Path, script: &str) -> HookTargets {
+fn program(folder: &Path, script: &str) -> Hooks {
     let path = folder.join("hook");
     files::write(&path, script).unwrap();
     command(["/bin/sh", path.to_str().unwrap(), "an argument; true"])
 }
 
-fn command<const N: usize>(argv: [&str; N]) -> HookTargets {
+fn command<const N: usize>(argv: [&str; N]) -> Hooks {
     let command = Some(argv.map(ToOwned::to_owned).to_vec());
-    HookTargets([("hook".to_owned(), HookTarget { command, ..HookTarget::default() })].into())
+    only(HookTarget { command, ..HookTarget::default() })
+}
+
+/// Returns a configuration with this single hook.
+fn only(target: HookTarget) -> Hooks {
+    Hooks { targets: HookTargets([("hook".to_owned(), target)].into()), ..Hooks::default() }
+}
+
+/// Calls the URL in `order`, with a configuration that allows it.
+async fn call_allowed(order: &HookOrder) -> Result<(), HookError> {
+    let Target::Url(url) = &order.call.hook.target else { panic!("the hook has no URL") };
+    Hooks { urls: HookUrls::of([url]).unwrap(), ..Hooks::default() }.call(order).await
 }
 
 fn by_name() -> Target {
@@ -82,7 +93,7 @@ async fn failed_command_is_reported_with_its_status_and_last_output() {
     let status = "hook an argument; true` ended with exit status: 7";
     let failed = hooks.call(&before_w1(by_name())).await;
     assert_fails(failed, &[status, "its last output: line 3\n", "line 11\nno"]);
-    let unknown = HookTargets::default().call(&before_w1(by_name())).await;
+    let unknown = Hooks::default().call(&before_w1(by_name())).await;
     assert_fails(unknown, &["no longer has [hooks.hook]"]);
 }
 
@@ -146,12 +157,12 @@ async fn hooks_that_other_users_can_change_are_refused() {
     let hooks = command([path.to_str().unwrap()]);
     let config = folder.path().join("coordinator.toml");
     files::write(&config, "").unwrap();
-    assert!(hooks.clone().checked(&config).is_ok());
+    assert!(hooks.targets.clone().checked(&config).is_ok());
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o722)).unwrap();
     let failed = hooks.call(&before_w1(by_name())).await;
     assert_fails(failed, &["is writable by users other than root", "chmod go-w"]);
     std::fs::set_permissions(&config, std::fs::Permissions::from_mode(0o620)).unwrap();
-    assert_fails(hooks.checked(&config), &["is writable by users other than root"]);
+    assert_fails(hooks.targets.checked(&config), &["is writable by users other than root"]);
     assert!(HookTargets::default().checked(&config).is_ok(), "a file without hooks runs nothing");
 }
 
@@ -185,7 +196,7 @@ fn invalid_hooks_in_the_configuration_are_refused_when_the_coordinator_starts() 
 async fn call_url(answer: String) -> Result<(), HookError> {
     let address = http(move |_| answer.clone()).await;
     let order = before_w1(Target::Url(format!("http://{address}/T0/s3cret")));
-    HookTargets::default().call(&order).await
+    call_allowed(&order).await
 }
 
 #[tokio::test]
@@ -197,7 +208,7 @@ async fn http_hook_receives_the_details_of_the_call_as_json() {
     })
     .await;
     let order = before_w1(Target::Url(format!("http://{address}/T0/s3cret")));
-    HookTargets::default().call(&order).await.unwrap();
+    call_allowed(&order).await.unwrap();
     let asked = asked.recv().unwrap();
     assert!(asked.starts_with("POST /T0/s3cret HTTP/1.1\r\n"), "{asked}");
     let body: serde_json::Value = serde_json::from_str(asked.split("\r\n\r\n").nth(1).unwrap()).unwrap();
@@ -249,7 +260,7 @@ async fn http_hook_fails_unless_the_status_is_2xx() {
         assert!(!error.contains("s3cret") && !error.contains("more"), "{error}");
     }
     let order = before_w1(Target::Url(format!("http://{}/s3cret", closed_port().await)));
-    let error = HookTargets::default().call(&order).await.unwrap_err().to_string();
+    let error = call_allowed(&order).await.unwrap_err().to_string();
     assert!(
         error.contains("the request to") && error.contains("refused") && !error.contains("s3cret"),
         "{error}"
@@ -264,8 +275,31 @@ async fn https_hook_fails_if_the_server_certificate_is_not_trusted() {
     files::write(&ca_file, &certificate).unwrap();
     let hooks = |ca_file| {
         let target = HookTarget { url: Some(url.clone()), ca_file, ..HookTarget::default() };
-        HookTargets([("hook".to_owned(), target)].into())
+        only(target)
     };
     hooks(Some(ca_file)).call(&before_w1(by_name())).await.unwrap();
     assert_fails(hooks(None).call(&before_w1(by_name())).await, &["the request to"]);
+}
+
+// Invariant: HOOK-5
+#[tokio::test]
+async fn url_that_the_configuration_no_longer_allows_is_not_called() {
+    let order = before_w1(Target::Url(format!("http://{}/s3cret", closed_port().await)));
+    let error = Hooks::default().call(&order).await.unwrap_err().to_string();
+    assert!(error.contains("hook-urls") && !error.contains("s3cret"), "{error}");
+}
+
+// Invariant: HOOK-6
+#[tokio::test]
+async fn command_runs_only_behind_the_socket_if_one_is_configured() {
+    let folder = tempfile::tempdir().unwrap();
+    let (socket, ran) = (folder.path().join("socket"), folder.path().join("ran"));
+    let script = format!("touch {}; echo \"no, $LIFTLOCK_NODE\"; exit 3", ran.display());
+    let hooks = Hooks { socket: Some(socket.clone()), ..program(folder.path(), &script) };
+    let order = before_w1(by_name());
+    assert_fails(hooks.call(&order).await, &["systemctl status liftlock-hook.socket"]);
+    assert!(!ran.exists());
+    let listener = tokio::net::UnixListener::bind(&socket).unwrap();
+    let behind = async { hook_socket::serve(listener.accept().await.unwrap().0).await.unwrap() };
+    assert_fails(tokio::join!(hooks.call(&order), behind).0, &["exit status: 3", "no, w1"]);
 }

@@ -126,7 +126,12 @@ async fn end<T>(stream: &mut Streaming<T>) -> Status {
 }
 
 fn token_for(subject: v1::Subject, name: &str) -> v1::CreateTokenRequest {
-    v1::CreateTokenRequest { subject: subject.into(), name: name.to_owned(), ttl_seconds: 60 }
+    v1::CreateTokenRequest {
+        subject: subject.into(),
+        name: name.to_owned(),
+        ttl_seconds: 60,
+        scope: String::new(),
+    }
 }
 
 fn says(node: &str, message: Said) -> v1::AgentMessage {

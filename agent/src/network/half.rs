@@ -1,0 +1,145 @@
+//! `liftlock-agent network`: the half of the agent that talks to other machines.
+
+use std::future::{pending, ready};
+use std::io;
+use std::net::SocketAddr;
+
+use futures::stream::{self, BoxStream};
+use futures::{Stream, StreamExt};
+use liftlock_proto::address::CoordinatorUrl;
+use liftlock_proto::causes::causes;
+use liftlock_proto::enrollment::{EnrollmentError, Identity, Trust, request_certificate};
+use liftlock_proto::metrics::server;
+use liftlock_proto::v1::from_network::Kind as Answer;
+use liftlock_proto::v1::request_certificate::Trust as TrustMessage;
+use liftlock_proto::v1::to_network::Kind as Request;
+use liftlock_proto::v1::{FromNetwork, GrpcStatus, OpenSession, RequestCertificate, ToNetwork};
+use tokio::net::unix::OwnedWriteHalf;
+use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::{mpsc, oneshot};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+use super::frames;
+use crate::session::{Line as _, LineError, TlsLine};
+
+type Requests = BoxStream<'static, Request>;
+
+/// Carries out the requests of the root half. Returns only if the socket fails.
+pub async fn serve(listener: UnixListener) -> io::Result<()> {
+    loop {
+        tokio::spawn(serve_one(listener.accept().await?.0));
+    }
+}
+
+async fn serve_one(socket: UnixStream) {
+    let (from_root, to_root) = socket.into_split();
+    let mut requests =
+        frames::receive(from_root).filter_map(|message: ToNetwork| ready(message.kind)).boxed();
+    match requests.next().await {
+        Some(Request::OpenSession(open)) => session(open, requests, to_root).await,
+        Some(Request::RequestCertificate(wanted)) => answer(to_root, stream::once(certificate(wanted))).await,
+        Some(Request::ServeMetrics(address)) => {
+            if let Ok(address) = address.parse() {
+                metrics(address, requests, to_root).await;
+            }
+        }
+        Some(Request::Message(_) | Request::Metrics(_)) | None => {}
+    }
+}
+
+async fn answer(to_root: OwnedWriteHalf, answers: impl Stream<Item = Answer>) {
+    frames::send(to_root, answers.map(|answer| FromNetwork { kind: Some(answer) })).await;
+}
+
+/// Passes messages in both directions, until the root half or the coordinator ends the session.
+async fn session(open: OpenSession, mut requests: Requests, to_root: OwnedWriteHalf) {
+    // The root half decides which message is the most urgent, so hardly any may wait here.
+    let (say, said) = mpsc::channel(1);
+    let upward = async {
+        while let Some(Request::Message(message)) = requests.next().await {
+            // If the stream has ended, the answers say why.
+            let _ = say.send(message).await;
+        }
+    };
+    let opened = async {
+        let OpenSession { coordinator, key_pem, certificate_pem, ca_pem } = open;
+        let coordinator = address(&coordinator).map_err(LineError::Unreachable)?;
+        TlsLine.open(&coordinator, &Identity { key_pem, certificate_pem, ca_pem }, said).await
+    };
+    let answers = stream::once(opened).flat_map(|opened| match opened {
+        Ok(heard) => {
+            let heard =
+                heard.map(|heard| heard.map_or_else(|error| Answer::Failed(status(&error)), Answer::Message));
+            stream::iter([Answer::Opened(true)]).chain(heard).boxed()
+        }
+        Err(LineError::Unreachable(why)) => stream::iter([Answer::Unreachable(why)]).boxed(),
+        Err(LineError::Refused(error)) => stream::iter([Answer::Failed(status(&error))]).boxed(),
+    });
+    tokio::select! {
+        () = upward => {}
+        () = answer(to_root, answers) => {}
+    }
+}
+
+async fn certificate(RequestCertificate { coordinator, trust, request }: RequestCertificate) -> Answer {
+    let trust = match trust {
+        Some(TrustMessage::CaSha256(hash)) => Trust::CaSha256(hash),
+        Some(TrustMessage::CaPem(pem)) => Trust::CaPem(pem),
+        None => return Answer::Unreachable("the request names no CA".to_owned()),
+    };
+    let coordinator = match address(&coordinator) {
+        Ok(coordinator) => coordinator,
+        Err(why) => return Answer::Unreachable(why),
+    };
+    match request_certificate(&coordinator, trust, request.unwrap_or_default()).await {
+        Ok(response) => Answer::Certified(response),
+        Err(EnrollmentError::Connect { source, .. }) => Answer::Unreachable(causes(&source)),
+        Err(EnrollmentError::Key(error)) => Answer::Unreachable(error.to_string()),
+        Err(EnrollmentError::ForeignCa { cause, .. }) => Answer::ForeignCa(cause.expected),
+        Err(EnrollmentError::Refused { status: error, .. }) => Answer::Refused(status(&error)),
+        Err(EnrollmentError::NotNow { status: error, .. }) => Answer::Failed(status(&error)),
+    }
+}
+
+/// Serves metrics until the root half closes the socket. The root half writes the text for each
+/// client.
+async fn metrics(address: SocketAddr, mut requests: Requests, to_root: OwnedWriteHalf) {
+    let (ask, asked) = mpsc::channel(1);
+    let (wait, mut waiting) = mpsc::unbounded_channel::<oneshot::Sender<String>>();
+    let text = move || {
+        let ask = ask.clone();
+        async move {
+            let (reply, text) = oneshot::channel();
+            let _ = ask.send(reply).await;
+            match text.await {
+                Ok(text) => text,
+                // An empty answer would look as if the agent had no metrics.
+                Err(_) => pending().await,
+            }
+        }
+    };
+    let questions = ReceiverStream::new(asked).map(|reply| Answer::MetricsWanted(wait.send(reply).is_ok()));
+    let texts = async {
+        while let Some(Request::Metrics(text)) = requests.next().await {
+            if let Ok(reply) = waiting.try_recv() {
+                let _ = reply.send(text);
+            }
+        }
+    };
+    tokio::select! {
+        () = server::serve(address, text) => {}
+        () = answer(to_root, questions) => {}
+        () = texts => {}
+    }
+}
+
+fn address(text: &str) -> Result<CoordinatorUrl, String> {
+    text.parse::<CoordinatorUrl>().map_err(|error| error.to_string())
+}
+
+fn status(status: &Status) -> GrpcStatus {
+    let is_local = std::error::Error::source(status).is_some();
+    let message = if is_local { causes(status) } else { status.message().to_owned() };
+    GrpcStatus { code: status.code().into(), message }
+}

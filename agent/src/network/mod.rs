@@ -1,0 +1,10 @@
+//! The agent runs as two processes, so that no process of root reads from the coordinator's
+//! connection or listens on a port.
+//!
+//! The network half ([`half`]) has no privileges and no files. It speaks TLS and HTTP, and passes
+//! typed messages over a Unix socket. The root half connects to this socket ([`relay`]), and trusts
+//! these messages no more than it trusts the coordinator. `network.proto` lists the messages.
+
+mod frames;
+pub mod half;
+pub mod relay;

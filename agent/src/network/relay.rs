@@ -1,0 +1,153 @@
+//! The root half's way to other machines: through the socket of the network half.
+
+use std::future::ready;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use camino::Utf8PathBuf;
+use futures::stream::{self, BoxStream};
+use futures::{Stream, StreamExt};
+use liftlock_proto::address::CoordinatorUrl;
+use liftlock_proto::enrollment::{DialError, EnrollmentError, Identity, Trust};
+use liftlock_proto::pinned::ForeignCa;
+use liftlock_proto::v1::from_network::Kind as Answer;
+use liftlock_proto::v1::request_certificate::Trust as TrustMessage;
+use liftlock_proto::v1::to_network::Kind as Request;
+use liftlock_proto::v1::{
+    AgentMessage, EnrollRequest, EnrollResponse, FromNetwork, GrpcStatus, OpenSession, RequestCertificate,
+    ToNetwork,
+};
+use tokio::net::UnixStream;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+use super::frames;
+use crate::identity::Issuer;
+use crate::session::{Heard, Line, LineError, jitter};
+
+/// The reason for the end of a connection if the network half gives none.
+const SILENT: &str =
+    "the agent's network half has stopped answering: see `systemctl status liftlock-agent-network`";
+
+/// How long the root half waits before it asks a restarted network half to serve metrics.
+const AGAIN: Duration = Duration::from_secs(5);
+
+/// The socket of the network half.
+#[derive(Debug, Clone)]
+pub struct Relay(pub Utf8PathBuf);
+
+impl Relay {
+    /// Opens a connection for the task `first`, and then sends the messages in `rest`.
+    async fn call(
+        &self,
+        first: Request,
+        rest: impl Stream<Item = Request> + Send + 'static,
+    ) -> Result<BoxStream<'static, Answer>, String> {
+        let socket = UnixStream::connect(&self.0).await.map_err(|error| {
+            format!(
+                "cannot connect to the agent's network half at {}: {error}; see `systemctl status \
+                 liftlock-agent-network.socket`",
+                self.0
+            )
+        })?;
+        let (from_network, to_network) = socket.into_split();
+        let requests = stream::iter([first]).chain(rest).map(|request| ToNetwork { kind: Some(request) });
+        tokio::spawn(frames::send(to_network, requests));
+        Ok(frames::receive(from_network).filter_map(|message: FromNetwork| ready(message.kind)).boxed())
+    }
+
+    /// Lets the network half serve metrics at this address. Calls `metrics` for each client. Never
+    /// returns.
+    pub async fn serve_metrics<F: Future<Output = String>>(
+        &self,
+        address: SocketAddr,
+        metrics: impl Fn() -> F,
+    ) {
+        loop {
+            let (reply, texts) = mpsc::channel(1);
+            let first = Request::ServeMetrics(address.to_string());
+            if let Ok(mut answers) = self.call(first, ReceiverStream::new(texts)).await {
+                while let Some(Answer::MetricsWanted(_)) = answers.next().await {
+                    let _ = reply.send(Request::Metrics(metrics().await)).await;
+                }
+            }
+            drop(reply);
+            tokio::time::sleep(AGAIN).await;
+        }
+    }
+}
+
+#[async_trait]
+impl Line for Relay {
+    async fn open(
+        &self,
+        coordinator: &CoordinatorUrl,
+        identity: &Identity,
+        said: mpsc::Receiver<AgentMessage>,
+    ) -> Result<Heard, LineError> {
+        let Identity { key_pem, certificate_pem, ca_pem } = identity.clone();
+        let open = OpenSession { coordinator: coordinator.to_string(), key_pem, certificate_pem, ca_pem };
+        let answers = self.call(Request::OpenSession(open), ReceiverStream::new(said).map(Request::Message));
+        let mut answers = answers.await.map_err(LineError::Unreachable)?;
+        match answers.next().await {
+            Some(Answer::Opened(_)) => {}
+            Some(Answer::Unreachable(why)) => return Err(LineError::Unreachable(why)),
+            Some(Answer::Failed(failure)) => return Err(LineError::Refused(status(failure))),
+            _ => return Err(LineError::Unreachable(SILENT.to_owned())),
+        }
+        let heard = answers.map(|answer| match answer {
+            Answer::Message(message) => Ok(message),
+            Answer::Failed(failure) => Err(status(failure)),
+            _ => Err(Status::internal(SILENT)),
+        });
+        Ok(heard.boxed())
+    }
+
+    fn jitter(&self) -> u32 {
+        jitter()
+    }
+}
+
+#[async_trait]
+impl Issuer for Relay {
+    async fn request_certificate(
+        &self,
+        coordinator: &CoordinatorUrl,
+        trust: Trust,
+        request: EnrollRequest,
+    ) -> Result<EnrollResponse, EnrollmentError> {
+        let trust = Some(match trust {
+            Trust::CaSha256(hash) => TrustMessage::CaSha256(hash),
+            Trust::CaPem(pem) => TrustMessage::CaPem(pem),
+        });
+        let wanted =
+            RequestCertificate { coordinator: coordinator.to_string(), trust, request: Some(request) };
+        let answer = match self.call(Request::RequestCertificate(wanted), stream::empty()).await {
+            Ok(mut answers) => answers.next().await,
+            Err(why) => Some(Answer::Unreachable(why)),
+        };
+        let coordinator = coordinator.clone();
+        Err(match answer {
+            Some(Answer::Certified(response)) => return Ok(response),
+            Some(Answer::ForeignCa(expected)) => {
+                EnrollmentError::ForeignCa { coordinator, cause: ForeignCa { expected } }
+            }
+            Some(Answer::Refused(why)) => {
+                EnrollmentError::Refused { coordinator, status: Box::new(status(why)) }
+            }
+            Some(Answer::Failed(why)) => {
+                EnrollmentError::NotNow { coordinator, status: Box::new(status(why)) }
+            }
+            Some(Answer::Unreachable(why)) => {
+                EnrollmentError::Connect { coordinator, source: DialError::Reported(why) }
+            }
+            _ => EnrollmentError::Connect { coordinator, source: DialError::Reported(SILENT.to_owned()) },
+        })
+    }
+}
+
+fn status(GrpcStatus { code, message }: GrpcStatus) -> Status {
+    Status::new(code.into(), message)
+}

@@ -1,0 +1,116 @@
+//! Protects an export with the key in `key-file`. The export contains the node's secrets, and lies
+//! on a file system that others may be able to read or to change.
+//!
+//! Both files of the export are encrypted with age. Encryption alone does not show who made a file,
+//! because it needs only the public key. So the index also starts with a keyed hash, and the index
+//! has the hash of every other content.
+
+use std::io::{self, Write};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use age::stream::StreamWriter;
+use async_trait::async_trait;
+use camino::{Utf8Path, Utf8PathBuf};
+use liftlock_proto::encryption::{self, SecretKey};
+use liftlock_proto::text_file;
+use secrecy::ExposeSecret as _;
+
+use crate::host::{Host, HostError, HostResult, NewFile};
+use crate::trust::distrust;
+
+/// Reads the key. `path` is absolute and does not include the root folder of a simulated node.
+pub(super) async fn read(host: &Host, path: &Utf8Path) -> HostResult<SecretKey> {
+    let path = host.layout.at(path.as_str());
+    let unusable =
+        |why: String| HostError::Malformed { what: format!("the key {path} for the saved files"), why };
+    let missing =
+        || unusable("it is missing; the old and the new system must both have this file".to_owned());
+    let bytes = host.files.read(&path).await?.ok_or_else(missing)?;
+    if let Some(why) = distrust(host.trees.as_ref(), &host.layout, &path).await? {
+        return Err(unusable(why));
+    }
+    let text = text_file::decode(&bytes).map_err(|error| unusable(error.to_string()))?;
+    text.parse().map_err(|why: &str| unusable(why.to_owned()))
+}
+
+/// The path of a file of an export: `name` in `folder`, with `.age` if the file is encrypted.
+pub(super) fn path(folder: &Utf8Path, name: &str, encrypted: bool) -> Utf8PathBuf {
+    folder.join(if encrypted { format!("{name}.age") } else { name.to_owned() })
+}
+
+/// Authenticates and encrypts an index.
+pub(super) fn lock(key: &SecretKey, index: &[u8]) -> io::Result<Vec<u8>> {
+    encryption::encrypt(&[key.recipient()], &[keyed_hash(key, index).as_bytes(), index].concat())
+}
+
+/// Decrypts an index. Fails unless somebody who has the key has made it.
+pub(super) fn unlock(key: &SecretKey, locked: &[u8]) -> io::Result<Vec<u8>> {
+    match key.decrypt(locked)?.split_first_chunk() {
+        // This comparison takes the same time for all hashes.
+        Some((hash, index)) if keyed_hash(key, index) == *hash => Ok(index.to_vec()),
+        _ => Err(io::Error::other("it was not made by a node that has this key")),
+    }
+}
+
+fn keyed_hash(key: &SecretKey, index: &[u8]) -> blake3::Hash {
+    let own =
+        blake3::derive_key("liftlock 2026-12 index of an export", key.text().expose_secret().as_bytes());
+    blake3::keyed_hash(&own, index)
+}
+
+/// A new file whose content is encrypted.
+pub(super) struct Encrypted {
+    path: Utf8PathBuf,
+    file: Box<dyn NewFile>,
+    writer: StreamWriter<Buffer>,
+    buffer: Buffer,
+}
+
+/// Encrypted bytes on their way to the file. age writes synchronously, but a [`NewFile`] does not.
+#[derive(Clone, Default)]
+struct Buffer(Arc<Mutex<Vec<u8>>>);
+
+impl Encrypted {
+    /// Encrypts everything that is written to `file`, which has this path.
+    pub(super) fn new(key: &SecretKey, path: Utf8PathBuf, file: Box<dyn NewFile>) -> HostResult<Self> {
+        let buffer = Buffer::default();
+        let writer = encryption::writer(&[key.recipient()], buffer.clone()).map_err(failed(&path))?;
+        Ok(Self { path, file, writer, buffer })
+    }
+}
+
+#[async_trait]
+impl NewFile for Encrypted {
+    async fn write(&mut self, bytes: &[u8]) -> HostResult<()> {
+        self.writer.write_all(bytes).map_err(failed(&self.path))?;
+        self.file.write(&self.buffer.take()).await
+    }
+
+    async fn finish(self: Box<Self>) -> HostResult<()> {
+        let Self { path, mut file, writer, buffer } = *self;
+        writer.finish().map_err(failed(&path))?;
+        file.write(&buffer.take()).await?;
+        file.finish().await
+    }
+}
+
+impl Buffer {
+    fn take(&self) -> Vec<u8> {
+        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+impl Write for Buffer {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Converts an error of the encryption of this file.
+pub(super) fn failed(path: &Utf8Path) -> impl Fn(io::Error) -> HostError {
+    move |source| HostError::File { doing: "cannot encrypt", path: path.to_owned(), source }
+}

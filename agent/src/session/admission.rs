@@ -1,0 +1,277 @@
+//! Decides whether this node carries out an order of the coordinator. The checks use only this
+//! node's own configuration and files, so they hold even if an attacker controls the coordinator.
+
+use std::io;
+
+use camino::Utf8PathBuf;
+use liftlock_proto::approval::{self, Share, Signed, Signers, Unsigned, Work};
+use liftlock_proto::encryption::Recipient;
+use liftlock_proto::name::{FencingToken, NodeName, PlanId};
+use liftlock_proto::plan::{Purpose, Role};
+use liftlock_proto::step::Step;
+use liftlock_proto::v1::Approval;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::cluster_ca;
+use crate::engine::journal::{Header, JournalError};
+use crate::engine::recovery::Journals;
+use crate::host::HostError;
+use crate::session::duties::Workplace;
+
+/// The file in the state folder that contains the [`Last`] signed lease.
+const LAST: &str = "signed-lease.json";
+
+/// The file in the state folder with the CA of the cluster that this machine has left or is
+/// joining. The machine joins no other cluster.
+pub const PINNED_CA: &str = "cluster-ca.json";
+
+/// Why this node does not carry out an order.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Refused {
+    #[error(
+        "this node runs only signed plans, but the coordinator sent no signature: run `liftlock approve --sign KEY`"
+    )]
+    NoApproval,
+    #[error("{0}")]
+    Unsigned(#[from] Unsigned),
+    #[error(
+        "the coordinator's order differs from the signed plan: {0}. Check who has access to the coordinator's machine"
+    )]
+    Differs(String),
+    #[error(
+        "this node has already run a plan that was signed later than this one: run `liftlock abort`, and apply the plan again"
+    )]
+    Outdated,
+    #[error(
+        "the plan is signed for a cluster with the CA {signed}, but this machine belongs to the cluster with the CA {own}. \
+         To move the machine to another cluster, enrol it again"
+    )]
+    OtherCluster { signed: String, own: String },
+    #[error(
+        "the coordinator has ordered `kubeadm reset` without {0} before it. Check who has access to the coordinator's machine"
+    )]
+    BareReset(&'static str),
+    #[error("the key of the joining machine is invalid: {0}")]
+    InvitationKey(&'static str),
+    #[error("cannot use {path}: {source}")]
+    File { path: Utf8PathBuf, source: io::Error },
+    #[error(transparent)]
+    Host(#[from] HostError),
+    #[error(transparent)]
+    Journal(#[from] JournalError),
+}
+
+/// What the steps of an admitted lease must respect.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Admitted {
+    /// The SHA-256 of each package that may be installed. Empty allows all.
+    pub(crate) package_digests: Vec<String>,
+    /// The CA of the cluster that this machine may join. Empty if any cluster is allowed.
+    pub(crate) cluster_ca: Vec<String>,
+    /// The node has already completed these steps of this signed plan, and does not run them again.
+    pub(crate) is_done: bool,
+}
+
+/// The last signed lease that this node has admitted.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Last {
+    token: FencingToken,
+    share: Share,
+    is_rollback: bool,
+    /// The node has completed the plan's steps, and no rollback has completed since then.
+    is_done: bool,
+}
+
+/// Checks preparations. Returns the SHA-256 of each package that may be used; empty allows all.
+pub(crate) async fn preparations(
+    place: &Workplace,
+    plan: &PlanId,
+    steps: &[Step],
+    approval: Option<&Approval>,
+) -> Result<Vec<String>, Refused> {
+    let Some(signers) = &place.resources.signing.signers else { return Ok(Vec::new()) };
+    let (share, signed) = open(place, &place.node, approval).await?;
+    same("the plan", &PlanId::of_hash(&share.plan).ok().as_ref(), &Some(plan))?;
+    same("the list of steps", share.prepare.as_slice(), steps)?;
+    signers.check(Work::Upgrade, &signed, place.host.clock.unix_ms())?;
+    Ok(share.package_digests)
+}
+
+/// Checks a lease before its first step, and stores what later checks need.
+pub(crate) async fn lease(
+    place: &Workplace,
+    journals: &Journals,
+    lease: &Header,
+    approval: Option<&Approval>,
+) -> Result<Admitted, Refused> {
+    // A lease with a journal was admitted earlier, and the journal refuses other steps. Such a lease
+    // continues even if its signatures have expired, so that the node does not stay half upgraded.
+    let (share, is_done) = if journals.has(&lease.plan, lease.token)? {
+        let last = read::<Last>(place, LAST)?.filter(|last| last.token == lease.token);
+        (last.map(|last| last.share), false)
+    } else {
+        refuse_bare_reset(place, journals, lease).await?;
+        let signers = place.resources.signing.signers.as_ref();
+        let last = match signers {
+            Some(signers) => Some(signed_lease(place, signers, lease, approval).await?),
+            None => None,
+        };
+        pin_cluster(place, lease, last.as_ref().map(|last| &last.share)).await?;
+        let Some(last) = last else {
+            tracing::warn!(
+                plan = %lease.plan,
+                "this node runs a plan without checking a signature, so whoever controls the coordinator controls this \
+                 node: add [signing] to /etc/liftlock/agent.toml"
+            );
+            return Ok(Admitted { cluster_ca: pinned(place, lease)?, ..Admitted::default() });
+        };
+        write(place, LAST, &last)?;
+        let is_done =
+            last.is_done && !last.is_rollback && last.share.rollback_steps.as_ref() != Some(&lease.steps);
+        (Some(last.share), is_done)
+    };
+    let package_digests = share.map(|share| share.package_digests).unwrap_or_default();
+    Ok(Admitted { package_digests, cluster_ca: pinned(place, lease)?, is_done })
+}
+
+/// Records that a lease has succeeded.
+pub(crate) fn succeeded(place: &Workplace, token: FencingToken) -> Result<(), Refused> {
+    if place.resources.signing.signers.is_none() {
+        return Ok(());
+    }
+    match read::<Last>(place, LAST)?.filter(|last| last.token == token) {
+        Some(last) => write(place, LAST, &Last { is_done: !last.is_rollback, ..last }),
+        None => Ok(()),
+    }
+}
+
+/// Checks whether this control plane may invite a machine into the cluster. Returns the key to which
+/// the invitation must be encrypted. `offered_key` counts only if plans need no signature.
+pub(crate) async fn invitation(
+    place: &Workplace,
+    joining: &NodeName,
+    role: Role,
+    offered_key: &str,
+    approval: Option<&Approval>,
+) -> Result<Option<Recipient>, Refused> {
+    let Some(signers) = &place.resources.signing.signers else {
+        let key = Some(offered_key).filter(|key| !key.is_empty());
+        return key.map(str::parse).transpose().map_err(Refused::InvitationKey);
+    };
+    let (share, signed) = open(place, joining, approval).await?;
+    let signed_role = share.steps.iter().find_map(|step| match step {
+        Step::KubeadmJoin { role, .. } => Some(*role),
+        _ => None,
+    });
+    same("the role of the joining machine", &signed_role, &Some(role))?;
+    signers.check(Work::Upgrade, &signed, place.host.clock.unix_ms())?;
+    share.invitation_key.unwrap_or_default().parse().map(Some).map_err(Refused::InvitationKey)
+}
+
+async fn signed_lease(
+    place: &Workplace,
+    signers: &Signers,
+    lease: &Header,
+    approval: Option<&Approval>,
+) -> Result<Last, Refused> {
+    let (share, signed) = open(place, &place.node, approval).await?;
+    same("the plan", &share.plan, &lease.plan_hash)?;
+    let is_rollback = match (lease.purpose, &share.rollback_steps) {
+        (Purpose::Raise, _) if lease.steps == share.steps => false,
+        (Purpose::Raise, Some(steps)) if lease.steps == *steps => true,
+        (Purpose::RollBack, None) if lease.steps == share.steps => true,
+        _ => return Err(Refused::Differs("the list of steps is another one".to_owned())),
+    };
+    let last = read::<Last>(place, LAST)?.filter(|last| last.share.position == share.position);
+    let is_done = last.is_some_and(|last| last.is_done);
+    let rollback = Work::rollback(is_done || share.rollback_steps.is_some(), share.rolls_back_on_failure);
+    let work = if is_rollback { rollback } else { Work::Upgrade };
+    signers.check(work, &signed, place.host.clock.unix_ms())?;
+    Ok(Last { token: lease.token, share, is_rollback, is_done })
+}
+
+/// Reads the share in an approval. Fails unless it is for this node and this cluster, and at least
+/// as new as the last signed lease. The caller must check the signatures.
+async fn open(
+    place: &Workplace,
+    node: &NodeName,
+    approval: Option<&Approval>,
+) -> Result<(Share, Vec<Signed>), Refused> {
+    let (share, signed) = approval::open(approval.ok_or(Refused::NoApproval)?)
+        .map_err(|why| Refused::Differs(format!("the node's share of the plan cannot be read ({why})")))?;
+    same("the node", &share.node, node)?;
+    let own = own_cluster(place).await?;
+    if cluster_ca::among(&share.cluster_ca, &own).is_empty() {
+        return Err(Refused::OtherCluster { signed: share.cluster_ca.join(", "), own: own.join(", ") });
+    }
+    if read::<Last>(place, LAST)?.is_some_and(|last| last.share.position > share.position) {
+        return Err(Refused::Outdated);
+    }
+    Ok((share, signed))
+}
+
+fn same<T: PartialEq + ?Sized>(what: &str, signed: &T, ordered: &T) -> Result<(), Refused> {
+    if signed == ordered { Ok(()) } else { Err(Refused::Differs(format!("{what} is another one"))) }
+}
+
+/// Refuses `kubeadm reset` unless this node is drained first and, if it runs etcd, checks the
+/// quorum first.
+async fn refuse_bare_reset(place: &Workplace, journals: &Journals, lease: &Header) -> Result<(), Refused> {
+    let Some(reset) = lease.steps.iter().position(|step| matches!(step, Step::KubeadmReset { .. })) else {
+        return Ok(());
+    };
+    let before = lease.steps.get(..reset).unwrap_or_default();
+    if !matches!(before.last(), Some(Step::Drain { .. })) {
+        return Err(Refused::BareReset("a drain"));
+    }
+    let host = &place.host;
+    if before.iter().any(|step| matches!(step, Step::EtcdQuorumGate { .. }))
+        || !host.files.exists(&host.layout.manifests().join("etcd.yaml")).await?
+        // The member of a failed join can be unhealthy, and must be able to leave all the same.
+        || journals.joined_under(&lease.plan)?
+    {
+        return Ok(());
+    }
+    Err(Refused::BareReset("a check of etcd's quorum"))
+}
+
+/// The CA of the cluster that this machine may belong to. Empty if it is unknown.
+async fn own_cluster(place: &Workplace) -> Result<Vec<String>, Refused> {
+    let configured = &place.resources.signing.cluster_ca;
+    let own = if configured.is_empty() { cluster_ca::own(&place.host).await? } else { configured.clone() };
+    if own.is_empty() { Ok(read(place, PINNED_CA)?.unwrap_or_default()) } else { Ok(own) }
+}
+
+/// Stores the cluster's CA before the machine leaves or joins the cluster.
+async fn pin_cluster(place: &Workplace, lease: &Header, share: Option<&Share>) -> Result<(), Refused> {
+    if !lease.steps.iter().any(|step| matches!(step, Step::KubeadmJoin { .. } | Step::KubeadmReset { .. })) {
+        return Ok(());
+    }
+    let own = own_cluster(place).await?;
+    let cluster = share.map(|share| cluster_ca::among(&share.cluster_ca, &own)).unwrap_or(own);
+    if cluster.is_empty() { Ok(()) } else { write(place, PINNED_CA, &cluster) }
+}
+
+/// The CA of the cluster that this machine may join under the lease.
+fn pinned(place: &Workplace, lease: &Header) -> Result<Vec<String>, Refused> {
+    let joins = lease.steps.iter().any(|step| matches!(step, Step::KubeadmJoin { .. }));
+    Ok(if joins { read(place, PINNED_CA)?.unwrap_or_default() } else { Vec::new() })
+}
+
+fn read<T: DeserializeOwned>(place: &Workplace, name: &str) -> Result<Option<T>, Refused> {
+    let path = place.host.layout.state_dir.join(name);
+    let parse = |json: Vec<u8>| {
+        let damaged = |error| io::Error::other(format!("it is damaged ({error}): remove it, and try again"));
+        serde_json::from_slice(&json).map_err(damaged)
+    };
+    let read = place.disk.read(&path).and_then(|json| json.map(parse).transpose());
+    read.map_err(|source| Refused::File { path, source })
+}
+
+fn write(place: &Workplace, name: &str, value: &impl Serialize) -> Result<(), Refused> {
+    let path = place.host.layout.state_dir.join(name);
+    let json = serde_json::to_vec(value).map_err(io::Error::other);
+    json.and_then(|json| place.disk.replace(&path, &json)).map_err(|source| Refused::File { path, source })
+}

@@ -1,0 +1,98 @@
+//! `[signing]` in the agent's configuration: the operators who must sign a plan, and the cluster
+//! that this machine may belong to. These settings cannot be changed over the network.
+
+use std::collections::BTreeSet;
+
+use liftlock_proto::approval::{Signers, fingerprint};
+use liftlock_proto::checksums::is_sha256;
+use liftlock_proto::lists::list_setting;
+use serde::Deserialize;
+use ssh_key::PublicKey;
+
+/// What this node requires of a plan. By default it requires nothing.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "Words")]
+pub struct Signing {
+    /// The operators who must sign a plan. `None` if the node accepts unsigned plans.
+    pub signers: Option<Signers>,
+    /// The hashes of the cluster's CA certificates: `sha256:…`. Empty if they are not configured.
+    pub cluster_ca: Vec<String>,
+}
+
+/// The settings as they are written in the configuration.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+struct Words {
+    #[serde(deserialize_with = "list_setting")]
+    keys: Vec<String>,
+    required: Option<usize>,
+    #[serde(default, deserialize_with = "list_setting")]
+    cluster_ca: Vec<String>,
+}
+
+impl TryFrom<Words> for Signing {
+    type Error = String;
+
+    fn try_from(Words { keys, required, cluster_ca }: Words) -> Result<Self, String> {
+        let read = |(number, line): (usize, &String)| {
+            // A second key would count as the comment of the first one.
+            if line.matches(" AAAA").count() > 1 {
+                return Err(format!("key {number} in `keys` has several keys: give each key its own quotes"));
+            }
+            let key = PublicKey::from_openssh(line.trim()).map_err(|_| {
+                "it is not a public key of SSH: copy the line in a file such as ~/.ssh/id_ed25519.pub"
+                    .to_owned()
+            });
+            key.and_then(|key| fingerprint(&key)).map_err(|why| format!("key {number} in `keys`: {why}"))
+        };
+        let keys: BTreeSet<String> = (1..).zip(&keys).map(read).collect::<Result<_, _>>()?;
+        let required = required.unwrap_or(1);
+        if keys.is_empty() {
+            return Err("`keys` is empty: add a key, or remove [signing] to accept unsigned plans".to_owned());
+        }
+        if !(1..=keys.len()).contains(&required) {
+            return Err(format!(
+                "`required` is {required}, but it must be from 1 to {}, the number of different keys in `keys`",
+                keys.len()
+            ));
+        }
+        let cluster_ca: Vec<String> =
+            cluster_ca.iter().map(|hash| hash.trim().to_ascii_lowercase()).collect();
+        if let Some(hash) =
+            cluster_ca.iter().find(|hash| !hash.strip_prefix("sha256:").is_some_and(is_sha256))
+        {
+            return Err(format!(
+                "{hash:?} in `cluster-ca` is not the hash of a CA: `liftlock-agent keys` on a control plane prints it"
+            ));
+        }
+        Ok(Self { signers: Some(Signers { keys, required }), cluster_ca })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ssh_key::PrivateKey;
+    use ssh_key::private::Ed25519Keypair;
+
+    use super::*;
+
+    /// A mistake must never leave a node that accepts unsigned plans.
+    #[test]
+    fn invalid_signing_settings_are_refused() {
+        let key = PrivateKey::from(Ed25519Keypair::from_seed(&[1; 32])).public_key().to_openssh().unwrap();
+        let read = |text: String| toml::from_str::<Signing>(&text).map_err(|error| error.to_string());
+        assert_eq!(read(format!("keys = [' {key} alice@laptop']")).unwrap().signers.unwrap().required, 1);
+        for (text, part) in [
+            ("required = 1".to_owned(), "missing field `keys`"),
+            (format!("keys = ['{key} {key}']"), "has several keys"),
+            ("keys = []".to_owned(), "`keys` is empty"),
+            (format!("keys = ['{key}', '~/.ssh/id_ed25519.pub']"), "key 2 in `keys`: it is not a public key"),
+            (format!("keys = ['{key} alice', '{key} bob']\nrequired = 2"), "from 1 to 1"),
+            (format!("keys = ['{key}']\nrequired = 0"), "`required` is 0"),
+            (format!("keys = ['{key}']\ncluster-ca = ['abc']"), "not the hash of a CA"),
+        ] {
+            let why = read(text).unwrap_err();
+            assert!(why.contains(part), "{part}: {why}");
+        }
+    }
+}

@@ -1,0 +1,63 @@
+//! Compares downloaded packages with the digests in a signed plan. So a repository cannot deliver
+//! other packages than the operator has checked.
+
+use liftlock_proto::argv::KUBERNETES_PACKAGES;
+use liftlock_proto::step::Step;
+use liftlock_proto::version::KubernetesVersion;
+
+use super::install_packages::kubernetes_version;
+use crate::engine::step::StepFailure;
+use crate::host::{Host, HostResult};
+use crate::packages::checksum::sha256_of;
+
+/// Selects those of these packages that the node does not have at this version. The package manager
+/// downloads only those.
+pub(super) async fn missing<'a>(
+    host: &Host,
+    names: &[&'a str],
+    version: KubernetesVersion,
+) -> HostResult<Vec<&'a str>> {
+    let installed = host.packages.installed().await?;
+    let has = |name: &str| installed.get(name).and_then(|found| kubernetes_version(found)) == Some(version);
+    Ok(names.iter().copied().filter(|name| !has(name)).collect())
+}
+
+/// Fails unless the SHA-256 of each of these downloaded packages is in `digests`.
+pub(super) async fn check(
+    host: &Host,
+    names: &[&str],
+    version: KubernetesVersion,
+    digests: &[String],
+) -> Result<(), StepFailure> {
+    for name in names {
+        let file = host.packages.downloaded(name, version).await?;
+        let found = sha256_of(host.files.as_ref(), &file).await?.unwrap_or_default();
+        if !digests.contains(&found) {
+            return Err(StepFailure::Refused(format!(
+                "the package {file} has the SHA-256 {found}, which the signed plan does not list, so it is not \
+                 installed. Find out why the package differs. If it is genuine, run `liftlock abort`, add it to the file \
+                 for --package-digests, and apply the plan again"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Checks the packages that a preparation has downloaded, before any program in them runs. Does
+/// nothing after other preparations, or if `digests` is empty. `all` are the preparations of the plan.
+pub(crate) async fn after_preparation(
+    host: &Host,
+    step: &Step,
+    all: &[Step],
+    digests: &[String],
+) -> Result<(), StepFailure> {
+    let (&Step::FetchPackages { version }, false) = (step, digests.is_empty()) else { return Ok(()) };
+    let installed = host.packages.installed().await?;
+    let mut names = missing(host, &KUBERNETES_PACKAGES, version).await?;
+    names.retain(|name| installed.contains_key(*name));
+    // The downloaded kubeadm lists the images, even if this version is installed already.
+    if all.iter().any(|step| matches!(step, Step::PullImages { .. })) && !names.contains(&"kubeadm") {
+        names.push("kubeadm");
+    }
+    check(host, &names, version, digests).await
+}

@@ -1,0 +1,269 @@
+//! `liftlock approve`, and the option `--sign` of the verbs that start or roll back a rollout.
+
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use liftlock_proto::approval::{Signature, statement};
+use liftlock_proto::checksums;
+use liftlock_proto::plan::Purpose;
+use liftlock_proto::v1::{self, ApproveRequest, GetProposalRequest, GetProposalResponse};
+
+use crate::cli::Desk;
+use crate::cli::confirm::{ConfirmArgs, confirm, dry_run_help};
+use crate::cli::connect::Client;
+use crate::cli::duration::parse_seconds;
+use crate::cli::error::CliError;
+use crate::cli::exit::Exit;
+use crate::cli::output::{self, OutputArgs};
+use crate::cli::signing_key::SigningKey;
+use crate::clock::{Clock as _, SystemClock};
+use crate::core::approval::{MOST_DIGESTS, Proposal};
+use crate::identity::files;
+use crate::printable;
+use crate::view::View as _;
+use crate::view::plan::{PlanAnswerView, PlanView};
+use crate::view::rollout::RolloutView;
+use crate::view::time::{clock, moment};
+
+/// How far the clock of the first operator who signed may be ahead, in milliseconds. Nodes that have
+/// run a plan from the future would refuse all plans until then.
+const CLOCK_SKEW_MS: u64 = 10 * 60 * 1000;
+
+/// The options with which an operator signs.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Signing")]
+pub(super) struct SignArgs {
+    /// Sign with this Ed25519 key of SSH. For a key with a passphrase or on a hardware token, add it to
+    /// ssh-agent; the file may then be the public key.
+    #[arg(long, value_name = "KEY")]
+    sign: Option<PathBuf>,
+    /// How long the signature is valid, from 1m to 90d. After that, no further node starts until
+    /// somebody signs again.
+    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = validity, requires = "sign")]
+    valid_for: u32,
+}
+
+/// The option with which the first operator who signs lists the allowed packages.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Signing")]
+pub(super) struct DigestArgs {
+    /// Sign the checksums in this file too. It has the format of sha256sum. Nodes then install only
+    /// packages of kubeadm, kubelet and kubectl that have one of these checksums.
+    #[arg(long, value_name = "FILE", requires = "sign")]
+    package_digests: Option<PathBuf>,
+}
+
+/// Options of `approve`.
+#[derive(Debug, Args)]
+#[command(mut_args(|option| dry_run_help(option, "Show what you would sign, and who has signed it")))]
+pub struct ApproveArgs {
+    /// Sign the rollback of the rollout, not its upgrade.
+    #[arg(long, conflicts_with = "package_digests")]
+    rollback: bool,
+    /// Also list the commands of each step.
+    #[arg(long)]
+    commands: bool,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    signing: SignArgs,
+    #[command(flatten)]
+    digests: DigestArgs,
+}
+
+/// An operator's key, and how long its signatures are valid.
+pub(super) struct Signer {
+    key: SigningKey,
+    valid_for_ms: u64,
+}
+
+fn validity(text: &str) -> Result<u32, String> {
+    let seconds = parse_seconds(text).map_err(|error| error.to_string())?;
+    let is_allowed = (60..=90 * 24 * 3600).contains(&seconds);
+    is_allowed.then_some(seconds).ok_or_else(|| "a signature can be valid for 1 minute to 90 days".to_owned())
+}
+
+pub(crate) async fn run(desk: &Desk, args: ApproveArgs) -> Result<Exit, CliError> {
+    let signer = args.signing.signer()?;
+    if signer.is_none() && !args.confirm.dry_run {
+        return Err(CliError::Usage(
+            "give your key with --sign KEY, or look at the plan with --dry-run".to_owned(),
+        ));
+    }
+    args.confirm.check()?;
+    let mut client = desk.whereabouts.connect().await?;
+    let GetProposalResponse { proposal, signatures, signer_keys } =
+        client.get_proposal(GetProposalRequest {}).await?.into_inner();
+    let mut proposal = Proposal::try_from(proposal.unwrap_or_default())?;
+    if signatures.is_empty() {
+        args.digests.begin(&mut proposal)?;
+    } else if args.digests.read()?.is_some_and(|digests| digests != proposal.terms.package_digests) {
+        return Err(CliError::Refused(
+            "the plan is already signed with other package digests: leave out --package-digests, or run `liftlock abort` and \
+             apply the plan again"
+                .to_owned(),
+        ));
+    }
+    review(&proposal)?;
+    let mut plans = proposal.plans.iter().cloned().map(PlanView::from);
+    let view = PlanAnswerView {
+        plan: plans.next(),
+        onward: plans.collect(),
+        with_commands: args.commands,
+        ..PlanAnswerView::default()
+    };
+    output::note(&format!(
+        "{}\n{}{}",
+        view.table(desk.error_paint),
+        terms(&proposal),
+        signed_by(&signatures)
+    ));
+    if args.rollback {
+        output::note(
+            "With --rollback, you allow nodes to undo this plan and to return to their earlier version.",
+        );
+    }
+    let Some(signer) = signer.filter(|_| !args.confirm.dry_run) else { return Ok(Exit::Done) };
+    signer.is_among(&signer_keys)?;
+    let (purpose, what) = if args.rollback {
+        (Purpose::RollBack, "the rollback of this plan")
+    } else {
+        (Purpose::Raise, "this plan")
+    };
+    if !args.confirm.yes {
+        confirm(format!("Sign {what}? [y/N] ")).await?;
+    }
+    let request = signer.sign(desk, proposal, purpose).await?;
+    desk.show(&RolloutView::from(client.approve(request).await?.into_inner()), args.output)
+}
+
+impl SignArgs {
+    /// Reads the key; `None` without `--sign`.
+    pub(super) fn signer(&self) -> Result<Option<Signer>, CliError> {
+        let valid_for_ms = u64::from(self.valid_for) * 1000;
+        self.sign.as_deref().map(|file| Ok(Signer { key: SigningKey::read(file)?, valid_for_ms })).transpose()
+    }
+}
+
+impl DigestArgs {
+    /// Sets the terms that the first operator who signs chooses: the time and the package digests.
+    pub(super) fn begin(&self, proposal: &mut Proposal) -> Result<(), CliError> {
+        proposal.terms.proposed_at_ms = SystemClock.unix_ms();
+        proposal.terms.package_digests = self.read()?.unwrap_or_default();
+        Ok(())
+    }
+
+    fn read(&self) -> Result<Option<Vec<String>>, CliError> {
+        self.package_digests.as_deref().map(read_digests).transpose()
+    }
+}
+
+fn read_digests(file: &Path) -> Result<Vec<String>, CliError> {
+    let unusable =
+        |why: String| CliError::Usage(format!("cannot use the digests in {}: {why}", file.display()));
+    let text = files::read(file)?.ok_or_else(|| CliError::NoFile(file.to_owned()))?;
+    let digests = checksums::digests(&text).map_err(unusable)?;
+    if !(1..=MOST_DIGESTS).contains(&digests.len()) {
+        return Err(unusable(format!(
+            "it lists {} files, but must list from 1 to {MOST_DIGESTS}",
+            digests.len()
+        )));
+    }
+    Ok(digests)
+}
+
+impl Signer {
+    /// Fails unless an agent accepts this key. `accepted` has the fingerprints of the accepted keys.
+    pub(super) fn is_among(&self, accepted: &[String]) -> Result<(), CliError> {
+        if accepted.contains(&self.key.fingerprint) {
+            return Ok(());
+        }
+        Err(CliError::Refused(format!(
+            "no connected agent accepts signatures of your key {}: add the public key to `keys` under [signing] in \
+             /etc/liftlock/agent.toml on the nodes, and restart liftlock-agent",
+            self.key.fingerprint
+        )))
+    }
+
+    /// Signs a proposal that has passed the [`review`], and returns the request for the coordinator.
+    pub(super) async fn sign(
+        &self,
+        desk: &Desk,
+        proposal: Proposal,
+        purpose: Purpose,
+    ) -> Result<ApproveRequest, CliError> {
+        let expires_at_ms = SystemClock.unix_ms().saturating_add(self.valid_for_ms);
+        let text = statement(&proposal.root(), purpose, expires_at_ms);
+        let pem = self.key.sign(&text, desk.ssh_agent.as_deref()).await?;
+        let signature = Signature { purpose, expires_at_ms, pem };
+        Ok(ApproveRequest { terms: Some(proposal.terms.into()), signature: Some(signature.into()) })
+    }
+
+    /// Signs the rollback of the present rollout. This needs no review: agents roll back only plans
+    /// whose upgrade was signed too.
+    pub(super) async fn approve_rollback(&self, desk: &Desk, client: &mut Client) -> Result<(), CliError> {
+        let answer = client.get_proposal(GetProposalRequest {}).await?.into_inner();
+        self.is_among(&answer.signer_keys)?;
+        let proposal = Proposal::try_from(answer.proposal.unwrap_or_default())?;
+        client.approve(self.sign(desk, proposal, Purpose::RollBack).await?).await?;
+        Ok(())
+    }
+}
+
+/// Fails if nobody should sign this proposal.
+pub(super) fn review(proposal: &Proposal) -> Result<(), CliError> {
+    let is_early = proposal.terms.proposed_at_ms > SystemClock.unix_ms().saturating_add(CLOCK_SKEW_MS);
+    let early =
+        is_early.then(|| "the time of its first signature is in the future; check the clocks".to_owned());
+    match proposal.flaw().or(early) {
+        None => Ok(()),
+        Some(why) => Err(CliError::Refused(format!("this plan cannot be signed: {why}"))),
+    }
+}
+
+/// Describes what an operator signs in addition to the plans.
+pub(super) fn terms(proposal: &Proposal) -> String {
+    let terms = &proposal.terms;
+    let mut text = format!(
+        "The signature is for the cluster with the CA {}.\n",
+        printable::line(&terms.cluster_ca.join(", "))
+    );
+    if !terms.package_digests.is_empty() {
+        text.push_str("Nodes install only packages with one of these checksums:\n");
+    }
+    for digest in &terms.package_digests {
+        let _ = writeln!(text, "  {}", printable::line(digest));
+    }
+    if !terms.invitation_keys.is_empty() {
+        text.push_str(
+            "Only the owners of these keys get the credentials to join. Compare each key with the output of `liftlock-agent \
+             keys` on its machine:\n",
+        );
+    }
+    for (node, key) in &terms.invitation_keys {
+        let _ = writeln!(text, "  {}  {}", printable::line(node), printable::line(key));
+    }
+    text
+}
+
+fn signed_by(signatures: &[v1::SignatureEntry]) -> String {
+    let line = |entry: &v1::SignatureEntry| {
+        let what = if entry.purpose() == v1::Purpose::RollBack { "rollback" } else { "plan" };
+        let validity =
+            if entry.expires_at_ms > SystemClock.unix_ms() { "valid until" } else { "expired since" };
+        let until = clock(moment(entry.expires_at_ms));
+        printable::line(&format!(
+            "{} has signed the {what} with {}, {validity} {until}.",
+            entry.operator, entry.key
+        ))
+        .into_owned()
+    };
+    if signatures.is_empty() {
+        "Nobody has signed yet.".to_owned()
+    } else {
+        signatures.iter().map(line).collect::<Vec<_>>().join("\n")
+    }
+}

@@ -1,0 +1,104 @@
+//! `liftlock ca rotate|finish`
+
+use std::path::Path;
+
+use clap::{Args, Subcommand};
+use liftlock_proto::v1::CheckCoordinatorRequest;
+
+use crate::backup::BackupError;
+use crate::cli::backup::own_ca;
+use crate::cli::error::CliError;
+use crate::cli::exit::Exit;
+use crate::cli::{Desk, output};
+use crate::clock::SystemClock;
+use crate::identity::{files, rotation};
+use crate::serve::StateArgs;
+
+/// Options of `ca`.
+#[derive(Debug, Args)]
+pub struct CaArgs {
+    #[command(subcommand)]
+    verb: CaVerb,
+}
+
+#[derive(Debug, Subcommand)]
+enum CaVerb {
+    /// Create the next CA.
+    ///
+    /// After a restart, the coordinator trusts the old and the next CA. Agents then get certificates of
+    /// the next CA by themselves, and users when they log in.
+    Rotate(StateArgs),
+    /// Stop trusting the old CA.
+    ///
+    /// This takes effect when the coordinator restarts. The command is refused while an agent or a user
+    /// has only a certificate of the old CA.
+    Finish {
+        /// Finish although agents or users still need the old CA. They must then enrol again.
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        place: StateArgs,
+    },
+}
+
+pub(crate) async fn run(desk: &Desk, args: CaArgs) -> Result<Exit, CliError> {
+    match args.verb {
+        CaVerb::Rotate(place) => rotate(&place.state_dir()?)?,
+        CaVerb::Finish { force, place } => finish(desk, &place.state_dir()?, force).await?,
+    }
+    Ok(Exit::Done)
+}
+
+fn rotate(state_dir: &Path) -> Result<(), CliError> {
+    become_owner(state_dir)?;
+    rotation::start(&state_dir.join("ca"), &SystemClock)
+        .map_err(|error| CliError::Failed(error.to_string()))?;
+    output::note(
+        "The next CA exists. Run `systemctl restart liftlock`, so that the coordinator uses it. `liftlock doctor` then \
+         shows who still needs the old CA. When nobody does, run `liftlock ca finish`.",
+    );
+    Ok(())
+}
+
+async fn finish(desk: &Desk, state_dir: &Path, force: bool) -> Result<(), CliError> {
+    become_owner(state_dir)?;
+    let ca = state_dir.join("ca");
+    let next = rotation::next_ca(&ca)?.ok_or_else(|| {
+        CliError::Refused("no rotation has started: run `liftlock ca rotate` first".to_owned())
+    })?;
+    let mut whereabouts = desk.whereabouts.clone();
+    whereabouts.identity.get_or_insert_with(|| state_dir.join("operator"));
+    let answer =
+        whereabouts.connect().await?.check_coordinator(CheckCoordinatorRequest {}).await?.into_inner();
+    let state = answer.rotation.filter(|state| next.fingerprint().as_ref() == Some(&state.next_ca_sha256));
+    let behind = state
+        .ok_or_else(|| {
+            CliError::Refused(
+                "the coordinator does not use the next CA yet: run `systemctl restart liftlock`".to_owned(),
+            )
+        })?
+        .behind;
+    if !behind.is_empty() && !force {
+        return Err(CliError::Refused(format!(
+            "these would lose their access, because they have only a certificate of the old CA: {}. An agent gets a new \
+             certificate when it is connected and up to date, and a user with `liftlock login`. To finish anyway, give --force",
+            behind.join(", ")
+        )));
+    }
+    rotation::finish(&ca)?;
+    output::note(
+        "Run `systemctl restart liftlock`, so that the coordinator stops trusting the old CA. Unused join tokens no longer \
+         work after that. Then make a new backup with `liftlock backup`: older backups have only the old CA.",
+    );
+    Ok(())
+}
+
+/// Continues as the coordinator's user, so that the coordinator can read the new files.
+fn become_owner(state_dir: &Path) -> Result<(), CliError> {
+    own_ca(state_dir)?;
+    if files::act_as_owner(state_dir)? {
+        Ok(())
+    } else {
+        Err(BackupError::NotOwner(state_dir.to_owned()).into())
+    }
+}

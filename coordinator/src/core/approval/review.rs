@@ -1,0 +1,175 @@
+//! Checks a proposal on the operator's machine, before the operator signs it.
+//!
+//! The coordinator makes the plans, and people do not read every step. So each step must follow from
+//! the plan's versions and policy, which the operator has chosen or sees.
+
+use liftlock_proto::blocked::OnBlocked;
+use liftlock_proto::encryption::Recipient;
+use liftlock_proto::hooks::NodeMoment;
+use liftlock_proto::name::NodeName;
+use liftlock_proto::plan::{Plan, PlannedNode, Policy};
+use liftlock_proto::step::Step;
+
+use super::Proposal;
+use crate::core::plan::planning::is_sealed;
+use crate::core::plan::sequence::{API_OUTAGE, DRAIN_ONLY_NODE};
+
+impl Proposal {
+    /// Returns why nobody should sign this proposal; `None` if no reason was found.
+    pub fn flaw(&self) -> Option<String> {
+        let (first, last) = self.plans.first().zip(self.plans.last())?;
+        for plan in &self.plans {
+            if !is_sealed(plan) {
+                return Some(format!("plan {} does not match its hash", plan.id));
+            }
+            if plan.policy != first.policy
+                || !(plan.from_version..=last.to_version).contains(&plan.to_version)
+            {
+                return Some(format!("plan {} does not fit the versions or the policy of its path", plan.id));
+            }
+            for planned in &plan.nodes {
+                let mut steps = planned.prepare.iter().chain(&planned.steps);
+                if let Some(step) = steps.find(|step| !follows(step, planned, plan)) {
+                    return Some(format!(
+                        "the step {} on {} does not follow from the version and the options of plan {}",
+                        step.name(),
+                        planned.name,
+                        plan.id
+                    ));
+                }
+            }
+        }
+        if self.terms.cluster_ca.is_empty() {
+            return Some(
+                "no control plane has reported the cluster's CA: upgrade the agents first".to_owned(),
+            );
+        }
+        let has_key = |node: &&NodeName| {
+            self.terms.invitation_keys.get(node.as_str()).is_some_and(|key| key.parse::<Recipient>().is_ok())
+        };
+        let keyless = self.joining().find(|node| !has_key(node))?;
+        Some(format!(
+            "{keyless} joins the cluster, but has reported no key: check that its agent is connected and up to date"
+        ))
+    }
+}
+
+/// Whether the plan's version and policy allow this step on this node.
+fn follows(step: &Step, planned: &PlannedNode, plan: &Plan) -> bool {
+    let (policy, node) = (&plan.policy, &planned.name);
+    let outage = |allowed: &bool| !allowed || policy.accepts(API_OUTAGE);
+    let comes_after =
+        |wanted: fn(&Step) -> bool| planned.steps.iter().take_while(|own| *own != step).any(wanted);
+    let is_backed_up = || comes_after(|step| matches!(step, Step::BackUpNode { .. }));
+    let is_target = |version| version == &plan.to_version;
+    match step {
+        Step::RefreshPackages {}
+        | Step::MeasureSpace { .. }
+        | Step::EtcdSnapshot {}
+        | Step::BackUpNode { .. }
+        | Step::SealProtectedPaths {}
+        | Step::RestoreSchedulability {}
+        | Step::VerifyProtectedPaths {} => true,
+        Step::FetchPackages { version }
+        | Step::PullImages { version, .. }
+        | Step::PullEtcdImage { version, .. }
+        | Step::VerifyControlPlane { version }
+        | Step::VerifyNode { version }
+        | Step::RestartKubelet { version }
+        | Step::ApplyAddons { version, .. } => is_target(version),
+        Step::SwitchRepository { version }
+        | Step::InstallKubeadm { version }
+        | Step::InstallKubelet { version }
+        | Step::UpgradeEtcd { version, .. } => is_target(version) && is_backed_up(),
+        Step::KubeadmUpgradeApply { version, ignore_preflight_errors }
+        | Step::KubeadmUpgradeNode { version, ignore_preflight_errors, .. } => {
+            is_target(version) && is_backed_up() && *ignore_preflight_errors == policy.ignore_preflight_errors
+        }
+        Step::EtcdQuorumGate { allow_api_outage } => outage(allow_api_outage),
+        Step::Drain {
+            delete_unmanaged_pods,
+            delete_empty_dir_data,
+            allow_only_schedulable_node,
+            on_blocked,
+            ..
+        } => {
+            (*delete_unmanaged_pods, *delete_empty_dir_data) == (policy.delete_unmanaged_pods, policy.delete_empty_dir_data)
+                && (!allow_only_schedulable_node || policy.accepts(DRAIN_ONLY_NODE))
+                // An annotation of the Node can also choose `force`, and the plan shows this choice.
+                && (*on_blocked == OnBlocked::Pause || !planned.role.is_control_plane())
+        }
+        Step::Redeploy { version, allow_api_outage, .. } => {
+            policy.redeploy && is_target(version) && outage(allow_api_outage)
+        }
+        Step::RunHooks { moment, hooks, .. } => match moment {
+            NodeMoment::BeforeNode => *hooks == policy.node_hooks.before,
+            NodeMoment::AfterNode => *hooks == policy.node_hooks.after,
+        },
+        Step::KubeadmJoin { version, role, ignore_preflight_errors } => {
+            let is_named = policy.replacement.as_ref().is_some_and(|replacement| replacement.with == *node);
+            let is_listed =
+                policy.control_planes.nodes.iter().any(|name| name.eq_ignore_ascii_case(node.as_str()));
+            let by_strategy =
+                if role.is_control_plane() { is_listed } else { !policy.workers.strategy.is_in_place() };
+            (is_named || by_strategy)
+                && is_target(version)
+                && *ignore_preflight_errors == policy.ignore_preflight_errors
+        }
+        Step::KubeadmReset { .. } => may_leave(policy, node),
+        Step::RemoveEtcdMember { node } => may_leave(policy, node),
+        Step::DeleteNode { node, also } => {
+            std::iter::once(node).chain(also).all(|node| may_leave(policy, node))
+        }
+    }
+}
+
+fn may_leave(policy: &Policy, node: &NodeName) -> bool {
+    match &policy.replacement {
+        Some(replacement) => replacement.old == *node,
+        None => !policy.workers.strategy.is_in_place() || !policy.control_planes.strategy.is_in_place(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use liftlock_proto::plan::Role;
+    use liftlock_proto::version::KubernetesVersion;
+
+    use super::*;
+    use crate::core::approval::Terms;
+    use crate::core::plan::planning::seal;
+    use crate::core::plan::sequence::{join, leave, under_lease};
+    use crate::testing::planned;
+
+    const FROM: KubernetesVersion = KubernetesVersion::new(1, 35, 3);
+    const TO: KubernetesVersion = KubernetesVersion::new(1, 36, 2);
+
+    fn proposal(steps: Vec<Step>) -> Proposal {
+        let plan = seal(FROM, TO, vec![planned("w1", Role::Worker, steps)], &Policy::default(), Vec::new());
+        let terms = Terms { cluster_ca: vec!["sha256:00".to_owned()], ..Terms::default() };
+        Proposal { plans: vec![plan.unwrap()], terms }
+    }
+
+    // Invariant: SIGN-5
+    #[test]
+    fn steps_that_the_operator_did_not_ask_for_are_found() {
+        let (policy, role) = (Policy::default(), Role::Worker);
+        let honest = under_lease(role, TO, &policy, None);
+        assert_eq!(proposal(honest.clone()).flaw(), None);
+        let deleting = Policy { delete_empty_dir_data: true, ..Policy::default() };
+        for (steps, step) in [
+            ([honest.clone(), leave(role, &policy)].concat(), "kubeadm-reset"),
+            (join(Role::ControlPlane, TO, &policy), "kubeadm-join"),
+            (under_lease(role, FROM, &policy, None), "install-kubeadm"),
+            (under_lease(role, TO, &deleting, None), "drain"),
+            (under_lease(role, TO, &policy, Some(&[])), "redeploy"),
+            (honest[1..].to_vec(), "install-kubeadm"),
+        ] {
+            let flaw = proposal(steps).flaw().unwrap();
+            assert!(flaw.contains(&format!("the step {step} on w1")), "{step}: {flaw}");
+        }
+        let mut changed = proposal(honest);
+        changed.plans[0].nodes[0].steps.pop();
+        assert!(changed.flaw().unwrap().contains("does not match its hash"));
+    }
+}

@@ -1,0 +1,94 @@
+//! The URLs that a document may name as hooks. Without this limit, whoever can write a document
+//! could make the coordinator send requests to any address that it reaches.
+
+use http::Uri;
+use liftlock_proto::lists::list_setting;
+use serde::Deserialize;
+
+use super::hooks::origin;
+
+/// `hook-urls` in the coordinator's configuration. An entry allows its own URL and all URLs below
+/// its path. By default no URL is allowed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "Words")]
+pub struct HookUrls(Vec<Uri>);
+
+#[derive(Deserialize)]
+#[serde(transparent)]
+struct Words(#[serde(deserialize_with = "list_setting")] Vec<String>);
+
+impl TryFrom<Words> for HookUrls {
+    type Error = String;
+
+    fn try_from(Words(urls): Words) -> Result<Self, String> {
+        Self::of(urls)
+    }
+}
+
+impl HookUrls {
+    /// Reads the entries. Fails if one is not an http or https URL, or has a query.
+    pub fn of(urls: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Self, String> {
+        let read = |url: &str| {
+            let parsed = url.trim().parse::<Uri>().ok();
+            let is_web =
+                |uri: &Uri| matches!(uri.scheme_str(), Some("http" | "https")) && uri.query().is_none();
+            parsed.filter(is_web).ok_or_else(|| {
+                format!("{url:?} is not the start of a URL: write it like \"https://chat.example/hooks/\", without a query")
+            })
+        };
+        urls.into_iter().map(|url| read(url.as_ref())).collect::<Result<_, _>>().map(Self)
+    }
+
+    /// Fails unless a document may name this URL. The error shows only the URL's host.
+    pub fn check(&self, url: &str) -> Result<(), String> {
+        if url.parse::<Uri>().is_ok_and(|url| self.0.iter().any(|allowed| is_below(&url, allowed))) {
+            return Ok(());
+        }
+        Err(format!(
+            "the coordinator's configuration does not allow this URL of {}: add the URL or its start to hook-urls in \
+             /etc/liftlock/coordinator.toml and restart liftlock",
+            origin(url)
+        ))
+    }
+}
+
+fn is_below(url: &Uri, allowed: &Uri) -> bool {
+    let rest = url.path().strip_prefix(allowed.path().trim_end_matches('/'));
+    // A server would resolve `..`, also in these other spellings, and leave the allowed path.
+    let stays = |rest: &str| {
+        let rest = rest.to_ascii_lowercase();
+        ["..", "%2e", "%25", "\\"].iter().all(|escape| !rest.contains(escape))
+    };
+    (url.scheme(), url.authority()) == (allowed.scheme(), allowed.authority())
+        && rest.is_some_and(|rest| (rest.is_empty() || rest.starts_with('/')) && stays(rest))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // Invariant: HOOK-5
+    #[test]
+    fn only_urls_below_an_entry_are_allowed() {
+        let urls = HookUrls::of(["https://chat.example/hooks/", "http://10.0.0.9:8080"]).unwrap();
+        for url in
+            ["https://chat.example/hooks", "https://CHAT.example/hooks/a/b?c=..", "http://10.0.0.9:8080/x"]
+        {
+            assert_eq!(urls.check(url), Ok(()), "{url}");
+            assert!(HookUrls::default().check(url).is_err(), "{url}");
+        }
+        for url in [
+            "http://chat.example/hooks/a",
+            "https://chat.example.org/hooks/a",
+            "https://chat.example:8443/hooks/a",
+            "https://chat.example@other.example/hooks/a",
+            "https://chat.example/hooks2",
+            "https://chat.example/hooks/../admin",
+            "https://chat.example/hooks/%2E%2e/admin",
+            "http://10.0.0.9:80801/",
+        ] {
+            assert!(urls.check(url).is_err(), "{url}");
+        }
+        assert!(HookUrls::of(["chat.example"]).is_err());
+    }
+}

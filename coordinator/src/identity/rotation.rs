@@ -1,0 +1,85 @@
+//! Replaces the coordinator's CA in two stages, so that no client is locked out in between.
+//!
+//! 1. [`start`] creates the next CA. After its next start, the coordinator trusts both CAs, and signs
+//!    the certificates of clients with the next one. Its own certificate still comes from the old CA,
+//!    because clients learn the next CA only when they connect or log in.
+//! 2. [`finish`] marks the rotation as finished. At its next start, the coordinator replaces the old
+//!    CA with the next one ([`complete`]).
+
+use std::path::{Path, PathBuf};
+
+use super::authority::{Authority, IdentityError, KeyAndCertificate, read_ca, remove_ca, write_ca};
+use super::files::{self, FileError};
+use crate::clock::Clock;
+
+/// The folder of the next CA. In all functions here, `ca` is the folder of the present CA.
+pub(super) fn next_folder(ca: &Path) -> PathBuf {
+    ca.join("next")
+}
+
+fn finished_mark(ca: &Path) -> PathBuf {
+    next_folder(ca).join("finished")
+}
+
+/// The next CA; `None` if no rotation has started.
+pub fn next_ca(ca: &Path) -> Result<Option<KeyAndCertificate>, FileError> {
+    read_ca(&next_folder(ca))
+}
+
+/// Creates the next CA, unless it exists.
+pub fn start(ca: &Path, clock: &dyn Clock) -> Result<(), IdentityError> {
+    Authority::open_one(&next_folder(ca), clock).map(drop)
+}
+
+/// Marks the rotation as finished.
+pub fn finish(ca: &Path) -> Result<(), FileError> {
+    files::write(&finished_mark(ca), "")
+}
+
+/// Sets or removes the next CA, for a restore. The rotation is not finished afterwards.
+pub fn set_next(ca: &Path, next: Option<&KeyAndCertificate>) -> Result<(), FileError> {
+    let folder = next_folder(ca);
+    let Some(next) = next else {
+        // The mark goes last: [`complete`] needs it until the next CA is gone.
+        remove_ca(&folder)?;
+        return files::remove(&finished_mark(ca));
+    };
+    files::remove(&finished_mark(ca))?;
+    files::make_folder(&folder)?;
+    write_ca(&folder, next)
+}
+
+/// If the rotation is finished, replaces the CA with the next one. After a crash in the middle, the
+/// next call does the rest.
+pub(super) fn complete(ca: &Path) -> Result<(), FileError> {
+    if files::found(&finished_mark(ca))?.is_none() {
+        return Ok(());
+    }
+    if let Some(next) = next_ca(ca)? {
+        write_ca(ca, &next)?;
+    }
+    set_next(ca, None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::SystemClock;
+
+    #[test]
+    fn rotation_is_completed_after_a_crash_between_the_two_files_of_the_ca() {
+        let folder = tempfile::tempdir().unwrap();
+        let open = || Authority::open(folder.path(), &SystemClock).unwrap();
+        let old = open().fingerprint().to_owned();
+        start(folder.path(), &SystemClock).unwrap();
+        let next = open().signer().fingerprint().to_owned();
+        start(folder.path(), &SystemClock).unwrap();
+        let rotating = open();
+        assert_eq!((rotating.fingerprint(), rotating.signer().fingerprint()), (old.as_str(), next.as_str()));
+        finish(folder.path()).unwrap();
+        files::write(&folder.path().join("ca.pem"), rotating.signer().certificate_pem()).unwrap();
+        let rotated = open();
+        assert_eq!((rotated.fingerprint(), rotated.is_rotating()), (next.as_str(), false));
+        assert_ne!(old, next);
+    }
+}

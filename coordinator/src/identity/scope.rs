@@ -1,0 +1,85 @@
+//! What a join token and its certificates allow within a role: an operator's rights, or the role of
+//! a node. A certificate stores the scope as its organisational unit (OU).
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use liftlock_proto::named;
+use serde::{Deserialize, Serialize};
+
+named! {
+    /// Something that an operator may do. Every operator may also read.
+    #[derive(PartialOrd, Ord)]
+    pub enum Right {
+        /// Upgrade nodes in place, and start other work on nodes.
+        Rollouts = "rollouts",
+        /// Let machines join the cluster, and remove nodes from it.
+        Membership = "membership",
+        /// Create, list and revoke join tokens.
+        Tokens = "tokens",
+    }
+}
+
+named! {
+    /// The role of a node. The coordinator accepts facts about the cluster only from control planes.
+    pub enum NodeRole {
+        /// The node runs an API server.
+        ControlPlane = "control-plane",
+        /// Any other node.
+        Worker = "worker",
+    }
+}
+
+/// The scope of a token or a certificate.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Scope {
+    /// No scope was given. An operator has all rights, and a node's role is not known yet.
+    #[default]
+    Unset,
+    /// An operator has only these rights.
+    Rights(BTreeSet<Right>),
+    /// A node has this role.
+    Node(NodeRole),
+}
+
+impl Scope {
+    /// Reads a scope such as `worker` or `rollouts,tokens`.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        if text.is_empty() {
+            return Ok(Self::Unset);
+        }
+        let rights = |_| text.split(',').map(str::parse).collect::<Result<_, _>>().map(Self::Rights);
+        text.parse().map(Self::Node).or_else(rights)
+    }
+
+    /// The rights of an operator with this scope.
+    pub fn rights(&self) -> BTreeSet<Right> {
+        match self {
+            Self::Unset => Right::ALL.into(),
+            Self::Rights(rights) => rights.clone(),
+            Self::Node(_) => BTreeSet::new(),
+        }
+    }
+
+    /// The role of a node with this scope; `None` if it is not known.
+    pub fn node_role(&self) -> Option<NodeRole> {
+        match self {
+            Self::Node(role) => Some(*role),
+            Self::Unset | Self::Rights(_) => None,
+        }
+    }
+}
+
+/// Writes the text that [`Scope::parse`] reads.
+impl fmt::Display for Scope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unset => Ok(()),
+            Self::Rights(rights) => {
+                f.write_str(&rights.iter().map(|right| right.name()).collect::<Vec<_>>().join(","))
+            }
+            Self::Node(role) => write!(f, "{role}"),
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! Stores operators' signatures, and sends them to agents with each order.
+//!
+//! An agent refuses an order that lacks signatures, and its node would then count as failed. So the
+//! keeper holds such an order back, and the rollout waits until an operator signs.
+
+use std::collections::BTreeSet;
+
+use liftlock_proto::approval::{MOST_SIGNATURES, Signature, Signed, Work};
+use liftlock_proto::checksums::is_sha256;
+use liftlock_proto::name::NodeName;
+use liftlock_proto::plan::{OnFailure, Plan, Purpose};
+use liftlock_proto::v1;
+
+use super::{Keeper, KeeperError, Result, State};
+use crate::clock::Clock;
+use crate::core::approval::{Approved, MOST_DIGESTS, Proposal, Received, Terms};
+use crate::core::history::{HistoryKind, HistoryRecord};
+use crate::core::plan::membership::Membership;
+use crate::core::plan::path::Path;
+use crate::core::rollout::NodeState;
+use crate::core::rollout::decide::Decision;
+use crate::core::rollout::membership::steps_back;
+use crate::store::records::Change;
+
+/// A signature counts as expired this long before it expires, in milliseconds. The order needs time
+/// to arrive, and the node's clock can be ahead.
+const MARGIN_MS: u64 = 30_000;
+
+impl Keeper {
+    /// The terms that operators would sign with this path now, and the fingerprints of the keys that
+    /// connected agents accept.
+    pub fn terms_for(&self, path: &Path) -> (Terms, Vec<String>) {
+        let state = self.lock();
+        (state.terms(path.plans(), self.clock.unix_ms()), state.signer_keys())
+    }
+
+    /// What operators sign for the present rollout, and who has signed it.
+    pub fn proposal(&self) -> Result<v1::GetProposalResponse> {
+        let state = self.lock();
+        let approved = state.to_sign(self.clock.unix_ms())?;
+        let entry = |Received { operator, signed, .. }: &Received| v1::SignatureEntry {
+            operator: operator.clone(),
+            key: signed.key.clone(),
+            purpose: signed.purpose.into(),
+            expires_at_ms: signed.expires_at_ms,
+        };
+        Ok(v1::GetProposalResponse {
+            signatures: approved.signatures.iter().map(entry).collect(),
+            proposal: Some(approved.proposal().clone().into()),
+            signer_keys: state.signer_keys(),
+        })
+    }
+
+    /// Adds a signature for the present rollout with these terms. It replaces an earlier signature of
+    /// the same key for the same purpose.
+    pub fn approve(&self, terms: Terms, signature: Signature, operator: &str) -> Result<()> {
+        if terms.package_digests.len() > MOST_DIGESTS
+            || !terms.package_digests.iter().all(|sum| is_sha256(sum))
+        {
+            return Err(KeeperError::Invalid(format!(
+                "a signed plan can list at most {MOST_DIGESTS} packages, each by its SHA-256"
+            )));
+        }
+        let mut state = self.lock();
+        let mut approved = state.to_sign(self.clock.unix_ms())?;
+        if approved.signatures.is_empty() {
+            approved = approved.with_terms(terms);
+        }
+        let signed = signature.verify(&approved.root()).ok_or_else(|| {
+            KeeperError::NotNow(
+                "the signature is not for the present rollout, or another operator has just signed other terms: run \
+                 `liftlock approve` again"
+                    .to_owned(),
+            )
+        })?;
+        if !state.signer_keys().contains(&signed.key) {
+            return Err(KeeperError::NotNow(format!(
+                "no connected agent accepts signatures of the key {}: add it to `keys` under [signing] in \
+                 /etc/liftlock/agent.toml on the nodes, and restart liftlock-agent",
+                signed.key
+            )));
+        }
+        let what = if signed.purpose == Purpose::RollBack { "rollback" } else { "plan" };
+        let record = self
+            .record(HistoryKind::PlanSigned, format!("the {what} was signed with the key {}", signed.key));
+        let plan = Some(state.present()?.1.plan.id.clone());
+        let history = vec![HistoryRecord { plan, operator: Some(operator.to_owned()), ..record }];
+        approved
+            .signatures
+            .retain(|old| (&old.signed.key, old.signed.purpose) != (&signed.key, signed.purpose));
+        if approved.signatures.len() >= MOST_SIGNATURES {
+            return Err(KeeperError::NotNow(format!(
+                "a rollout can have at most {MOST_SIGNATURES} signatures"
+            )));
+        }
+        approved.signatures.push(Received { operator: operator.to_owned(), signature, signed });
+        self.commit(&mut state, Change { approved: Some(approved), history, ..Change::default() })?;
+        state.ask_anew();
+        self.advance(&mut state);
+        Ok(())
+    }
+}
+
+impl State {
+    /// The proposal to store when this path starts as the rollout `number`. `None` if no agent
+    /// requires signatures.
+    pub(super) fn propose(&self, number: u64, path: &Path, now_ms: u64) -> Option<Approved> {
+        let unsigned = self.accept_unsigned_plans();
+        if !unsigned.is_empty() {
+            tracing::warn!(
+                agents = unsigned.len(),
+                "agents will run this plan without checking a signature, so whoever controls the coordinator controls their \
+                 nodes: `liftlock doctor` shows what to do"
+            );
+        }
+        (unsigned.len() < self.sessions.len()).then(|| {
+            let terms = self.terms(path.plans(), now_ms);
+            Approved::new(number, Proposal { plans: path.plans().cloned().collect(), terms })
+        })
+    }
+
+    /// The connected nodes whose agents require no signatures.
+    pub(super) fn accept_unsigned_plans(&self) -> Vec<&NodeName> {
+        self.sessions.iter().filter(|(_, session)| session.signers.is_none()).map(|(node, _)| node).collect()
+    }
+
+    /// What proves to a node that its share of the present rollout is signed.
+    pub(super) fn approval_for(&self, node: &NodeName) -> Option<v1::Approval> {
+        let (approved, stop) = self.approved()?;
+        approved.approval(stop, node)
+    }
+
+    /// Returns whether the agent would refuse this order for lack of signatures. If so, also remembers
+    /// the reason for operators.
+    pub(super) fn awaits_signatures(&mut self, decision: &Decision, clock: &dyn Clock) -> bool {
+        let (node, purpose) = match decision {
+            Decision::Prepare { node } => (node, Purpose::Raise),
+            Decision::Grant { node, purpose } => (node, *purpose),
+            Decision::Resume { .. } | Decision::Tidy { .. } => return false,
+        };
+        let Some(signers) = self.sessions.get(node).and_then(|session| session.signers.as_ref()) else {
+            return false;
+        };
+        let received = self.approved().into_iter().flat_map(|(approved, _)| &approved.signatures);
+        let signed: Vec<Signed> = received.map(|received| received.signed.clone()).collect();
+        let work = if purpose == Purpose::Raise { Work::Upgrade } else { self.rollback_of(node) };
+        let Err(why) = signers.check(work, &signed, clock.unix_ms().saturating_add(MARGIN_MS)) else {
+            return false;
+        };
+        self.unsigned.get_or_insert_with(|| format!("{node} waits, because {why}"));
+        true
+    }
+
+    /// The kind of this node's rollback, as its agent will see it.
+    fn rollback_of(&self, node: &NodeName) -> Work {
+        let Some((plan, (planned, state))) =
+            self.rollout().and_then(|rollout| Some((&rollout.plan, rollout.node(node)?)))
+        else {
+            return Work::RollBackOnOrder;
+        };
+        let is_done = match state {
+            NodeState::ToRollBack { lease, .. } => {
+                self.saved.history_of(lease.token).any(|record| record.kind == HistoryKind::LeaseEnded)
+            }
+            _ => false,
+        };
+        Work::rollback(
+            is_done || steps_back(plan, planned).is_some(),
+            plan.policy.on_failure == OnFailure::RollBackCluster,
+        )
+    }
+
+    /// The stored proposal, and the place of the present rollout's plan in it.
+    fn approved(&self) -> Option<(&Approved, usize)> {
+        let ((number, rollout), approved) = self.saved.newest().zip(self.saved.approved.as_ref())?;
+        Some((approved, approved.stop_of(number, &rollout.plan)?))
+    }
+
+    /// The proposal for the present rollout. If none is stored, it has only the present plan. Until
+    /// the first signature, its terms come from the newest facts.
+    fn to_sign(&self, now_ms: u64) -> Result<Approved> {
+        let (number, rollout) = self.present()?;
+        if rollout.is_final() {
+            return Err(KeeperError::NotNow(format!(
+                "the rollout of plan {} has ended, so there is nothing to sign",
+                rollout.plan.id
+            )));
+        }
+        Ok(match self.approved() {
+            Some((approved, _)) if !approved.signatures.is_empty() => approved.clone(),
+            Some((approved, _)) => approved.with_terms(self.terms(&approved.proposal().plans, now_ms)),
+            None => {
+                let plans = vec![Plan::clone(&rollout.plan)];
+                Approved::new(number, Proposal { terms: self.terms(&plans, now_ms), plans })
+            }
+        })
+    }
+
+    fn terms<'a>(&self, plans: impl IntoIterator<Item = &'a Plan>, now_ms: u64) -> Terms {
+        let joining = plans.into_iter().filter_map(Membership::of).flat_map(|membership| membership.joins);
+        let key = |node: NodeName| Some((node.to_string(), self.sessions.get(&node)?.invitation_key.clone()));
+        Terms {
+            proposed_at_ms: now_ms,
+            cluster_ca: self.cluster_ca(),
+            invitation_keys: joining.filter_map(key).collect(),
+            package_digests: Vec::new(),
+        }
+    }
+
+    fn signer_keys(&self) -> Vec<String> {
+        let signers = self.sessions.values().filter_map(|session| session.signers.as_ref());
+        signers.flat_map(|signers| &signers.keys).collect::<BTreeSet<_>>().into_iter().cloned().collect()
+    }
+}

@@ -1,0 +1,273 @@
+//! Issues, renews and revokes the certificates of agents and users.
+
+use std::collections::BTreeSet;
+use std::sync::PoisonError;
+
+use liftlock_proto::name::NodeName;
+use liftlock_proto::v1;
+
+use super::sessions::unless_unrecorded;
+use super::tokens::{about, node_of};
+use super::{Keeper, KeeperError, Result, State};
+use crate::core::history::{HistoryKind, HistoryRecord};
+use crate::core::plan::membership::Membership;
+use crate::core::rollout::{Phase, Rollout};
+use crate::identity::authority::{AGENT_LIFE, CheckedRequest, OLD_LIFE, USER_LIFE, now_s};
+use crate::identity::revocation::Revocation;
+use crate::identity::scope::Scope;
+use crate::identity::subject::{Peer, Role, Subject};
+use crate::identity::token::{TokenRecord, TokenRefused};
+use crate::store::records::{Change, Enrolled, Issued};
+
+/// For this many seconds after an agent's certificate was issued, the agent can replace it even if it
+/// has expired: 30 days. So an upgrade continues by itself after a node or the coordinator was off.
+const REPLACEABLE_FOR: i64 = 30 * 24 * 3600;
+
+/// The certificates that a client gets.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Certified {
+    /// The subject's certificate, PEM.
+    pub certificate_pem: String,
+    /// The CAs that the client must trust, PEM.
+    pub ca_pem: String,
+}
+
+impl Keeper {
+    /// Issues a certificate to a client that has no valid one. The client has a join token, or it is
+    /// an agent whose certificate has expired. The use of a token is stored before the certificate is
+    /// returned.
+    pub fn enroll(&self, request: &v1::EnrollRequest) -> Result<Certified> {
+        let mut state = self.lock();
+        let certificate_pem = if request.expired_certificate_pem.is_empty() {
+            self.redeem_token(&mut state, request)?
+        } else {
+            self.replace_expired(&mut state, request)?
+        };
+        Ok(Certified { certificate_pem, ca_pem: self.authority.trusted_pem() })
+    }
+
+    fn redeem_token(&self, state: &mut State, request: &v1::EnrollRequest) -> Result<String> {
+        let (id, now_ms) = (&request.token_id, self.clock.unix_ms());
+        let token = state.saved.tokens.get(id).cloned().ok_or(TokenRefused::Unknown)?;
+        token.check(id, &request.token_secret, &request.subject, now_ms)?;
+        // Parse the request only now: before the check of the secret, the client is
+        // unauthenticated.
+        let key = CheckedRequest::parse(&request.csr_der)?;
+        token.check_key(id, &key.key_sha256)?;
+        let node = node_of(&token.subject);
+        let life_s = match node {
+            Some(_) if request.replaces_expired => AGENT_LIFE,
+            Some(_) => OLD_LIFE,
+            None => USER_LIFE,
+        };
+        let (certificate_pem, issued) = self.certify(state, &key, &token.subject, &token.scope, life_s)?;
+        if token.used_for.is_none() {
+            let kind = if node.is_some() { HistoryKind::NodeEnrolled } else { HistoryKind::TokenUsed };
+            let history = vec![about(&token, self.record(kind, format!("{} has enrolled", token.subject)))];
+            let (role, signed_by) = (token.scope.node_role(), Some(issued.signed_by.clone()));
+            let certificate = request.replaces_expired.then_some(issued);
+            let enrolled =
+                node.map(|node| (node, Enrolled { at_ms: now_ms, next_agent: None, role, certificate }));
+            let tokens =
+                [(id.clone(), TokenRecord { used_for: Some(key.key_sha256), signed_by, ..token })].into();
+            self.commit(state, Change { history, tokens, enrolled, ..Change::default() })?;
+        }
+        Ok(certificate_pem)
+    }
+
+    /// Certifies an agent's newest key again. The request is signed with this key, and only the owner
+    /// of the key can use the certificate. A key that was stolen earlier is refused, because the agent
+    /// has replaced it since.
+    fn replace_expired(&self, state: &mut State, request: &v1::EnrollRequest) -> Result<String> {
+        // All refusals look the same, because the client is not authenticated.
+        let refused = || {
+            KeeperError::Denied(
+                "this certificate cannot be replaced, because it is too old or revoked, or its node has left the cluster: run \
+                 `liftlock token create --nodes NAME` on the coordinator's machine, then run the printed command on the node"
+                    .to_owned(),
+            )
+        };
+        let node: NodeName = request.subject.parse().map_err(|_| refused())?;
+        let (subject, key) = (Subject::agent(&node), CheckedRequest::parse(&request.csr_der)?);
+        let newest = state.saved.enrolled.get(&node).and_then(|enrolled| enrolled.certificate.as_ref());
+        // After a restore, the store may not know the newest certificate.
+        let presented = Peer::of_pem(&request.expired_certificate_pem).ok().filter(|old| {
+            (&old.subject, &old.key_sha256) == (&subject, &key.key_sha256)
+                && newest.is_none_or(|newest| newest.from_s < old.not_before_s)
+                && self.authority.has_issued(&request.expired_certificate_pem)
+        });
+        let stored_s =
+            newest.filter(|newest| newest.key_sha256 == key.key_sha256).map(|newest| newest.from_s);
+        let from_s = stored_s.or(presented.as_ref().map(|old| old.not_before_s)).ok_or_else(refused)?;
+        let is_revoked =
+            state.saved.revocations.get(&subject).is_some_and(|revocation| from_s <= revocation.up_to_s);
+        let is_needed =
+            state.rollout().is_some_and(|rollout| !rollout.is_final() && rollout.node(&node).is_some());
+        let is_too_old = now_s(self.clock.as_ref()) > from_s.saturating_add(REPLACEABLE_FOR);
+        if is_revoked || is_too_old || (!is_needed && state.has_left()(&node)) {
+            return Err(refused());
+        }
+        tracing::info!("replacing the expired certificate of the agent on {node}");
+        let scope = state.role(&node).map(Scope::Node).or(presented.map(|old| old.scope)).unwrap_or_default();
+        self.certify_agent(state, &node, &key, &scope)
+    }
+
+    /// Signs a new certificate for an agent that has connected with its old one.
+    pub(super) fn renew_certificate(
+        &self,
+        state: &mut State,
+        node: &NodeName,
+        csr_der: &[u8],
+    ) -> Result<String> {
+        let (key, scope) =
+            (CheckedRequest::parse(csr_der)?, state.role(node).map(Scope::Node).unwrap_or_default());
+        // Only older agents keep their key. An agent that had a short-lived certificate never gets a
+        // long-lived one again.
+        let is_old =
+            |old: &Peer| old.key_sha256 == key.key_sha256 && old.not_after_s - old.not_before_s > AGENT_LIFE;
+        let was_short = state.saved.enrolled.get(node).is_some_and(|enrolled| enrolled.certificate.is_some());
+        if !was_short
+            && state.sessions.get(node).and_then(|session| session.certificate.as_ref()).is_some_and(is_old)
+        {
+            return Ok(self.certify(state, &key, &Subject::agent(node), &scope, OLD_LIFE)?.0);
+        }
+        self.certify_agent(state, node, &key, &scope)
+    }
+
+    /// Issues a short-lived certificate, and stores it as the agent's newest one. The agent gets it
+    /// even if the disk is full, because the agent would otherwise be locked out within a day.
+    fn certify_agent(
+        &self,
+        state: &mut State,
+        node: &NodeName,
+        key: &CheckedRequest,
+        scope: &Scope,
+    ) -> Result<String> {
+        let (certificate_pem, issued) = self.certify(state, key, &Subject::agent(node), scope, AGENT_LIFE)?;
+        let unknown =
+            || Enrolled { at_ms: self.clock.unix_ms(), role: scope.node_role(), ..Enrolled::default() };
+        let before = state.saved.enrolled.get(node).cloned().unwrap_or_else(unknown);
+        let enrolled = Some((node.clone(), Enrolled { certificate: Some(issued), ..before }));
+        let stored = self.commit(state, Change { enrolled, ..Change::default() });
+        unless_unrecorded(node, stored.map_err(KeeperError::from))?;
+        Ok(certificate_pem)
+    }
+
+    /// Signs a certificate that is valid from the current second on. If the subject's earlier
+    /// certificates were revoked in this same second, the revocation would cover the new
+    /// certificate too. In that case the new certificate is valid from the next second on.
+    fn certify(
+        &self,
+        state: &State,
+        key: &CheckedRequest,
+        subject: &Subject,
+        scope: &Scope,
+        life_s: i64,
+    ) -> Result<(String, Issued)> {
+        let after_revocation =
+            state.saved.revocations.get(subject).map_or(0, |revocation| revocation.up_to_s + 1);
+        let from_s = now_s(self.clock.as_ref()).max(after_revocation);
+        let certificate_pem = self.authority.sign(key, subject, scope, from_s..from_s + life_s)?;
+        let signed_by = self.authority.signer().fingerprint().to_owned();
+        Ok((certificate_pem, Issued { key_sha256: key.key_sha256.clone(), from_s, signed_by }))
+    }
+
+    /// Refuses a revoked certificate, and the expired certificate of a user. TLS checks the expiry only
+    /// when a connection starts. An agent renews its certificate without a new connection. Never waits
+    /// for the disk.
+    pub fn check_peer(&self, peer: &Peer) -> Result<()> {
+        let revoked = self.revoked.read().unwrap_or_else(PoisonError::into_inner);
+        let why = if revoked.get(&peer.subject).is_some_and(|revocation| revocation.covers(peer)) {
+            "was revoked"
+        } else if peer.subject.kind != Role::Agent && now_s(self.clock.as_ref()) > peer.not_after_s {
+            "has expired"
+        } else {
+            return Ok(());
+        };
+        Err(KeeperError::Denied(format!(
+            "this certificate of {} {why}: enrol again with a new join token",
+            peer.subject
+        )))
+    }
+
+    /// A revocation of all present certificates of this subject. It also covers the newest known
+    /// certificate of a node if the system clock was set back since then.
+    pub(super) fn revocation(&self, state: &State, subject: Subject) -> Revocation {
+        let enrolled = node_of(&subject).and_then(|node| state.saved.enrolled.get(&node));
+        let issued_s =
+            enrolled.and_then(|enrolled| enrolled.certificate.as_ref()).map_or(0, |issued| issued.from_s);
+        let up_to_s = now_s(self.clock.as_ref()).max(enrolled.map_or(0, Enrolled::at_s)).max(issued_s);
+        Revocation { subject, up_to_s }
+    }
+
+    /// Adds revocations to the keeper's list in memory. The caller must store them first.
+    pub(super) fn revoke(&self, revocations: Vec<Revocation>) {
+        let mut revoked = self.revoked.write().unwrap_or_else(PoisonError::into_inner);
+        revoked.extend(revocations.into_iter().map(|revocation| (revocation.subject.clone(), revocation)));
+    }
+
+    /// If the rollout `number` completes its path, adds to `change` the revocation of each machine that
+    /// the path has removed from the cluster. Until then, such a machine may have to join again.
+    pub(super) fn revoke_removed_nodes(
+        &self,
+        state: &State,
+        number: u64,
+        ended: &Rollout,
+        change: &mut Change,
+    ) {
+        if ended.phase() != Phase::Raised || !ended.path.onward.is_empty() {
+            return;
+        }
+        let first = number.saturating_sub(u64::from(ended.path.stop.saturating_sub(1)));
+        let mut removed = BTreeSet::new();
+        for membership in
+            state.saved.rollouts.range(first..).filter_map(|(_, rollout)| Membership::of(&rollout.plan))
+        {
+            removed.extend(membership.leaves);
+            removed.retain(|node| !membership.joins.contains(node));
+        }
+        for node in removed {
+            let text = format!("revoked all certificates of node {node}, because it has left the cluster");
+            let record = self.record(HistoryKind::TokenRevoked, text);
+            change.history.push(HistoryRecord { node: Some(node.clone()), ..record });
+            change.revocations.push(self.revocation(state, Subject::agent(&node)));
+            change.unenrolled.push(node);
+        }
+    }
+
+    /// The state of the rotation of the CA; `None` if no rotation has started.
+    pub(super) fn rotation(&self) -> Option<v1::CaRotation> {
+        let next = self.authority.is_rotating().then(|| self.authority.signer().fingerprint())?;
+        let (state, now_s) = (self.lock(), now_s(self.clock.as_ref()));
+        let has_moved = |enrolled: &Enrolled| {
+            enrolled.certificate.as_ref().is_some_and(|issued| issued.signed_by == next)
+        };
+        let agents = state
+            .saved
+            .enrolled
+            .iter()
+            .filter(|(node, enrolled)| !has_moved(enrolled) && !state.dismissed(node));
+        let mut behind: BTreeSet<Subject> = agents.map(|(node, _)| Subject::agent(node)).collect();
+        // A certificate is issued before its token expires, so it ends within its lifetime after that.
+        let may_be_valid = |token: &&TokenRecord| {
+            let life_s = if token.signed_by.is_some() { USER_LIFE } else { OLD_LIFE };
+            let expired_s = i64::try_from(token.expires_at_ms / 1000).unwrap_or(i64::MAX);
+            token.used_for.is_some() && !token.revoked && now_s < expired_s.saturating_add(life_s)
+        };
+        let users = state
+            .saved
+            .tokens
+            .values()
+            .filter(|token| token.subject.kind != Role::Agent)
+            .filter(may_be_valid);
+        let (moved, old): (Vec<_>, Vec<_>) =
+            users.partition(|token| token.signed_by.as_deref() == Some(next));
+        let moved: BTreeSet<&Subject> = moved.into_iter().map(|token| &token.subject).collect();
+        behind
+            .extend(old.into_iter().map(|token| token.subject.clone()).filter(|user| !moved.contains(user)));
+        Some(v1::CaRotation {
+            next_ca_sha256: next.to_owned(),
+            behind: behind.iter().map(ToString::to_string).collect(),
+        })
+    }
+}

@@ -1,0 +1,117 @@
+//! Decides which nodes are control planes. Plans and gates depend on what control planes report about
+//! the cluster, so a worker must not be able to send such a report.
+//!
+//! A node's role comes from its join token, or from the plan under which it joined. If the token had
+//! no role, the node's first facts decide. Its claim to be a control plane then counts only if a known
+//! control plane confirms it, or if no control plane is known yet.
+
+use liftlock_proto::name::NodeName;
+use liftlock_proto::plan::Purpose;
+use liftlock_proto::step::Step;
+use liftlock_proto::v1;
+
+use super::{Keeper, Result, State};
+use crate::core::rollout::membership::under_lease;
+use crate::core::rollout::{Event, NodeState};
+use crate::identity::scope::NodeRole;
+use crate::store::records::{Change, Enrolled};
+
+impl Keeper {
+    /// Stores the role of a node whose token had none, as soon as its facts show the role.
+    pub(super) fn settle_role(&self, state: &mut State, node: &NodeName) -> Result<()> {
+        let Some(enrolled) = state.saved.enrolled.get(node).filter(|enrolled| enrolled.role.is_none()) else {
+            return Ok(());
+        };
+        let role = match state.facts.get(node).map(|reported| &reported.facts) {
+            Some(facts) if facts.control_plane => NodeRole::ControlPlane,
+            // The facts of an unconfirmed control plane have an error too.
+            Some(facts) if !facts.not_joined && facts.errors.is_empty() => NodeRole::Worker,
+            _ => return Ok(()),
+        };
+        let enrolled = Some((node.clone(), Enrolled { role: Some(role), ..enrolled.clone() }));
+        Ok(self.commit(state, Change { enrolled, ..Change::default() })?)
+    }
+}
+
+impl State {
+    /// The role of a node, from the store or else from its certificate. `None` if it is not known.
+    pub(super) fn role(&self, node: &NodeName) -> Option<NodeRole> {
+        let stored = self.saved.enrolled.get(node).and_then(|enrolled| enrolled.role);
+        stored.or_else(|| self.sessions.get(node)?.certificate.as_ref()?.scope.node_role())
+    }
+
+    /// Returns the facts that this node may report. If it is not a control plane but claims to be one,
+    /// replaces the claim with an error.
+    pub(super) fn within_role(&mut self, node: &NodeName, facts: v1::NodeFacts) -> v1::NodeFacts {
+        self.unconfirmed.remove(node);
+        if !(facts.control_plane || facts.cluster.is_some()) || self.is_control_plane(node) {
+            return facts;
+        }
+        let why = if self.role(node).is_some() {
+            "its agent is enrolled as that of a worker"
+        } else {
+            self.unconfirmed.insert(node.clone(), facts.clone());
+            "no other control plane has confirmed this"
+        };
+        let mut errors = vec![format!(
+            "{node} reports that it is a control plane, but {why}, so its report about the cluster is ignored. If it is a \
+             control plane, enrol it again with `liftlock token create --nodes {node} --role control-plane`"
+        )];
+        errors.extend(facts.errors);
+        v1::NodeFacts {
+            control_plane: false,
+            cluster: None,
+            control_plane_version: String::new(),
+            errors,
+            ..facts
+        }
+    }
+
+    /// Accepts the whole facts of each node that a control plane has confirmed in the meantime.
+    pub(super) fn confirm_control_planes(&mut self) {
+        let confirmed: Vec<NodeName> =
+            self.unconfirmed.keys().filter(|node| self.is_control_plane(node)).cloned().collect();
+        for node in confirmed {
+            if let Some((facts, reported)) = self.unconfirmed.remove(&node).zip(self.facts.get_mut(&node)) {
+                reported.facts = facts;
+            }
+        }
+    }
+
+    fn is_control_plane(&self, node: &NodeName) -> bool {
+        if let Some(role) = self.role(node) {
+            return role == NodeRole::ControlPlane;
+        }
+        let listed = self
+            .cluster()
+            .into_iter()
+            .flat_map(|cluster| &cluster.nodes)
+            .find(|one| one.name == node.as_str());
+        let planned = self.planned(node).map(|(planned, _)| planned.role.is_control_plane());
+        let is_known = |other: &NodeName| self.role(other) == Some(NodeRole::ControlPlane);
+        let is_first = || !self.saved.enrolled.keys().chain(self.sessions.keys()).any(is_known);
+        listed.map(|listed| listed.control_plane).or(planned).unwrap_or_else(is_first)
+    }
+
+    /// The record of a node whose role changes with this event: a machine gets its role when it may
+    /// join, and counts as a worker after its reset.
+    pub(super) fn role_after(&self, event: &Event) -> Option<(NodeName, Enrolled)> {
+        let (node, role) = match event {
+            Event::LeaseGranted { node, purpose: Purpose::Raise, .. } => {
+                let joins_as = self.planned(node)?.0.steps.iter().find_map(|step| match step {
+                    Step::KubeadmJoin { role, .. } => Some(*role),
+                    _ => None,
+                })?;
+                (node, if joins_as.is_control_plane() { NodeRole::ControlPlane } else { NodeRole::Worker })
+            }
+            Event::LeaseEnded { node, failure: None, .. } => {
+                let (planned, NodeState::Leased { purpose, .. }) = self.planned(node)? else { return None };
+                let (steps, _) = under_lease(&self.rollout()?.plan, planned, *purpose);
+                steps.iter().find(|step| matches!(step, Step::KubeadmReset { .. }))?;
+                (node, NodeRole::Worker)
+            }
+            _ => return None,
+        };
+        Some((node.clone(), Enrolled { role: Some(role), ..self.saved.enrolled.get(node)?.clone() }))
+    }
+}

@@ -1,0 +1,65 @@
+//! Runs the command of a hook as another user, who cannot read the key of the coordinator's CA.
+//!
+//! The coordinator has no right to change its user. So it connects to a socket, for which systemd
+//! starts `liftlock run-hook` as the user `liftlock-hook`. The coordinator sends one line of JSON, and
+//! gets the result as one line.
+
+use std::io;
+use std::os::fd::AsFd as _;
+use std::path::Path;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::UnixStream;
+
+use super::hook_runner::{Invocation, run};
+
+/// The longest line, in bytes.
+const LONGEST: u64 = 1 << 20;
+
+/// Runs a command behind the socket, and waits for its end. The error is a text for operators.
+pub(super) async fn call(socket: &Path, invocation: &Invocation) -> Result<(), String> {
+    let exchange = async {
+        let mut stream = UnixStream::connect(socket).await?;
+        send(&mut stream, invocation).await?;
+        receive(&mut stream).await
+    };
+    exchange.await.unwrap_or_else(|error: io::Error| {
+        Err(format!(
+            "cannot run the command through {}: {error}; see `systemctl status liftlock-hook.socket`",
+            socket.display()
+        ))
+    })
+}
+
+/// `liftlock run-hook`: runs the command that the coordinator sends. Standard input is the connection.
+/// If the coordinator closes it, the command is killed. The next call kills the command's children.
+pub(crate) async fn run_hook() -> io::Result<()> {
+    let stream = std::os::unix::net::UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+    stream.peer_addr()?;
+    stream.set_nonblocking(true)?;
+    serve(stream.try_into()?).await
+}
+
+pub(super) async fn serve(mut stream: UnixStream) -> io::Result<()> {
+    let invocation: Invocation = receive(&mut stream).await?;
+    let ended = tokio::select! {
+        ended = run(&invocation) => Some(ended.map_err(|error| error.to_string())),
+        _ = stream.read_u8() => None,
+    };
+    match ended {
+        Some(ended) => send(&mut stream, &ended).await,
+        None => Ok(()),
+    }
+}
+
+async fn send(stream: &mut UnixStream, value: &impl Serialize) -> io::Result<()> {
+    stream.write_all((serde_json::to_string(value)? + "\n").as_bytes()).await
+}
+
+async fn receive<T: DeserializeOwned>(stream: &mut UnixStream) -> io::Result<T> {
+    let mut line = String::new();
+    BufReader::new(stream.take(LONGEST)).read_line(&mut line).await?;
+    serde_json::from_str(&line).map_err(|_| io::Error::other("the other process ended without an answer"))
+}

@@ -1,0 +1,206 @@
+//! Signed plans. An agent that knows operators' keys runs only steps that these operators have
+//! signed, so whoever controls the coordinator cannot invent steps.
+//!
+//! Each node has a [`Share`] in each plan of a path. The hashes of all shares form a [`Tree`], and
+//! operators sign its root. So an agent needs only its own share and a few hashes to check a
+//! signature, even in a cluster with thousands of nodes.
+
+mod signature;
+mod tree;
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+pub use signature::{NAMESPACE, Signature, Signed, fingerprint, statement};
+pub use tree::{Hash, Tree};
+
+use crate::name::NodeName;
+use crate::plan::Purpose;
+use crate::step::Step;
+use crate::v1;
+
+/// The largest number of signatures for one path.
+pub const MOST_SIGNATURES: usize = 64;
+
+/// Everything that one node may do under one signed plan.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Share {
+    /// The plan's hash.
+    pub plan: String,
+    /// The place of the plan among all signed plans.
+    pub position: Position,
+    /// The node that may run the steps.
+    pub node: NodeName,
+    /// The steps that prepare the node.
+    pub prepare: Vec<Step>,
+    /// The steps under the node's lease.
+    pub steps: Vec<Step>,
+    /// The steps of a rollback. `None` if a rollback only undoes `steps`.
+    pub rollback_steps: Option<Vec<Step>>,
+    /// Whether the plan says that every failure rolls back the whole cluster.
+    pub rolls_back_on_failure: bool,
+    /// The hashes of the cluster's CA certificates: `sha256:…`.
+    pub cluster_ca: Vec<String>,
+    /// The key to which the node's invitation is encrypted. `None` unless the node joins.
+    pub invitation_key: Option<String>,
+    /// The SHA-256 of each package of Kubernetes that the node may install. Empty allows all.
+    pub package_digests: Vec<String>,
+}
+
+/// Orders signed plans. A node refuses a plan if it has already run a later one, because an earlier
+/// plan would install older packages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Position {
+    /// When the path was first signed, in milliseconds since the Unix epoch.
+    pub proposed_at_ms: u64,
+    /// The place of the plan in its path, counted from 0.
+    pub stop: usize,
+}
+
+/// What a node is told to do with its share of a plan.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Work {
+    /// Prepare, or run the plan's steps.
+    Upgrade,
+    /// Undo steps that have failed or were interrupted. This is allowed even after the signatures
+    /// have expired, so that no node stays half upgraded.
+    UndoUnfinished,
+    /// Roll back because the plan says so after a failure.
+    RollBackOnFailure,
+    /// Any other rollback. It needs one more signature, so that only an operator can order it.
+    RollBackOnOrder,
+}
+
+impl Work {
+    /// The kind of a rollback. `undoes_finished` is true if the node has completed all its steps, or
+    /// if the rollback has steps of its own. `on_failure` is [`Share::rolls_back_on_failure`].
+    pub fn rollback(undoes_finished: bool, on_failure: bool) -> Self {
+        match (undoes_finished, on_failure) {
+            (false, _) => Self::UndoUnfinished,
+            (true, true) => Self::RollBackOnFailure,
+            (true, false) => Self::RollBackOnOrder,
+        }
+    }
+}
+
+/// The operators whose signatures a node requires.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Signers {
+    /// The [`fingerprint`] of each operator's key.
+    pub keys: BTreeSet<String>,
+    /// How many different keys must sign an upgrade; at least 1.
+    pub required: usize,
+}
+
+/// Why the signatures are not enough.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Unsigned {
+    /// Too few operators have signed the upgrade.
+    #[error(
+        "the plan needs valid signatures from {required} of the keys in the node's agent.toml, but has \
+         {valid}{}: run `liftlock approve --sign KEY`",
+        if *expired { ", because a signature has expired" } else { "" }
+    )]
+    Upgrade {
+        /// The number of signatures that the node requires.
+        required: usize,
+        /// The number of valid signatures.
+        valid: usize,
+        /// Whether an expired signature would have counted.
+        expired: bool,
+    },
+    /// No operator has signed the rollback.
+    #[error("the rollback needs a valid signature: run `liftlock approve --rollback --sign KEY`")]
+    Rollback,
+}
+
+impl Signers {
+    /// Checks whether these signatures allow the work at `now_ms`, in milliseconds since the Unix
+    /// epoch. Signatures of unknown keys do not count, and each key counts once.
+    pub fn check(&self, work: Work, signatures: &[Signed], now_ms: u64) -> Result<(), Unsigned> {
+        let count = |purpose: Purpose, at_ms: u64| {
+            let valid = signatures.iter().filter(|one| one.purpose == purpose && at_ms < one.expires_at_ms);
+            valid.filter_map(|one| self.keys.get(&one.key)).collect::<BTreeSet<_>>().len()
+        };
+        let (valid, ever, required) =
+            (count(Purpose::Raise, now_ms), count(Purpose::Raise, 0), self.required);
+        let rollback_is_signed = count(Purpose::RollBack, now_ms) > 0;
+        match work {
+            Work::Upgrade | Work::RollBackOnFailure if valid >= required => Ok(()),
+            Work::Upgrade => Err(Unsigned::Upgrade { required, valid, expired: ever > valid }),
+            _ if ever < required => Err(Unsigned::Upgrade { required, valid, expired: false }),
+            Work::UndoUnfinished => Ok(()),
+            Work::RollBackOnFailure | Work::RollBackOnOrder if rollback_is_signed => Ok(()),
+            Work::RollBackOnFailure | Work::RollBackOnOrder => Err(Unsigned::Rollback),
+        }
+    }
+}
+
+impl From<Signers> for v1::Signers {
+    fn from(Signers { keys, required }: Signers) -> Self {
+        Self { keys: keys.into_iter().collect(), required: required.try_into().unwrap_or(u32::MAX) }
+    }
+}
+
+impl From<v1::Signers> for Signers {
+    fn from(v1::Signers { keys, required }: v1::Signers) -> Self {
+        Self { keys: keys.into_iter().collect(), required: required.try_into().unwrap_or(usize::MAX) }
+    }
+}
+
+/// Reads the share in an approval, and returns it with the signatures that are really for this
+/// share. The caller must still [check](Signers::check) whose signatures they are.
+pub fn open(approval: &v1::Approval) -> Result<(Share, Vec<Signed>), String> {
+    let share = serde_json::from_slice(&approval.share).map_err(|error| error.to_string())?;
+    let root = tree::root_from(&approval.share, &approval.proof);
+    let signatures = approval.signatures.iter().take(MOST_SIGNATURES).cloned();
+    let signed = signatures.filter_map(|one| Signature::try_from(one).ok()?.verify(&root));
+    Ok((share, signed.collect()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn signed(key: &str, purpose: Purpose, expires_at_ms: u64) -> Signed {
+        Signed { key: key.to_owned(), purpose, expires_at_ms }
+    }
+
+    fn two_of_three() -> Signers {
+        Signers { keys: ["alice", "bob", "carol"].map(str::to_owned).into(), required: 2 }
+    }
+
+    // Invariant: SIGN-2
+    #[test]
+    fn each_known_key_counts_once_until_its_signature_expires() {
+        let (alice, bob) = (signed("alice", Purpose::Raise, 100), signed("bob", Purpose::Raise, 50));
+        let check = |signatures: &[Signed], now_ms| two_of_three().check(Work::Upgrade, signatures, now_ms);
+        let one = |expired| Err(Unsigned::Upgrade { required: 2, valid: 1, expired });
+        assert_eq!(check(&[alice.clone(), bob.clone()], 49), Ok(()));
+        assert_eq!(check(&[alice.clone(), bob], 50), one(true));
+        assert_eq!(check(&[alice.clone(), signed("alice", Purpose::Raise, 99)], 0), one(false));
+        assert_eq!(check(&[alice.clone(), signed("mallory", Purpose::Raise, 99)], 0), one(false));
+        assert_eq!(check(&[alice, signed("bob", Purpose::RollBack, 99)], 0), one(false));
+    }
+
+    #[test]
+    fn rollback_needs_the_signatures_of_the_upgrade_even_if_they_have_expired() {
+        let upgrade = [signed("alice", Purpose::Raise, 10), signed("bob", Purpose::Raise, 10)];
+        let rollback = [signed("carol", Purpose::RollBack, 100)];
+        let both = [upgrade.as_slice(), &rollback].concat();
+        let allows =
+            |work, signatures: &[Signed], now_ms| two_of_three().check(work, signatures, now_ms).is_ok();
+        assert!(allows(Work::UndoUnfinished, &upgrade, 20));
+        assert!(
+            allows(Work::RollBackOnFailure, &upgrade, 5) && !allows(Work::RollBackOnFailure, &upgrade, 20)
+        );
+        assert!(!allows(Work::RollBackOnOrder, &upgrade, 5));
+        for work in [Work::UndoUnfinished, Work::RollBackOnFailure, Work::RollBackOnOrder] {
+            assert!(allows(work, &both, 20) && !allows(work, &rollback, 20), "{work:?}");
+        }
+        assert!(!allows(Work::RollBackOnOrder, &both, 100));
+    }
+}

@@ -1,0 +1,97 @@
+//! Operators' signatures, in the format of `ssh-keygen -Y sign`. So operators can use SSH keys that
+//! they have already, also in ssh-agent or on a hardware token.
+
+use std::fmt::Write as _;
+
+use serde::{Deserialize, Serialize};
+use ssh_key::{Algorithm, HashAlg, PublicKey, SshSig};
+
+use super::Hash;
+use crate::plan::Purpose;
+use crate::same_fields;
+
+/// The namespace of the signatures. A signature that the same key has made for Git or for a login
+/// has another namespace, and is not valid here.
+pub const NAMESPACE: &str = "liftlock-plan";
+
+/// An operator's signature, not verified yet.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Signature {
+    /// Whether the operator allows the upgrade or its rollback.
+    pub purpose: Purpose,
+    /// When the signature expires, in milliseconds since the Unix epoch.
+    pub expires_at_ms: u64,
+    /// The signature of the [`statement`], with the public key.
+    pub pem: String,
+}
+
+same_fields! { Signature { purpose, expires_at_ms, pem } }
+
+/// What a verified signature says.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Signed {
+    /// The [`fingerprint`] of the key that has signed.
+    pub key: String,
+    /// Whether the operator allows the upgrade or its rollback.
+    pub purpose: Purpose,
+    /// When the signature expires, in milliseconds since the Unix epoch.
+    pub expires_at_ms: u64,
+}
+
+/// The text that an operator's key signs. `root` is the root of the [`Tree`](super::Tree).
+pub fn statement(root: &Hash, purpose: Purpose, expires_at_ms: u64) -> String {
+    let mut text = format!("liftlock approval 1\npurpose: {purpose}\nexpires-at-ms: {expires_at_ms}\nroot: ");
+    for byte in root {
+        let _ = write!(text, "{byte:02x}");
+    }
+    text + "\n"
+}
+
+/// The fingerprint of a key as `ssh-keygen -l` prints it: `SHA256:…`. Fails for a key that is not
+/// an Ed25519 key.
+pub fn fingerprint(key: &PublicKey) -> Result<String, String> {
+    match key.algorithm() {
+        Algorithm::Ed25519 | Algorithm::SkEd25519 => Ok(key.fingerprint(HashAlg::Sha256).to_string()),
+        other => Err(format!(
+            "it has the type {other}, but plans are signed with Ed25519 keys: make one with `ssh-keygen -t \
+             ed25519`, or with `ssh-keygen -t ed25519-sk` on a hardware token"
+        )),
+    }
+}
+
+impl Signature {
+    /// Verifies that the signature is for this root. `None` if it is not.
+    pub fn verify(&self, root: &Hash) -> Option<Signed> {
+        let Self { purpose, expires_at_ms, ref pem } = *self;
+        let signature = SshSig::from_pem(pem).ok()?;
+        let key = PublicKey::from(signature.public_key().clone());
+        key.verify(NAMESPACE, statement(root, purpose, expires_at_ms).as_bytes(), &signature).ok()?;
+        Some(Signed { key: fingerprint(&key).ok()?, purpose, expires_at_ms })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ssh_key::private::Ed25519Keypair;
+    use ssh_key::{LineEnding, PrivateKey};
+
+    use super::*;
+
+    #[test]
+    fn signature_covers_the_root_the_purpose_the_expiry_and_the_namespace() {
+        let (key, root) = (PrivateKey::from(Ed25519Keypair::from_seed(&[7; 32])), [1; 32]);
+        let sign = |namespace| {
+            let text = statement(&root, Purpose::Raise, 5);
+            let pem = key.sign(namespace, HashAlg::Sha512, text.as_bytes()).unwrap().to_pem(LineEnding::LF);
+            Signature { purpose: Purpose::Raise, expires_at_ms: 5, pem: pem.unwrap() }
+        };
+        let signature = sign(NAMESPACE);
+        assert_eq!(signature.verify(&root).unwrap().key, fingerprint(key.public_key()).unwrap());
+        assert_eq!(signature.verify(&[2; 32]), None);
+        assert_eq!(Signature { purpose: Purpose::RollBack, ..signature.clone() }.verify(&root), None);
+        assert_eq!(Signature { expires_at_ms: 6, ..signature }.verify(&root), None);
+        assert_eq!(sign("git").verify(&root), None);
+    }
+}

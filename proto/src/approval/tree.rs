@@ -1,0 +1,80 @@
+//! A Merkle tree of SHA-256 hashes. Its root depends on every leaf, and a few hashes prove that one
+//! leaf belongs to the root.
+
+use sha2::{Digest, Sha256};
+
+/// A SHA-256 hash.
+pub type Hash = [u8; 32];
+
+/// The hashes of some leaves, and all hashes above them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Tree {
+    /// The hashes of the leaves come first. The last level has only the root.
+    levels: Vec<Vec<Hash>>,
+}
+
+impl Tree {
+    /// Makes the tree of these leaves.
+    pub fn of(leaves: impl Iterator<Item = Vec<u8>>) -> Self {
+        let mut levels: Vec<Vec<Hash>> = vec![leaves.map(|content| leaf(&content)).collect()];
+        while let Some(level) = levels.last().filter(|level| level.len() > 1) {
+            let above = |pair: &[Hash]| pair.iter().copied().reduce(|one, other| parent(&one, &other));
+            levels.push(level.chunks(2).filter_map(above).collect());
+        }
+        Self { levels }
+    }
+
+    /// The root. Without leaves it consists of zeros, which is the hash of nothing.
+    pub fn root(&self) -> Hash {
+        self.levels.last().and_then(|level| level.first()).copied().unwrap_or_default()
+    }
+
+    /// The hashes that lead from the leaf with this index to the root.
+    pub fn proof(&self, index: usize) -> Vec<Vec<u8>> {
+        let neighbour =
+            |(height, level): (usize, &Vec<Hash>)| Some(level.get((index >> height) ^ 1)?.to_vec());
+        self.levels.iter().enumerate().filter_map(neighbour).collect()
+    }
+}
+
+/// The root to which a proof leads from a leaf.
+pub(super) fn root_from(content: &[u8], proof: &[Vec<u8>]) -> Hash {
+    proof.iter().fold(leaf(content), |below, neighbour| parent(&below, neighbour))
+}
+
+/// The first byte differs from that of [`parent`], so that no inner hash can pass for a leaf.
+fn leaf(content: &[u8]) -> Hash {
+    Sha256::new().chain_update([0]).chain_update(content).finalize().into()
+}
+
+/// The children are sorted, so a proof need not say which of them is the left one.
+fn parent(one: &[u8], other: &[u8]) -> Hash {
+    Sha256::new()
+        .chain_update([1])
+        .chain_update(one.min(other))
+        .chain_update(one.max(other))
+        .finalize()
+        .into()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn proof_leads_to_the_root_only_from_its_own_leaf(count in 1_usize..70, other: Vec<u8>) {
+            let content = |index: usize| format!("leaf {index}").into_bytes();
+            let tree = Tree::of((0..count).map(content));
+            for index in 0..count {
+                let proof = tree.proof(index);
+                prop_assert!(proof.len() <= 7);
+                prop_assert_eq!(root_from(&content(index), &proof), tree.root());
+                prop_assert_ne!(root_from(&other, &proof), tree.root());
+                prop_assert_ne!(root_from(&content(index + 1), &proof), tree.root());
+            }
+        }
+    }
+}
