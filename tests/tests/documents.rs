@@ -71,6 +71,22 @@ fn deb_and_rpm_packages_have_the_same_files() {
     }
 }
 
+/// The scenario `hooks` of the cluster tests shows that a hook cannot read the CA.
+// Invariant: HOOK-6, ACCESS-12
+#[test]
+fn units_separate_the_users() {
+    let has = |unit: &str, line: &str| {
+        let text = fs::read_to_string(top().join("deploy/systemd").join(unit)).unwrap();
+        assert!(text.lines().any(|found| found.ends_with(line)), "{unit} lacks {line}");
+    };
+    has("liftlock.service", "User=liftlock");
+    has("liftlock.service", " --hook-socket /run/liftlock-hook.socket");
+    has("liftlock-hook@.service", "User=liftlock-hook");
+    has("liftlock-agent.service", " --network-socket /run/liftlock-agent-network.socket");
+    has("liftlock-agent-network.service", "DynamicUser=yes");
+    has("liftlock-agent-network.socket", "SocketMode=0600");
+}
+
 #[test]
 fn readme_of_the_cluster_tests_lists_every_scenario() {
     let cluster = top().join("tests/cluster");

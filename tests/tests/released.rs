@@ -9,12 +9,17 @@ use std::{env, fs};
 
 use anyhow::{Context as _, Result, ensure};
 use camino::{Utf8Path, Utf8PathBuf};
+use liftlock::clock::SystemClock;
+use liftlock::identity::authority::{Authority, CheckedRequest};
+use liftlock::identity::subject::Peer;
+use liftlock_proto::enrollment::CertificateRequest;
 use liftlock_proto::v1::{Policy, RolloutPhase};
 use liftlock_proto::version::KubernetesVersion;
 use liftlock_tests::fleet::{Fleet, Terms, process, proofs};
 use liftlock_tests::standin::cluster::Shape;
 use liftlock_tests::standin::fault::{Action, Fault, Point};
 use liftlock_tests::standin::packages::WITHOUT_SHA512;
+use liftlock_tests::standin::pki::write_secret;
 use serde_json::Value;
 
 /// The target version of the first upgrade.
@@ -73,6 +78,63 @@ async fn new_coordinator_continues_an_upgrade_started_by_the_last_release() -> R
     fault.reached(LIMIT).await.with_context(|| fleet.last_words())?;
     fleet.upgrade_coordinator().await?;
     fault.disarm()?;
+    upgraded(&fleet).await
+}
+
+/// Everybody enrols with the last release. Then the coordinator and the agents are upgraded, and the
+/// agents get operators' keys. Nobody enrols again.
+#[tokio::test]
+#[ignore = "it needs the programs of the last release: run tests/released/run"]
+async fn agents_and_operators_keep_their_access_after_liftlock_is_upgraded() -> Result<()> {
+    let (liftlock, agent) = (released("liftlock")?, released("liftlock-agent")?);
+    let terms = Terms { coordinator: Some(liftlock), agent: Some(agent), ..Terms::default() };
+    let mut fleet = Fleet::start_on(&Shape::new(1, 2), terms).await?;
+    let (token, otto) = (fleet.folder().join("token"), fleet.folder().join("otto"));
+    write_secret(&token, &fleet.token(&["--operator", "otto"]).await?)?;
+    let login = ["login", "--token-file", token.as_str(), "--coordinator", &fleet.url()];
+    process::run(liftlock, &login, &[("LIFTLOCK_IDENTITY", otto.as_str())]).await?.success()?;
+    let identity = fleet.cluster.machine("cp1")?.tree.agent_state().join("identity");
+    let certificate =
+        || -> Result<Peer> { Ok(Peer::of_pem(&fs::read_to_string(identity.join("cert.pem"))?)?) };
+
+    fleet.upgrade_coordinator().await?;
+    fleet.operator().await?.wait_for_facts(&fleet.nodes(), LIMIT).await?;
+    // The certificate becomes due for its renewal, as it would after half a day.
+    let (old, state) = (certificate()?, fleet.coordinator_state());
+    let request = CertificateRequest::for_key(&fs::read_to_string(identity.join("key.pem"))?, "cp1")?;
+    let validity = old.not_before_s - 13 * 3600..old.not_after_s - 13 * 3600;
+    let authority = Authority::open(state.join("ca").as_std_path(), &SystemClock)?;
+    let aged =
+        authority.sign(&CheckedRequest::parse(&request.csr_der)?, &old.subject, &old.scope, validity)?;
+    write_secret(&identity.join("cert.pem"), &aged)?;
+    fleet.require_signatures(1);
+    fleet.upgrade_agents().await?;
+    let end = tokio::time::Instant::now() + LIMIT;
+    while fleet.cli(&["doctor"]).await?.stdout.contains("unsigned plans")
+        || certificate()?.key_sha256 == old.key_sha256
+    {
+        ensure!(
+            tokio::time::Instant::now() < end,
+            "the new agents have not connected\n{}",
+            fleet.last_words()
+        );
+    }
+    let new = certificate()?;
+    ensure!(new.not_after_s - new.not_before_s < 25 * 3600, "{new:?}");
+
+    fleet.operator().await?.wait_for_facts(&fleet.nodes(), LIMIT).await?;
+    fleet.cli_as(&otto, &["token", "list"]).await?.success()?;
+    let apply = [
+        "apply",
+        "v1.31.2",
+        "--accept",
+        "api-outage",
+        "--yes",
+        "--detach",
+        "--sign",
+        &fleet.key_of("alice")?,
+    ];
+    fleet.cli_as(&otto, &apply).await?.success()?;
     upgraded(&fleet).await
 }
 

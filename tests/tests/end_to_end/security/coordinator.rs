@@ -1,0 +1,169 @@
+//! An attacker controls the coordinator, and has seen plans that operators have signed.
+
+use liftlock_proto::approval::{Position, Share};
+use liftlock_proto::encryption::SecretKey;
+use liftlock_proto::plan::{Purpose, Role};
+use liftlock_proto::step::Step;
+use liftlock_proto::v1;
+use liftlock_tests::fleet::Fleet;
+use liftlock_tests::fleet::impostor::{Forged, Impostor, Victim};
+
+use super::{
+    approval, bootstrap_tokens, cluster_ca, drain, fleet, in_an_hour, is_member, join, reset, share, signed,
+};
+use crate::{Printed, TO, restart_agent};
+
+const ALICE: &[&str] = &["alice"];
+
+/// A fleet whose coordinator is an impostor, and the hashes of the cluster's CA.
+async fn taken(signatures: usize) -> (Fleet, Impostor, Vec<String>) {
+    let mut fleet = fleet(signatures).await;
+    let (ca, state) = (cluster_ca(&fleet).await, fleet.coordinator_state());
+    let impostor = Impostor::replace(&mut fleet, &state).unwrap();
+    (fleet, impostor, ca)
+}
+
+async fn runs(victim: &mut Victim, lease: &Forged) {
+    victim.grant(lease, None).await.unwrap().unwrap();
+}
+
+async fn refuses(victim: &mut Victim, lease: &Forged, words: &str) {
+    victim.grant(lease, None).await.unwrap().unwrap_err().must_contain(&[words]);
+}
+
+fn foreign_ca() -> Vec<String> {
+    vec![format!("sha256:{}", "0".repeat(64))]
+}
+
+// Invariant: SIGN-1
+#[tokio::test]
+async fn agent_runs_only_its_own_signed_steps() {
+    let (fleet, mut impostor, ca) = taken(1).await;
+    let mut w1 = impostor.victim("w1").await.unwrap();
+    let own = share(&ca, "w1", vec![drain()]);
+    let good = signed(&own, ALICE);
+    let worse = Share { steps: vec![drain(), reset()], ..own.clone() };
+    let rewritten =
+        v1::Approval { share: serde_json::to_vec(&worse).unwrap(), ..good.approval.clone().unwrap() };
+    let expired = approval(&own, ALICE, &[Purpose::Raise], 1);
+    let mut extended = expired.clone();
+    extended.signatures[0].expires_at_ms = in_an_hour();
+    let only_rollback = approval(&own, ALICE, &[Purpose::RollBack], in_an_hour());
+    let with = |approval| Forged { approval: Some(approval), ..good.clone() };
+    for (lease, why) in [
+        (Forged { approval: None, ..good.clone() }, "sent no signature"),
+        (Forged { steps: worse.steps.clone(), ..good.clone() }, "the list of steps is another one"),
+        (Forged { steps: worse.steps, ..with(rewritten) }, "but has 0"),
+        (Forged { plan: "cd".repeat(32), ..good.clone() }, "the plan is another one"),
+        (signed(&share(&ca, "w2", vec![drain()]), ALICE), "the node is another one"),
+        (signed(&share(&foreign_ca(), "w1", vec![drain()]), ALICE), "signed for a cluster with the CA"),
+        (signed(&own, &["mallory"]), "but has 0"),
+        (with(expired), "a signature has expired"),
+        (with(extended), "but has 0"),
+        (with(only_rollback), "but has 0"),
+    ] {
+        refuses(&mut w1, &lease, why).await;
+        assert!(!fleet.cluster.is_cordoned("w1"), "{why}");
+    }
+    let fetch = Forged { steps: vec![Step::FetchPackages { version: TO }], ..good.clone() };
+    w1.prepare(&fetch).await.unwrap().unwrap_err().must_contain(&["the list of steps is another one"]);
+    runs(&mut w1, &good).await;
+    assert!(fleet.cluster.is_cordoned("w1"));
+}
+
+// Invariant: SIGN-3
+#[tokio::test]
+async fn signed_plan_cannot_be_replayed_or_rolled_back() {
+    let (mut fleet, mut impostor, ca) = taken(1).await;
+    let mut w1 = impostor.victim("w1").await.unwrap();
+    let older = share(&ca, "w1", vec![drain()]);
+    let newer = Share {
+        plan: "cd".repeat(32),
+        position: Position { proposed_at_ms: 2000, stop: 0 },
+        ..older.clone()
+    };
+    let lease = signed(&newer, ALICE);
+    runs(&mut w1, &lease).await;
+    restart_agent(&mut fleet, "w1").await;
+    let mut w1 = impostor.victim("w1").await.unwrap();
+    let rollback = Forged { purpose: Purpose::RollBack, ..lease.clone() };
+    refuses(&mut w1, &rollback, "the rollback needs a valid signature").await;
+    assert!(fleet.cluster.is_cordoned("w1"));
+
+    fleet.cluster.cordon("w1", false);
+    refuses(&mut w1, &signed(&older, ALICE), "a plan that was signed later").await;
+    runs(&mut w1, &lease).await;
+    assert!(!fleet.cluster.is_cordoned("w1"), "the node has run the same steps again");
+    let both = approval(&newer, ALICE, &[Purpose::Raise, Purpose::RollBack], in_an_hour());
+    runs(&mut w1, &Forged { approval: Some(both), ..rollback }).await;
+}
+
+// Invariant: SIGN-4
+#[tokio::test]
+async fn invitation_is_only_for_the_signed_machine_and_its_key() {
+    let (fleet, mut impostor, ca) = taken(1).await;
+    let (mut cp1, mut n1) = (impostor.victim("cp1").await.unwrap(), impostor.victim("n1").await.unwrap());
+    let joining =
+        Share { invitation_key: Some(n1.hello.invitation_key.clone()), ..share(&ca, "n1", vec![join()]) };
+    let lease = signed(&joining, ALICE);
+    let attacker = SecretKey::generate();
+    let good = v1::Invite {
+        node: "n1".to_owned(),
+        role: Role::Worker.into(),
+        invitation_key: attacker.recipient().to_string(),
+        approval: lease.approval.clone(),
+    };
+    let upgrade = signed(&share(&ca, "n1", vec![drain()]), ALICE).approval;
+    for (invite, why) in [
+        (v1::Invite { approval: None, ..good.clone() }, "sent no signature"),
+        (v1::Invite { node: "evil".to_owned(), ..good.clone() }, "the node is another one"),
+        (v1::Invite { role: Role::ControlPlane.into(), ..good.clone() }, "the role of the joining machine"),
+        (v1::Invite { approval: upgrade, ..good.clone() }, "the role of the joining machine"),
+    ] {
+        cp1.invite(invite).await.unwrap().unwrap_err().must_contain(&[why]);
+    }
+    assert_eq!(bootstrap_tokens(&fleet), 0);
+
+    let invitation = cp1.invite(good).await.unwrap().unwrap();
+    assert_eq!(v1::Invitation { encrypted: Vec::new(), ..invitation.clone() }, v1::Invitation::default());
+    assert!(attacker.decrypt(&invitation.encrypted).is_err());
+    n1.grant(&lease, Some(&invitation)).await.unwrap().unwrap();
+    assert!(is_member(&fleet, "n1"));
+}
+
+// Invariant: SIGN-6
+#[tokio::test]
+async fn machine_joins_no_foreign_cluster() {
+    let foreign = v1::Invitation {
+        token: "abcdef.0123456789abcdef".to_owned(),
+        api_server: "127.0.0.1:1".to_owned(),
+        ca_cert_hashes: foreign_ca(),
+        ..v1::Invitation::default()
+    };
+    // A new machine knows its cluster from the signed plan.
+    let (_fleet, mut impostor, ca) = taken(1).await;
+    let mut n1 = impostor.victim("n1").await.unwrap();
+    let refused = n1.grant(&signed(&share(&ca, "n1", vec![join()]), ALICE), Some(&foreign)).await.unwrap();
+    refused.unwrap_err().must_contain(&["may only join the cluster with the CA"]);
+
+    // A node remembers its cluster after a reset, even if plans need no signature.
+    let (fleet, mut impostor, ca) = taken(0).await;
+    let mut w1 = impostor.victim("w1").await.unwrap();
+    runs(&mut w1, &signed(&share(&ca, "w1", vec![drain(), reset()]), &[])).await;
+    let again = Share { plan: "cd".repeat(32), ..share(&ca, "w1", vec![join()]) };
+    let refused = w1.grant(&signed(&again, &[]), Some(&foreign)).await.unwrap();
+    refused.unwrap_err().must_contain(&["may only join the cluster with the CA"]);
+    assert!(!is_member(&fleet, "w1"));
+}
+
+// Invariant: SIGN-7
+#[tokio::test]
+async fn reset_needs_the_nodes_own_drain_and_etcd_check() {
+    let (fleet, mut impostor, ca) = taken(0).await;
+    let (mut cp1, mut w1) = (impostor.victim("cp1").await.unwrap(), impostor.victim("w1").await.unwrap());
+    refuses(&mut w1, &signed(&share(&ca, "w1", vec![reset()]), &[]), "without a drain").await;
+    // The lease says that cp1 is a worker.
+    refuses(&mut cp1, &signed(&share(&ca, "cp1", vec![drain(), reset()]), &[]), "without a check of etcd")
+        .await;
+    assert!(is_member(&fleet, "cp1") && is_member(&fleet, "w1") && !fleet.cluster.is_cordoned("cp1"));
+}

@@ -1,0 +1,130 @@
+//! How long certificates last, and how they and the CA are replaced.
+
+use std::fs;
+
+use camino::Utf8Path;
+use liftlock::clock::SystemClock;
+use liftlock::identity::authority::{Authority, CheckedRequest, now_s};
+use liftlock::identity::subject::Peer;
+use liftlock_proto::enrollment::{CertificateRequest, Identity, Trust, request_certificate};
+use liftlock_proto::v1::operator_service_client::OperatorServiceClient;
+use liftlock_proto::v1::{EnrollRequest, ListNodesRequest};
+use liftlock_tests::fleet::Fleet;
+use liftlock_tests::standin::cluster::Shape;
+use liftlock_tests::standin::fault::Point;
+use liftlock_tests::standin::pki::write_secret;
+
+use super::{channel, identity_in, identity_of, log_in};
+use crate::{
+    LIMIT, Printed, TO, fails, raised, restart_coordinator, run, see, small_fleet, tree, upgrade_until,
+};
+
+const HOUR: i64 = 3600;
+
+fn certificate_in(folder: &Utf8Path) -> Peer {
+    Peer::of_pem(&fs::read_to_string(folder.join("cert.pem")).unwrap()).unwrap()
+}
+
+/// Restarts the agent of w1 with a certificate that was issued this many hours ago. Waits until the
+/// agent has replaced it, and returns the identity with the old certificate.
+async fn restart_after(fleet: &mut Fleet, hours: i64) -> Identity {
+    fleet.kill_agent("w1").unwrap();
+    let folder = identity_of(fleet, "w1");
+    let (identity, peer) = (identity_in(&folder), certificate_in(&folder));
+    let authority =
+        Authority::open(fleet.coordinator_state().join("ca").as_std_path(), &SystemClock).unwrap();
+    let key = CheckedRequest::parse(&CertificateRequest::for_key(&identity.key_pem, "w1").unwrap().csr_der)
+        .unwrap();
+    let from_s = now_s(&SystemClock) - hours * HOUR;
+    let certificate_pem =
+        authority.sign(&key, &peer.subject, &peer.scope, from_s..from_s + 24 * HOUR).unwrap();
+    write_secret(&folder.join("cert.pem"), &certificate_pem).unwrap();
+    fleet.start_agent("w1").await.unwrap();
+    see("a new certificate", || certificate_in(&folder).not_before_s > from_s + HOUR).await;
+    Identity { certificate_pem, ..identity }
+}
+
+// Invariant: ACCESS-10
+#[tokio::test]
+async fn certificates_last_a_day_for_agents_and_a_week_for_users() {
+    let fleet = Fleet::start(&Shape::new(1, 0)).await.unwrap();
+    let hours =
+        |folder: &Utf8Path| (certificate_in(folder).not_after_s - now_s(&SystemClock) + HOUR / 2) / HOUR;
+    assert_eq!(hours(&identity_of(&fleet, "cp1")), 24);
+    assert_eq!(hours(&log_in(&fleet, &["--operator", "otto"]).await), 7 * 24);
+}
+
+// Invariant: ACCESS-10
+#[tokio::test]
+async fn agent_replaces_its_key_and_a_stolen_key_gets_no_new_certificate() {
+    let mut fleet = Fleet::start(&Shape::new(1, 1)).await.unwrap();
+    let stolen = restart_after(&mut fleet, 13).await;
+    let old = Peer::of_pem(&stolen.certificate_pem).unwrap();
+    assert_ne!(certificate_in(&identity_of(&fleet, "w1")).key_sha256, old.key_sha256);
+    let request = EnrollRequest {
+        subject: "w1".to_owned(),
+        csr_der: CertificateRequest::for_key(&stolen.key_pem, "w1").unwrap().csr_der,
+        expired_certificate_pem: stolen.certificate_pem,
+        ..EnrollRequest::default()
+    };
+    let refused =
+        request_certificate(&fleet.url().parse().unwrap(), Trust::CaPem(stolen.ca_pem), request).await;
+    format!("{:?}", refused.unwrap_err()).must_contain(&["cannot be replaced"]);
+}
+
+#[tokio::test]
+async fn upgrade_continues_after_a_node_was_off_for_days() {
+    let mut fleet = small_fleet().await;
+    let fault = upgrade_until(&fleet, "w1", &Point::KubeadmStarted).await;
+    restart_after(&mut fleet, 3 * 24).await;
+    fault.disarm().unwrap();
+    raised(&fleet, TO).await;
+    fleet.log_of("w1").must_contain(&["has replaced the agent's expired certificate"]);
+}
+
+// Invariant: ACCESS-9
+#[tokio::test]
+async fn certificate_has_the_role_of_its_token() {
+    let mut fleet = Fleet::without_agents(&Shape::new(1, 0)).await.unwrap();
+    let token = fleet.token(&["--nodes", "cp1", "--role", "worker"]).await.unwrap();
+    let file = fleet.folder().join("token");
+    write_secret(&file, &token).unwrap();
+    let state = format!("--state-dir={}", tree(&fleet, "cp1").agent_state());
+    let enroll =
+        ["enroll", "--node=cp1", "--token-file", file.as_str(), "--coordinator", &fleet.url(), &state];
+    fleet.agent_program(&enroll).await.unwrap().success().unwrap();
+    assert_eq!(certificate_in(&identity_of(&fleet, "cp1")).scope.to_string(), "worker");
+    fleet.start_agent("cp1").await.unwrap();
+    let mut operator = fleet.operator().await.unwrap();
+    operator.wait_for_facts(&fleet.nodes(), LIMIT).await.unwrap();
+    assert!(!operator.nodes().await.unwrap()[0].facts.as_ref().unwrap().control_plane);
+}
+
+// Invariant: ACCESS-11
+#[tokio::test]
+async fn ca_is_replaced_during_an_upgrade() {
+    let mut fleet = small_fleet().await;
+    let state = format!("--state-dir={}", fleet.coordinator_state());
+    let otto = log_in(&fleet, &["--operator", "otto"]).await;
+    let old = identity_in(&otto);
+    let before = fleet.nodes().into_iter().map(|node| identity_of(&fleet, &node));
+    let before: Vec<_> = before.map(|folder| (certificate_in(&folder).key_sha256, folder)).collect();
+    let fault = upgrade_until(&fleet, "cp1", &Point::KubeadmStarted).await;
+    run(&fleet, &["ca", "rotate", &state]).await;
+    fails(&fleet, 3, &["ca", "finish", &state]).await.must_contain(&["systemctl restart liftlock"]);
+    restart_coordinator(&mut fleet).await;
+    see("new certificates", || before.iter().all(|(key, folder)| certificate_in(folder).key_sha256 != *key))
+        .await;
+    fleet.cli_as(&otto, &["nodes"]).await.unwrap().success().unwrap();
+    fails(&fleet, 3, &["ca", "finish", &state]).await.must_contain(&["old CA: operator otto."]);
+    log_in(&fleet, &["--operator", "otto"]).await;
+    run(&fleet, &["ca", "finish", &state]).await;
+    restart_coordinator(&mut fleet).await;
+    fault.disarm().unwrap();
+    raised(&fleet, TO).await;
+
+    fleet.cli_as(&otto, &["nodes"]).await.unwrap().success().unwrap();
+    let outdated = Identity { ca_pem: identity_in(&otto).ca_pem, ..old };
+    let mut client = OperatorServiceClient::new(channel(&fleet, &outdated));
+    client.list_nodes(ListNodesRequest::default()).await.unwrap_err();
+}

@@ -1,0 +1,44 @@
+//! The two processes of an agent.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use liftlock_tests::fleet::{Fleet, METRICS_PORT, Terms};
+use liftlock_tests::standin::cluster::Shape;
+use liftlock_tests::standin::fault::Point;
+
+use crate::{TO, leases_of, raised, see, small_fleet, upgrade_until};
+
+/// The local and the remote ports of all TCP sockets of a process.
+fn ports(pid: u32) -> BTreeSet<u16> {
+    let links = fs::read_dir(format!("/proc/{pid}/fd")).unwrap();
+    let open: BTreeSet<_> = links.filter_map(|entry| fs::read_link(entry.ok()?.path()).ok()).collect();
+    let table = fs::read_to_string("/proc/net/tcp").unwrap();
+    let sockets = table.lines().skip(1).map(|line| line.split_whitespace().collect::<Vec<_>>());
+    let own = sockets
+        .filter(|fields| open.iter().any(|link| *link.as_os_str() == *format!("socket:[{}]", fields[9])));
+    let port = |address: &str| u16::from_str_radix(address.split_once(':').unwrap().1, 16).unwrap();
+    own.flat_map(|fields| [port(fields[1]), port(fields[2])]).collect()
+}
+
+// Invariant: ACCESS-12
+#[tokio::test]
+async fn only_the_network_half_talks_to_the_coordinator_and_listens() {
+    let mut fleet =
+        Fleet::start_on(&Shape::new(1, 0), Terms { metrics: true, ..Terms::default() }).await.unwrap();
+    let coordinator = fleet.url().rsplit_once(':').unwrap().1.parse().unwrap();
+    let exposed = BTreeSet::from([coordinator, METRICS_PORT]);
+    assert!(ports(fleet.agent("cp1").unwrap().id()).is_disjoint(&exposed));
+    let half = fleet.network_half("cp1").unwrap().process().unwrap().id();
+    see("both sockets", || ports(half).is_superset(&exposed)).await;
+}
+
+#[tokio::test]
+async fn lease_continues_after_the_network_half_was_killed() {
+    let mut fleet = small_fleet().await;
+    let fault = upgrade_until(&fleet, "cp1", &Point::KubeadmStarted).await;
+    fleet.network_half("cp1").unwrap().restart().unwrap();
+    fault.disarm().unwrap();
+    raised(&fleet, TO).await;
+    assert_eq!(leases_of(&fleet, "cp1").await.len(), 1);
+}

@@ -1,0 +1,110 @@
+//! What users, workers and strangers may do.
+
+use std::time::Duration;
+
+use liftlock_proto::enrollment::{Trust, request_certificate};
+use liftlock_proto::step::STEP_LIST_VERSION;
+use liftlock_proto::v1::agent_message::Message;
+use liftlock_proto::v1::agent_service_client::AgentServiceClient;
+use liftlock_proto::v1::{self, AgentMessage, NodeFacts};
+use liftlock_tests::fleet::Fleet;
+use liftlock_tests::fleet::operator::Operator;
+use liftlock_tests::standin::cluster::Shape;
+use liftlock_tests::standin::fault::Point;
+use tokio_stream::StreamExt as _;
+
+use super::{channel, fleet, identity_in, identity_of, log_in};
+use crate::{APPLY, LIMIT, Printed, run, upgrade_until};
+
+// Invariant: ACCESS-8
+#[tokio::test]
+async fn viewer_cannot_start_work_on_nodes() {
+    let fleet = fleet(0).await;
+    let mut viewer = Operator::connect(&log_in(&fleet, &["--viewer", "vera"]).await).await.unwrap();
+    for kind in [
+        v1::asked::Kind::VerifyBackups(v1::VerifyBackups::default()),
+        v1::asked::Kind::CompareProtectedPaths(v1::CompareProtectedPaths {}),
+        v1::asked::Kind::DescribeAgentPackage(v1::DescribeAgentPackage {
+            refresh: true,
+            version: String::new(),
+        }),
+    ] {
+        let request = v1::AskRequest { node: "cp1".to_owned(), asked: Some(v1::Asked { kind: Some(kind) }) };
+        assert_eq!(viewer.client.ask(request).await.unwrap_err().code(), tonic::Code::PermissionDenied);
+    }
+}
+
+// Invariant: ACCESS-8
+#[tokio::test]
+async fn operator_has_only_the_rights_of_the_token() {
+    let fleet = fleet(0).await;
+    let tina = log_in(&fleet, &["--operator", "tina", "--rights", "tokens"]).await;
+    let rolf = log_in(&fleet, &["--operator", "rolf", "--rights", "rollouts"]).await;
+    let mia = log_in(&fleet, &["--operator", "mia", "--rights", "membership"]).await;
+    run(&fleet, &["versions"]).await;
+    let replace = ["replace", "w1", "--with", "n1", "--yes"];
+    let state = format!("--state-dir={}", fleet.coordinator_state());
+    for (user, arguments, missing) in [
+        (&tina, &APPLY[..], "rollouts"),
+        (&tina, &replace, "membership"),
+        (&tina, &["token", "create", "--operator", "boss"], "rollouts"),
+        (&rolf, &["token", "list"], "tokens"),
+        (&rolf, &["token", "create", "--nodes", "n2"], "tokens"),
+        (&rolf, &[&APPLY[..], &["--strategy", "surge"]].concat(), "membership"),
+        (&rolf, &["backup", "--output", fleet.folder().join("saved").as_str(), &state], "membership"),
+        (&mia, &APPLY, "rollouts"),
+    ] {
+        let refused = fleet.cli_as(user, arguments).await.unwrap();
+        assert!(refused.code == 6 && refused.stderr.contains(missing), "{arguments:?}: {refused:?}");
+    }
+    fleet.cli_as(&tina, &["token", "create", "--viewer", "vera"]).await.unwrap().success().unwrap();
+    fleet.cli_as(&mia, &replace).await.unwrap().success().unwrap();
+}
+
+// Invariant: ACCESS-9
+#[tokio::test]
+async fn worker_cannot_report_on_the_cluster() {
+    let mut fleet = fleet(0).await;
+    let mut operator = fleet.operator().await.unwrap();
+    let facts_of = async |operator: &mut Operator, name: &str| {
+        operator.nodes().await.unwrap().into_iter().find(|node| node.name == name).unwrap().facts.unwrap()
+    };
+    let claim = NodeFacts { kubelet_version: "v1.30.0".to_owned(), ..facts_of(&mut operator, "cp1").await };
+    fleet.kill_agent("w1").unwrap();
+    let hello = Message::Hello(v1::Hello { step_list_version: STEP_LIST_VERSION, ..v1::Hello::default() });
+    let says = |message| AgentMessage { node: "w1".to_owned(), message: Some(message) };
+    let messages =
+        tokio_stream::iter([hello, Message::Facts(Box::new(claim))].map(says)).chain(tokio_stream::pending());
+    let mut worker = AgentServiceClient::new(channel(&fleet, &identity_in(&identity_of(&fleet, "w1"))));
+    let _session = worker.session(messages).await.unwrap();
+    let end = tokio::time::Instant::now() + LIMIT;
+    while facts_of(&mut operator, "w1").await.kubelet_version != "v1.30.0" {
+        assert!(tokio::time::Instant::now() < end, "the claim has not arrived");
+    }
+    let stored = facts_of(&mut operator, "w1").await;
+    assert!(!stored.control_plane && stored.cluster.is_none());
+    stored.errors[0].must_contain(&["is enrolled as that of a worker", "--role control-plane"]);
+}
+
+// Invariant: ACCESS-6
+#[tokio::test]
+async fn revocation_ends_an_operators_watch() {
+    let fleet = fleet(0).await;
+    let mut otto = Operator::connect(&log_in(&fleet, &["--operator", "otto"]).await).await.unwrap();
+    let _fault = upgrade_until(&fleet, "cp1", &Point::KubeadmStarted).await;
+    let mut watch = otto.client.watch(v1::GetRequest::default()).await.unwrap().into_inner();
+    let tokens = otto.client.list_tokens(v1::ListTokensRequest {}).await.unwrap().into_inner().tokens;
+    run(&fleet, &["token", "revoke", &tokens.iter().find(|token| token.name == "otto").unwrap().id]).await;
+    let ended = async { while matches!(watch.message().await, Ok(Some(_))) {} };
+    tokio::time::timeout(Duration::from_secs(5), ended).await.expect("the watch is still open");
+}
+
+// Invariant: ACCESS-7
+#[tokio::test]
+async fn coordinator_reads_no_large_request_of_a_stranger() {
+    let fleet = Fleet::without_agents(&Shape::new(1, 0)).await.unwrap();
+    let trust = Trust::CaPem(identity_in(&fleet.operator_identity()).ca_pem);
+    let request = v1::EnrollRequest { csr_der: vec![0; 17 << 10], ..v1::EnrollRequest::default() };
+    let refused = request_certificate(&fleet.url().parse().unwrap(), trust, request).await.unwrap_err();
+    format!("{refused:?}").must_contain(&["OutOfRange", "16384"]);
+}

@@ -1,0 +1,212 @@
+//! One test for each cell of the table in SECURITY.md. Each test takes over one part, attacks with
+//! it, and compares the result with the cell.
+
+use camino::Utf8PathBuf;
+use liftlock_proto::encryption::SecretKey;
+use liftlock_proto::plan::Role;
+use liftlock_proto::v1::operator_service_client::OperatorServiceClient;
+use liftlock_proto::v1::{self, MakePlanRequest, Policy, Replacement, Rollout, RolloutPhase};
+use liftlock_tests::fleet::Fleet;
+use liftlock_tests::fleet::impostor::{Impostor, Victim};
+use tonic::transport::{Certificate, Channel, ClientTlsConfig};
+
+use super::{
+    bootstrap_tokens, channel, cluster_ca, drain, fleet, identity_in, identity_of, is_member, join, log_in,
+    reset, share, signed,
+};
+use crate::{Printed, TO, kubeadm_package, policy, run, until};
+
+const DOCUMENT: &str = include_str!("../../../../SECURITY.md");
+
+/// The columns of the table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Goal {
+    /// Make the cluster issue a bootstrap token.
+    Join,
+    /// Drain or upgrade w1.
+    Change,
+    /// Reset w1.
+    Remove,
+}
+
+/// What the attacker has.
+#[derive(Debug, Clone, Copy)]
+enum Taken {
+    Nothing,
+    /// The identity from `liftlock token create` with these options.
+    User(&'static [&'static str]),
+    /// The identity of the agent on w2.
+    Worker,
+    /// The network half of the agent on the attacked node.
+    NetworkHalf,
+    /// The coordinator's machine, and the private keys of these operators.
+    Coordinator(&'static [&'static str]),
+    /// A backup of the coordinator, and its address in the network.
+    Backup {
+        encrypted: bool,
+    },
+}
+
+/// Makes a module with three tests for each row. The values are the row's first cell, the number of
+/// signatures that the agents require, what the attacker has, and words in every refusal.
+macro_rules! rows {
+    ($($name:ident: $row:literal, $signatures:literal, $taken:expr, $refusal:literal;)+) => {
+        const ROWS: &[&str] = &[$($row),+];
+        $(mod $name {
+            use super::{Goal, Taken, check};
+
+            #[tokio::test]
+            async fn join() {
+                check($row, $signatures, $taken, Goal::Join, $refusal).await;
+            }
+
+            #[tokio::test]
+            async fn change() {
+                check($row, $signatures, $taken, Goal::Change, $refusal).await;
+            }
+
+            #[tokio::test]
+            async fn remove() {
+                check($row, $signatures, $taken, Goal::Remove, $refusal).await;
+            }
+        })+
+    };
+}
+
+// Invariant: SIGN-1
+rows! {
+    stranger: "access to the coordinator's port", 0, Taken::Nothing, "certificate";
+    viewer: "a viewer's login", 0, Taken::User(&["--viewer", "vera"]), "viewer vera";
+    worker: "root on another worker", 0, Taken::Worker, "w2";
+    encrypted_backup: "an encrypted backup of the coordinator", 0, Taken::Backup { encrypted: true }, "--decrypt-with";
+    rollouts: "an operator's login with `--rights rollouts`", 0,
+        Taken::User(&["--operator", "otto", "--rights", "rollouts"]), "membership";
+    operator: "an operator's login with all rights", 0, Taken::User(&["--operator", "otto"]), "";
+    network_half: "the network half of that node's agent", 0, Taken::NetworkHalf, "";
+    plain_backup: "an unencrypted backup of the coordinator", 0, Taken::Backup { encrypted: false }, "";
+    coordinator: "the coordinator's machine", 0, Taken::Coordinator(&[]), "";
+    signed_operator: "signed plans: an operator's login with all rights", 1,
+        Taken::User(&["--operator", "otto"]), "needs valid signatures";
+    signed_network_half: "signed plans: the network half of that node's agent", 1, Taken::NetworkHalf, "but has 0";
+    signed_coordinator: "signed plans: the coordinator's machine", 1, Taken::Coordinator(&["mallory"]), "but has 0";
+    one_key_of_two: "signed plans: that machine, and one of two required keys", 2,
+        Taken::Coordinator(&["alice", "alice"]), "but has 1";
+    all_keys: "signed plans: that machine, and all required keys", 2, Taken::Coordinator(&["alice", "bob"]), "";
+}
+
+/// The rows of the table, each as its cells.
+fn table() -> Vec<Vec<&'static str>> {
+    let (_, rest) = DOCUMENT.split_once("| The attacker has").unwrap();
+    let rows = rest.lines().skip(2).take_while(|line| line.starts_with('|'));
+    rows.map(|row| row.trim_matches('|').split('|').map(str::trim).collect()).collect()
+}
+
+#[test]
+fn every_row_has_tests() {
+    assert_eq!(table().iter().map(|row| row[0]).collect::<Vec<_>>(), ROWS);
+    assert!(table().iter().all(|row| row.len() == 4));
+}
+
+async fn check(row: &str, signatures: usize, taken: Taken, goal: Goal, refusal: &str) {
+    let mut fleet = fleet(signatures).await;
+    let package = kubeadm_package(&fleet, "w1");
+    let outcome = attack(&mut fleet, taken, goal).await;
+    let is_reached = match goal {
+        Goal::Join => bootstrap_tokens(&fleet) > 0,
+        Goal::Change => fleet.cluster.is_cordoned("w1") || kubeadm_package(&fleet, "w1") != package,
+        Goal::Remove => !is_member(&fleet, "w1"),
+    };
+    let cell = table().into_iter().find(|cells| cells[0] == row).unwrap()[1 + goal as usize];
+    assert_eq!(if is_reached { "**yes**" } else { "no" }, cell, "{outcome:?}");
+    if !is_reached {
+        outcome.unwrap_err().must_contain(&[refusal]);
+    }
+}
+
+/// Returns why the attack was refused.
+async fn attack(fleet: &mut Fleet, taken: Taken, goal: Goal) -> Result<(), String> {
+    let (node, ca) = (if goal == Goal::Join { "cp1" } else { "w1" }, cluster_ca(fleet).await);
+    let (state, keys) = match taken {
+        Taken::Nothing => return as_user(fleet, without_certificate(fleet), goal).await,
+        Taken::User(options) => {
+            return as_user(fleet, channel(fleet, &identity_in(&log_in(fleet, options).await)), goal).await;
+        }
+        Taken::Worker => {
+            return as_user(fleet, channel(fleet, &identity_in(&identity_of(fleet, "w2"))), goal).await;
+        }
+        Taken::NetworkHalf => {
+            return as_coordinator(Victim::of_network_half(fleet, node).await.unwrap(), &ca, &[], goal).await;
+        }
+        Taken::Coordinator(keys) => (fleet.coordinator_state(), keys),
+        Taken::Backup { encrypted } => (stolen_backup(fleet, encrypted).await?, &[][..]),
+    };
+    let mut impostor = Impostor::replace(fleet, &state).unwrap();
+    as_coordinator(impostor.victim(node).await.unwrap(), &ca, keys, goal).await
+}
+
+fn without_certificate(fleet: &Fleet) -> Channel {
+    let ca = Certificate::from_pem(identity_in(&fleet.operator_identity()).ca_pem);
+    let endpoint = Channel::from_shared(fleet.url()).unwrap();
+    endpoint.tls_config(ClientTlsConfig::new().ca_certificate(ca)).unwrap().connect_lazy()
+}
+
+/// Restores a backup into a folder of the attacker, and returns this folder.
+async fn stolen_backup(fleet: &Fleet, encrypted: bool) -> Result<Utf8PathBuf, String> {
+    let (file, stolen) = (fleet.folder().join("saved"), fleet.folder().join("stolen"));
+    let state = format!("--state-dir={}", fleet.coordinator_state());
+    let key = format!("--encrypt-to={}", SecretKey::generate().recipient());
+    let backup = ["backup", "--output", file.as_str(), &state, &key];
+    run(fleet, &backup[..if encrypted { 5 } else { 4 }]).await;
+    let restored = fleet.cli(&["restore", file.as_str(), "--state-dir", stolen.as_str()]).await.unwrap();
+    if restored.code != 0 {
+        return Err(restored.stderr);
+    }
+    liftlock::backup::install_ca(stolen.as_std_path()).unwrap();
+    Ok(stolen)
+}
+
+/// Attacks through the service for operators, with a valid plan.
+async fn as_user(fleet: &Fleet, channel: Channel, goal: Goal) -> Result<(), String> {
+    let mut attacker = OperatorServiceClient::new(channel);
+    let invite = v1::Invite { node: "n1".to_owned(), role: Role::Worker.into(), ..v1::Invite::default() };
+    let asked = Some(v1::Asked { kind: Some(v1::asked::Kind::Invite(invite)) });
+    attacker.ask(v1::AskRequest { node: "cp1".to_owned(), asked }).await.unwrap_err();
+
+    let replacement = Some(Replacement { old: "w1".to_owned(), with: "n1".to_owned() });
+    let request = if goal == Goal::Change {
+        MakePlanRequest { to_version: TO.to_string(), policy: Some(policy()), conduct: None }
+    } else {
+        MakePlanRequest { policy: Some(Policy { replacement, ..policy() }), ..MakePlanRequest::default() }
+    };
+    let plan = fleet.operator().await.unwrap().client.make_plan(request).await.unwrap().into_inner().plan;
+    let applied = attacker.apply(v1::ApplyRequest { plan, ..v1::ApplyRequest::default() }).await;
+    applied.map_err(|status| status.message().to_owned())?;
+    let rests =
+        |rollout: &Rollout| rollout.phase() == RolloutPhase::Raised || rollout.reason.contains("signature");
+    let rollout = until(fleet, "the rollout to end or to wait", rests).await;
+    if rollout.phase() == RolloutPhase::Raised { Ok(()) } else { Err(rollout.reason) }
+}
+
+/// Attacks in the session of an agent, with a plan that the attacker has written and signed.
+async fn as_coordinator(mut victim: Victim, ca: &[String], keys: &[&str], goal: Goal) -> Result<(), String> {
+    let steps = match goal {
+        Goal::Change => vec![drain()],
+        Goal::Remove => vec![drain(), reset()],
+        Goal::Join => {
+            let key = SecretKey::generate();
+            let mut share = share(ca, "n1", vec![join()]);
+            share.invitation_key = Some(key.recipient().to_string());
+            let approval = signed(&share, keys).approval;
+            let invite = v1::Invite {
+                node: "n1".to_owned(),
+                role: Role::Worker.into(),
+                approval,
+                ..v1::Invite::default()
+            };
+            let invitation = victim.invite(invite).await.unwrap()?;
+            assert!(!invitation.token.is_empty() || key.decrypt(&invitation.encrypted).is_ok());
+            return Ok(());
+        }
+    };
+    victim.grant(&signed(&share(ca, "w1", steps), keys), None).await.unwrap()
+}
