@@ -11,7 +11,12 @@ artifact() {
   realpath "$file"
 }
 
-liftlock() { on coordinator liftlock "$@"; }
+# liftlock VERB ARGUMENT...: with SIGNED, signs everything that needs a signature
+liftlock() {
+  local sign=()
+  [[ -z ${SIGNED:-} || ! $1 =~ ^(apply|replace|rollback)$ ]] || sign=(--sign /root/signing-key)
+  on coordinator liftlock "$@" "${sign[@]}"
+}
 
 # The next functions do what the README tells an operator, with the same commands if possible.
 
@@ -25,16 +30,24 @@ coordinator_start() {
   # The nodes cannot look up the coordinator's name, so they use its address.
   liftlock init --name "$(node_address coordinator)"
   liftlock nodes
+  [ -n "${SIGNED:-}" ] || return 0
+  rm -f "$STATE"/signing-key*
+  ssh-keygen -q -t ed25519 -N '' -f "$STATE/signing-key"
+  docker cp "$STATE/signing-key" "${PREFIX}coordinator:/root/signing-key"
 }
 
 # agent_start NODE: installs the agent and connects it to the coordinator
 agent_start() {
-  local node=$1 file
+  local node=$1 file role=()
   file=$(artifact AGENT_DEB 'target/debian/liftlock-agent_*_amd64.deb')
   docker cp "$file" "$PREFIX$node:/srv/agent.deb"
   on "$node" apt-get install --yes /srv/agent.deb
+  if [ -n "${SIGNED:-}" ]; then
+    printf '[signing]\nkeys = ["%s"]\n' "$(cat "$STATE/signing-key.pub")" | on "$node" tee --append /etc/liftlock/agent.toml
+    [[ $node == cp* ]] && role=(--role control-plane) || role=(--role worker)
+  fi
   # The shell of the node runs the printed command, as if an operator had pasted it.
-  liftlock token create --nodes "$(named "$node")" | on "$node" sh
+  liftlock token create --nodes "$(named "$node")" "${role[@]}" | on "$node" sh
   on "$node" systemctl is-active liftlock-agent
 }
 
@@ -55,6 +68,7 @@ operator_logs_in() {
 as_alice() { on operator setpriv --reuid alice --regid alice --init-groups env HOME=/home/alice "$@"; }
 
 liftlock_start() {
+  [ -z "${SIGNED:-}" ] || need openssh-client
   say "starting the coordinator and an agent on every node"
   logged coordinator-start coordinator_start
   logged operator-logs-in operator_logs_in
@@ -95,9 +109,9 @@ refused() {
 # liftlock_logs: saves the services' logs in $LOGS
 liftlock_logs() {
   local node
-  on coordinator journalctl --no-pager --unit liftlock > "$LOGS/coordinator.log" 2>&1 || true
+  on coordinator journalctl --no-pager --unit liftlock --unit 'liftlock-hook@*' > "$LOGS/coordinator.log" 2>&1 || true
   for node in $(nodes); do
-    on "$node" journalctl --no-pager --unit liftlock-agent > "$LOGS/agent-$node.log" 2>&1 || true
+    on "$node" journalctl --no-pager --unit liftlock-agent --unit liftlock-agent-network > "$LOGS/agent-$node.log" 2>&1 || true
     on "$node" journalctl --no-pager --unit kubelet --lines 500 > "$LOGS/kubelet-$node.log" 2>&1 || true
   done
 }

@@ -1,21 +1,26 @@
 # shellcheck shell=bash disable=SC2034
 ABOUT="hooks run on the coordinator, on the nodes and over HTTP: a hook that fails blocks the upgrade until it succeeds, and other hooks run before and after each node"
-SEEN=/srv/hooks/seen
+SEEN=/srv/hooks/seen SIGNED=yes
 
 # The configuration of docs/hooks.md.
 before() {
   local node
-  program coordinator gate 'test -e /srv/hooks/go || { echo "nobody has said go"; exit 1; }'
+  program coordinator gate 'id --user --name > /srv/hooks/user
+for file in /var/lib/liftlock-coordinator/ca/ca-key.pem /etc/liftlock/coordinator.toml; do
+  ! cat "$file" > /dev/null 2>&1 || echo "$file" >> /srv/hooks/read
+done
+test -e /srv/hooks/go || { echo "nobody has said go"; exit 1; }'
   program coordinator record "echo \"\$LIFTLOCK_MOMENT \${LIFTLOCK_NODE:-}\" >> $SEEN"
   on coordinator tee --append /etc/liftlock/coordinator.toml << CONFIG
+hook-urls = ["http://127.0.0.1:8099/ended"]
 [hooks.gate]
 command = ["/usr/local/sbin/gate"]
 [hooks.record]
 command = ["/usr/local/sbin/record"]
 CONFIG
   listener
-  on coordinator install -d -o liftlock -g liftlock /srv/hooks
-  on coordinator install -D -m 0644 /dev/stdin /etc/systemd/system/liftlock.service.d/hooks.conf << 'UNIT'
+  on coordinator install -d -o liftlock-hook -g liftlock-hook /srv/hooks
+  on coordinator install -D -m 0644 /dev/stdin /etc/systemd/system/liftlock-hook@.service.d/hooks.conf << 'UNIT'
 [Service]
 ReadWritePaths=/srv/hooks
 UNIT
@@ -47,6 +52,8 @@ fault() {
 
 proof() {
   local cp1=${PREFIX}cp1 w1=${PREFIX}w1 node seen
+  [ "$(on coordinator cat /srv/hooks/user)" = liftlock-hook ] || echo "the coordinator's hook did not run as liftlock-hook"
+  on coordinator test ! -e /srv/hooks/read || echo "the coordinator's hook could read $(on coordinator sort --unique /srv/hooks/read)"
   seen=$(on coordinator paste --serial --delimiters=, "$SEEN")
   [ "$seen" = "before-plan ,before-node $cp1,after-node $cp1,before-node $w1,after-node $w1" ] || echo "the coordinator's hook was called: $seen"
   for node in $(nodes); do

@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2034
 ABOUT="one of three healthy control planes is replaced, although the new machine loses power during kubeadm join"
-CONTROL_PLANES=4 WORKERS=1 FRESH=cp4
+CONTROL_PLANES=4 WORKERS=1 FRESH=cp4 SIGNED=yes
 AT=$FROM
 # Requests through nodes that are off or removed fail.
 APP_MAY_FAIL=yes

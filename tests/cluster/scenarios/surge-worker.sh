@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2034
 ABOUT="a new machine replaces a worker: the machine joins, the worker is drained and reset, and the worker's Node is deleted"
-CONTROL_PLANES=1 WORKERS=2 FRESH=w2
+CONTROL_PLANES=1 WORKERS=2 FRESH=w2 SIGNED=yes
 AT=$FROM
 # Requests through a removed node fail.
 APP_MAY_FAIL=yes
