@@ -1,3 +1,5 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| _ = liftlock_fuzz::etcd_file(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
+    liftlock_fuzz::etcd_file(bytes);
+});

@@ -1,3 +1,5 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| _ = liftlock_fuzz::to_agent(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
+    liftlock_fuzz::to_agent(bytes);
+});
