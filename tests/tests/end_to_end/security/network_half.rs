@@ -24,13 +24,16 @@ fn ports(pid: u32) -> BTreeSet<u16> {
 // Invariant: ACCESS-12
 #[tokio::test]
 async fn only_the_network_half_talks_to_the_coordinator_and_listens() {
-    let mut fleet =
-        Fleet::start_on(&Shape::new(1, 0), Terms { metrics: true, ..Terms::default() }).await.unwrap();
-    let coordinator = fleet.url().rsplit_once(':').unwrap().1.parse().unwrap();
-    let exposed = BTreeSet::from([coordinator, METRICS_PORT]);
-    assert!(ports(fleet.agent("cp1").unwrap().id()).is_disjoint(&exposed));
-    let half = fleet.network_half("cp1").unwrap().process().unwrap().id();
-    see("both sockets", || ports(half).is_superset(&exposed)).await;
+    for metrics in [false, true] {
+        let mut fleet =
+            Fleet::start_on(&Shape::new(1, 0), Terms { metrics, ..Terms::default() }).await.unwrap();
+        let coordinator = fleet.url().rsplit_once(':').unwrap().1.parse().unwrap();
+        let exposed: BTreeSet<u16> =
+            metrics.then_some(METRICS_PORT).into_iter().chain([coordinator]).collect();
+        assert!(ports(fleet.agent("cp1").unwrap().id()).is_disjoint(&exposed));
+        let half = fleet.network_half("cp1").unwrap().process().unwrap().id();
+        see("the sockets of the network half", || ports(half).is_superset(&exposed)).await;
+    }
 }
 
 #[tokio::test]

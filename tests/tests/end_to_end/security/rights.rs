@@ -6,15 +6,14 @@ use liftlock_proto::enrollment::{Trust, request_certificate};
 use liftlock_proto::step::STEP_LIST_VERSION;
 use liftlock_proto::v1::agent_message::Message;
 use liftlock_proto::v1::agent_service_client::AgentServiceClient;
-use liftlock_proto::v1::{self, AgentMessage, NodeFacts};
+use liftlock_proto::v1::{self, AgentMessage, NodeFacts, RolloutPhase};
 use liftlock_tests::fleet::Fleet;
 use liftlock_tests::fleet::operator::Operator;
 use liftlock_tests::standin::cluster::Shape;
-use liftlock_tests::standin::fault::Point;
 use tokio_stream::StreamExt as _;
 
 use super::{channel, fleet, identity_in, identity_of, log_in};
-use crate::{APPLY, LIMIT, Printed, run, upgrade_until};
+use crate::{APPLY, LIMIT, Printed, apply, ends, policy, run};
 
 // Invariant: ACCESS-8
 #[tokio::test]
@@ -91,7 +90,9 @@ async fn worker_cannot_report_on_the_cluster() {
 async fn revocation_ends_an_operators_watch() {
     let fleet = fleet(0).await;
     let mut otto = Operator::connect(&log_in(&fleet, &["--operator", "otto"]).await).await.unwrap();
-    let _fault = upgrade_until(&fleet, "cp1", &Point::KubeadmStarted).await;
+    fleet.cluster.add_unmanaged_pod("debug", "cp1");
+    apply(&fleet, policy()).await;
+    ends(&fleet, RolloutPhase::Halted).await;
     let mut watch = otto.client.watch(v1::GetRequest::default()).await.unwrap().into_inner();
     let tokens = otto.client.list_tokens(v1::ListTokensRequest {}).await.unwrap().into_inner().tokens;
     run(&fleet, &["token", "revoke", &tokens.iter().find(|token| token.name == "otto").unwrap().id]).await;
