@@ -59,7 +59,7 @@ pub(super) struct Hooks {
 
 /// One run of a hook's command.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Invocation {
+struct Invocation {
     argv: Vec<String>,
     variables: BTreeMap<String, String>,
     limit: Duration,
@@ -246,7 +246,7 @@ fn variables(order: &HookOrder) -> Vec<(&'static str, String)> {
     clippy::disallowed_methods,
     reason = "only here the coordinator runs commands, all from its own configuration"
 )]
-pub(super) async fn run(invocation: &Invocation) -> Result<(), HookError> {
+async fn run(invocation: &Invocation) -> Result<(), HookError> {
     let Invocation { argv, variables, limit, id, is_repeated } = invocation;
     let owned = || argv.clone();
     let (program, arguments) =
@@ -385,6 +385,12 @@ async fn call_one(keeper: &Arc<Keeper>, hooks: &Hooks, order: HookOrder) -> Resu
     }
     let keeper = Arc::clone(keeper);
     blocking(move || keeper.hook_ended(&order, failure.as_deref())).await
+}
+
+/// `liftlock run-hook`: runs the command that the coordinator sends. If the coordinator closes the
+/// connection, the command is killed. The next call kills the command's children.
+pub(crate) async fn run_hook() -> io::Result<()> {
+    hook_socket::serve(hook_socket::of_standard_input()?, run).await
 }
 
 #[cfg(test)]

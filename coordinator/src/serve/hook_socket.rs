@@ -13,13 +13,11 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
 
-use super::hook_runner::{Invocation, run};
-
 /// The longest line, in bytes.
 const LONGEST: u64 = 1 << 20;
 
 /// Runs a command behind the socket, and waits for its end. The error is a text for operators.
-pub(super) async fn call(socket: &Path, invocation: &Invocation) -> Result<(), String> {
+pub(super) async fn call(socket: &Path, invocation: &impl Serialize) -> Result<(), String> {
     let exchange = async {
         let mut stream = UnixStream::connect(socket).await?;
         send(&mut stream, invocation).await?;
@@ -33,17 +31,20 @@ pub(super) async fn call(socket: &Path, invocation: &Invocation) -> Result<(), S
     })
 }
 
-/// `liftlock run-hook`: runs the command that the coordinator sends. Standard input is the connection.
-/// If the coordinator closes it, the command is killed. The next call kills the command's children.
-pub(crate) async fn run_hook() -> io::Result<()> {
+/// The connection that systemd passes as standard input.
+pub(super) fn of_standard_input() -> io::Result<UnixStream> {
     let stream = std::os::unix::net::UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     stream.peer_addr()?;
     stream.set_nonblocking(true)?;
-    serve(stream.try_into()?).await
+    stream.try_into()
 }
 
-pub(super) async fn serve(mut stream: UnixStream) -> io::Result<()> {
-    let invocation: Invocation = receive(&mut stream).await?;
+/// Answers one [`call`] with the result of `run`. Cancels `run` if the caller closes the connection.
+pub(super) async fn serve<T: DeserializeOwned, E: ToString>(
+    mut stream: UnixStream,
+    run: impl AsyncFnOnce(&T) -> Result<(), E>,
+) -> io::Result<()> {
+    let invocation = receive(&mut stream).await?;
     let ended = tokio::select! {
         ended = run(&invocation) => Some(ended.map_err(|error| error.to_string())),
         _ = stream.read_u8() => None,

@@ -52,7 +52,7 @@ mod page;
 mod settings;
 
 use connections::{Connections, Greeter};
-pub(crate) use hook_socket::run_hook;
+pub(crate) use hook_runner::run_hook;
 pub(crate) use installed::Installed;
 pub(crate) use names::{Names, own_name};
 use page::{CertificateFiles, Page};

@@ -300,6 +300,6 @@ async fn command_runs_only_behind_the_socket_if_one_is_configured() {
     assert_fails(hooks.call(&order).await, &["systemctl status liftlock-hook.socket"]);
     assert!(!ran.exists());
     let listener = tokio::net::UnixListener::bind(&socket).unwrap();
-    let behind = async { hook_socket::serve(listener.accept().await.unwrap().0).await.unwrap() };
+    let behind = async { hook_socket::serve(listener.accept().await.unwrap().0, run).await.unwrap() };
     assert_fails(tokio::join!(hooks.call(&order), behind).0, &["exit status: 3", "no, w1"]);
 }
