@@ -68,6 +68,11 @@ impl Keeper {
         silent
     }
 
+    /// Asks the agents for new facts, and does not wait for their answers.
+    pub fn request_facts(&self) {
+        self.lock().ask_for_facts(false);
+    }
+
     /// Does the same as [`Keeper::refresh_facts`], but returns a refusal that names the agents that
     /// did not answer, if there are any.
     pub async fn require_facts(&self, refresh_packages: bool) -> Vec<Refusal> {

@@ -845,6 +845,11 @@ impl<'a> Simulation<'a> {
                     let why: Vec<&str> = refusals.iter().map(|refusal| refusal.message.as_str()).collect();
                     self.operator.refused = why.join("; ");
                     self.laws.tell(|| format!("no plan is made: {}", self.operator.refused));
+                    // `liftlock plan` always asks for new facts. Here, those of the agents' start are
+                    // enough, unless they are from an outage and keep refusing the plan.
+                    if self.now > self.began + Duration::from_mins(30) {
+                        keeper.request_facts();
+                    }
                     return false;
                 }
             };
