@@ -25,10 +25,10 @@ pub enum AgentState {
     Outdated(String),
     /// The agent was upgraded and has connected again.
     Upgraded,
-    /// Why the agent cannot be upgraded. Nothing was changed.
+    /// The agent cannot be upgraded, and the text says why. Nothing was changed.
     Skipped(String),
-    /// Why the upgrade failed: the new version was not installed, or the agent did not connect
-    /// again.
+    /// The upgrade failed: the new version was not installed, or the agent did not connect again.
+    /// The text says why.
     Failed(String),
 }
 

@@ -72,8 +72,8 @@ pub struct ClusterFindings {
     pub extra_arguments: Fact<Vec<ExtraArgument>>,
     /// The etcd release that kubeadm-config sets.
     pub etcd_pin: Fact<EtcdPin>,
-    /// The resource kinds that a Kubernetes release removes permanently, such as
-    /// `podsecuritypolicies.policy`, each with the number of such objects in the cluster.
+    /// The number of stored objects of each resource kind that a Kubernetes release removes
+    /// permanently, such as `podsecuritypolicies.policy`.
     pub stored: Fact<Vec<StoredKind>>,
     /// Whether the API server admits new pods; `None` if the agent does not check this.
     pub admission: Option<Fact<Admission>>,
@@ -85,11 +85,11 @@ pub struct Admission {
     /// Why the API server refuses the Job with which kubeadm checks the cluster; empty if it
     /// accepts the Job.
     pub job_refused: String,
-    /// True if no node could run the Job with which kubeadm checks the cluster's health. False if
-    /// every node is cordoned, because kubeadm then creates no Job.
+    /// Whether kubeadm's health check Job would find no node to run on. If every node is cordoned,
+    /// kubeadm creates no Job, so the value is false.
     pub job_without_node: bool,
-    /// The admission webhooks whose pods all run on one node. Includes only webhooks without which
-    /// no new pod can be created, not even a pod of the webhook itself.
+    /// The admission webhooks whose pods all run on one node. A webhook is listed only if its
+    /// outage would block every new pod, including the webhook's own pods.
     pub lone_webhooks: Vec<LoneWebhook>,
 }
 
@@ -132,7 +132,7 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// The start of an [`etcdctl()`] command for a member that answers.
+    /// The start of an [`etcdctl()`] command that runs in the pod of a responding etcd member.
     pub(super) fn etcdctl(&self) -> String {
         let member = self.members.iter().find(|member| !member.version.is_empty() && !member.learner);
         etcdctl(member.map_or("CONTROL-PLANE", |member| member.name.as_str()), &self.certificates)
@@ -182,7 +182,7 @@ pub struct ExtraArgument {
     pub value: String,
 }
 
-/// A kind with stored objects.
+/// A resource kind and the number of its objects in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredKind {
     /// The plural name with the API group: `podsecuritypolicies.policy`
@@ -220,9 +220,9 @@ impl ClusterReport {
         self.nodes.get(name)?.object.as_ref()
     }
 
-    /// Returns the message for the case that no control plane has reported the state of the
-    /// cluster. The message gives the cause and says what to do. Even a connected agent may be
-    /// unable to report, for example because the API server hangs.
+    /// Returns the error message to show if no control plane has reported the state of the cluster.
+    /// The message gives the cause and says what to do. Even a connected agent may be unable to
+    /// report, for example because the API server hangs.
     pub fn unreported(&self) -> String {
         let control_plane = |(name, node): (&NodeName, &NodeReport)| {
             let agent = node.agent.as_ref().filter(|agent| agent.connected && agent.control_plane)?;
@@ -403,8 +403,8 @@ pub struct ApiServer {
     pub address: String,
     /// What `/readyz` returns instead of "ok"; empty if the API server is ready.
     pub unready: String,
-    /// The deprecated API versions that clients have requested since the API server started. Only
-    /// includes versions that a later release no longer serves.
+    /// The deprecated API versions that clients have requested since the API server started. An API
+    /// version is listed only if a later Kubernetes release removes it.
     pub deprecated: Vec<RequestedApi>,
 }
 
@@ -426,7 +426,7 @@ pub enum Addons {
         /// The SHA-256 of the add-ons, in lower-case hexadecimal.
         digest: String,
     },
-    /// None of the manifests would be applied.
+    /// The add-ons have a problem, so none of the manifests would be applied.
     Refused {
         /// The problem and what to do.
         why: String,
@@ -486,7 +486,7 @@ pub struct NodeObject {
     pub container_runtime: String,
     /// The label `topology.kubernetes.io/zone`; `None` if the Node has no such label.
     pub zone: Option<String>,
-    /// All labels; `None` if the control plane did not report them because they are too large.
+    /// All labels of the Node; `None` if they were too large for the control plane's report.
     pub labels: Option<Labels>,
     /// The annotation `liftlock.dev/on-blocked`; `None` if the Node has none.
     pub on_blocked: Option<String>,

@@ -5,9 +5,9 @@ use liftlock_proto::argv;
 /// kubeadm's default folder for the certificates of the control plane.
 pub const CERTIFICATES: &str = "/etc/kubernetes/pki";
 
-/// The addresses on which etcd can listen on its own node. It listens on one of them, depending on
-/// the node's IP family, and etcdctl uses the one that answers. Without the quotes, some shells
-/// would take the brackets for a pattern.
+/// The IPv4 and IPv6 loopback addresses of etcd. Depending on the node's IP family, etcd listens on
+/// one of them, and etcdctl uses the address that answers. The quotes keep shells from reading the
+/// brackets as a glob pattern.
 const ENDPOINTS: &str = "'https://127.0.0.1:2379,https://[::1]:2379'";
 
 /// The start of an `etcdctl` command, to which the operator adds words such as `member list`. The

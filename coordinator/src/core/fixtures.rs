@@ -226,8 +226,8 @@ pub(super) fn ready(plan: Plan) -> Rollout {
     after(&Rollout::start(plan, "alice".to_owned(), 0), &events)
 }
 
-/// A rollout in which every node is prepared. `w1@gpu/a` is a worker in the pool `gpu` and the zone
-/// `a`. A name alone is a control plane.
+/// Creates a rollout in which every node is prepared. In `nodes`, `w1@gpu/a` means the worker w1 in
+/// the pool `gpu` and the zone `a`. A name without `@` means a control plane.
 pub(super) fn pooled(nodes: &[&str], pools: Vec<PlannedPool>, failure_budget: u32) -> Rollout {
     let node = |text: &&str| {
         let Some((node, place)) = text.split_once('@') else {

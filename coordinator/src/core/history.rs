@@ -19,7 +19,7 @@ pub struct HistoryRecord {
     pub token: Option<FencingToken>,
     /// The operator who caused the event, if any.
     pub operator: Option<String>,
-    /// What happened, as operators read it.
+    /// The text that tells operators what happened.
     pub text: String,
 }
 

@@ -41,7 +41,7 @@ pub(super) struct Joined<T> {
 }
 
 impl<T> Joined<T> {
-    /// Returns the suffix that names the other nodes with the same message, such as
+    /// Returns a suffix that lists the other nodes to which the message applies:
     /// `; the same on w2, w3`. The suffix is empty if there are no other nodes.
     pub(super) fn others(&self) -> String {
         let others = listed_if_any(self.nodes.iter().skip(1));

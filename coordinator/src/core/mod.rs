@@ -7,7 +7,7 @@
 //!
 //! [`cluster`] combines the agents' reports. [`plan`] makes plans from them, and [`rollout`]
 //! decides how a plan is carried out. `cluster` does not use `plan` or `rollout`, and `plan` does
-//! not use `rollout`. [`approval`] makes from plans what operators sign.
+//! not use `rollout`. [`approval`] turns plans into the data that operators sign.
 
 /// Makes a [`Refusal`](plan::refusal::Refusal) from the name of a gate and the arguments of
 /// `format!`.

@@ -4,9 +4,8 @@
 use liftlock_proto::named;
 use serde::{Deserialize, Serialize};
 
-/// The time after the end of a rollout during which the coordinator still sends notifications about
-/// that rollout, in milliseconds. This limit matters only if the coordinator was down for a long
-/// time.
+/// How long after the end of a rollout the coordinator still sends notifications about it, in
+/// milliseconds. This limit matters only if the coordinator was down for a long time.
 const OLD_MS: u64 = 24 * 3_600_000;
 
 /// The pause after the first failed attempt to send a notification, in milliseconds. Each further
@@ -51,7 +50,8 @@ pub struct Situation {
 pub enum State {
     /// The rollout makes progress, or an operator wants it to wait.
     Runs,
-    /// The rollout is blocked, and not because an operator wants it to wait.
+    /// The rollout is blocked. A wait that an operator wants, such as a pause, does not count as
+    /// blocked.
     Blocked {
         /// The time since which the rollout has been blocked, in milliseconds since the Unix epoch.
         since_ms: u64,

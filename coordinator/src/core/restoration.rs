@@ -134,11 +134,11 @@ pub enum Loss {
     Nothing,
     /// The restore loses this number of revisions, which were written after the snapshot.
     Revisions(u64),
-    /// The running etcd has a lower revision than the snapshot, so the two do not have the same
-    /// history.
+    /// The running etcd has a lower revision than the snapshot, so the snapshot comes from a
+    /// different history of the data.
     AnotherHistory,
-    /// etcd was restored after the snapshot and has skipped revisions, so the number of lost writes
-    /// is unknown.
+    /// etcd was already restored once after the snapshot was taken. That restore skipped revisions,
+    /// so the number of lost writes is unknown.
     RestoredSince,
     /// No member answers, so the loss is unknown.
     Unknown,
@@ -324,8 +324,8 @@ fn stop() -> Vec<Instruction> {
     ]
 }
 
-/// The commands that rename the folder with an etcd member's data. They also work if the data is
-/// missing, and they do not overwrite a folder that an earlier restore has renamed.
+/// The commands that rename the folder with an etcd member's data. The commands also work if the
+/// data is missing, and never overwrite old data that an earlier restore has moved aside.
 fn aside(member: &Member) -> Vec<Instruction> {
     let data = format!("{}/member", member.data_dir);
     vec![
@@ -551,7 +551,7 @@ mod tests {
     }
 
     #[test]
-    fn replaced_etcd_member_also_gets_unhealthy_members_as_peers() {
+    fn peer_list_of_a_replaced_etcd_member_includes_unhealthy_members() {
         let lines = replaced(&situation(5, &[2, 3, 4]), "cp1");
         let start = line(&lines, "sed --in-place");
         assert!(start.contains(",cp5=https://10.0.0.5:2380,cp1=https://10.0.0.1:2380"), "{start}");

@@ -1,5 +1,6 @@
-//! What operators sign, and the signatures that a path has. The agents check these signatures
-//! themselves ([`liftlock_proto::approval`]); the coordinator only stores and forwards them.
+//! The plans that operators sign, and the signatures that the coordinator has received for them.
+//! The agents check these signatures themselves ([`liftlock_proto::approval`]); the coordinator
+//! only stores and forwards them.
 
 mod review;
 
@@ -15,20 +16,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::rollout::membership::steps_back;
 
-/// The largest number of package digests in one proposal. Every node's share contains all of them.
+/// The maximum number of package digests in one proposal. The number is limited because every node
+/// receives all digests with its signed steps.
 pub const MOST_DIGESTS: usize = 256;
 
-/// What operators sign: the plans of a path, and the terms for all of them.
+/// What operators sign: the plans of a path, and the values that apply to all of these plans.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Proposal {
     /// The plans in their order.
     pub plans: Vec<Plan>,
-    /// The terms for all plans.
+    /// The signed values that apply to all plans, such as the hashes of the cluster's CA
+    /// certificates.
     pub terms: Terms,
 }
 
-/// What operators sign in addition to plans. These values are not part of a plan's hash.
+/// The values that operators sign in addition to the plans. They are not part of a plan's hash.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Terms {
@@ -36,9 +39,11 @@ pub struct Terms {
     pub proposed_at_ms: u64,
     /// The hashes of the cluster's CA certificates: `sha256:…`.
     pub cluster_ca: Vec<String>,
-    /// For each machine that joins, the key to which its invitation is encrypted.
+    /// For each machine that joins the cluster, the public key with which its credentials for
+    /// joining (its invitation) are encrypted.
     pub invitation_keys: BTreeMap<String, String>,
-    /// The SHA-256 of each package of Kubernetes that nodes may install. Empty allows all.
+    /// The SHA-256 of each Kubernetes package that nodes may install. An empty list allows every
+    /// package.
     pub package_digests: Vec<String>,
 }
 
@@ -48,7 +53,8 @@ liftlock_proto::same_fields! {
 }
 
 impl Proposal {
-    /// The root of the tree of all shares. Operators sign this hash.
+    /// The hash that operators sign. It is the root of a Merkle tree that has one leaf (a
+    /// [`Share`]) for each node in each plan.
     pub fn root(&self) -> Hash {
         self.tree().root()
     }
@@ -59,7 +65,7 @@ impl Proposal {
         nodes.filter(|planned| planned.part() == Part::Join).map(|planned| &planned.name)
     }
 
-    /// Every node of every plan, with the plan and its place in the path.
+    /// Every node of every plan. Each item is the plan's index in the path, the plan, and the node.
     fn nodes(&self) -> impl Iterator<Item = (usize, &Plan, &PlannedNode)> {
         let plans = self.plans.iter().enumerate();
         plans.flat_map(|(stop, plan)| plan.nodes.iter().map(move |planned| (stop, plan, planned)))
@@ -87,21 +93,23 @@ impl Proposal {
     }
 }
 
-/// A share has no value that JSON cannot express, so this never fails.
+/// Serialises a [`Share`] as JSON. This never fails, because JSON can express every value of a
+/// `Share`.
 fn json(share: &Share) -> Vec<u8> {
     serde_json::to_vec(share).unwrap_or_default()
 }
 
-/// A proposal with its signatures. The store keeps only the newest one.
+/// A proposal with its signatures. The store keeps only the newest proposal.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Approved {
-    /// The number of the rollout of the proposal's first plan.
+    /// The number of the rollout that runs the first plan of the proposal.
     first_rollout: u64,
     proposal: Proposal,
     /// The verified signatures, oldest first.
     pub signatures: Vec<Received>,
-    /// This is computed once, because it takes long for thousands of nodes.
+    /// The proposal's Merkle tree. It is cached, because computing it is slow for thousands of
+    /// nodes.
     #[serde(skip)]
     tree: OnceLock<Tree>,
 }
@@ -112,19 +120,20 @@ pub struct Approved {
 pub struct Received {
     /// The operator's name.
     pub operator: String,
-    /// The signature, for agents.
+    /// The signature in the form in which it is forwarded to agents.
     pub signature: Signature,
-    /// What the signature says.
+    /// The statement that the operator has signed.
     pub signed: Signed,
 }
 
 impl Approved {
-    /// A proposal without signatures. `first_rollout` is the number of the rollout of its first plan.
+    /// Creates the record for a proposal that has no signatures yet. `first_rollout` is the number
+    /// of the rollout that runs the proposal's first plan.
     pub fn new(first_rollout: u64, proposal: Proposal) -> Self {
         Self { first_rollout, proposal, signatures: Vec::new(), tree: OnceLock::new() }
     }
 
-    /// The same plans with other terms, and without signatures.
+    /// Returns a copy that has the same plans, the given [`Terms`] and no signatures.
     #[must_use]
     pub fn with_terms(&self, terms: Terms) -> Self {
         Self::new(self.first_rollout, Proposal { plans: self.proposal.plans.clone(), terms })
@@ -135,19 +144,21 @@ impl Approved {
         &self.proposal
     }
 
-    /// The same as [`Proposal::root`].
+    /// The hash that operators sign (see [`Proposal::root`]).
     pub fn root(&self) -> Hash {
         self.tree().root()
     }
 
-    /// The place of this plan in the proposal, if the rollout with this number runs it. `None` if the
-    /// plan was not proposed, for example because a node has left the cluster since then.
+    /// Returns the index of `plan` in the proposal. Returns `None` if the proposal does not have
+    /// this plan for the rollout number `rollout`. This happens, for example, if a node has left
+    /// the cluster since the proposal was made.
     pub fn stop_of(&self, rollout: u64, plan: &Plan) -> Option<usize> {
         let stop = usize::try_from(rollout.checked_sub(self.first_rollout)?).ok()?;
         (self.proposal.plans.get(stop)?.hash == plan.hash).then_some(stop)
     }
 
-    /// What proves to a node that its share of the plan at this stop is signed.
+    /// Returns the proof that operators have signed this node's steps in the plan with the index
+    /// `stop`. The node's agent checks this proof.
     pub fn approval(&self, stop: usize, node: &NodeName) -> Option<v1::Approval> {
         let mut nodes = self.proposal.nodes().enumerate();
         let (index, (_, plan, planned)) =

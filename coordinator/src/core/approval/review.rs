@@ -1,7 +1,7 @@
 //! Checks a proposal on the operator's machine, before the operator signs it.
 //!
-//! The coordinator makes the plans, and people do not read every step. So each step must follow from
-//! the plan's versions and policy, which the operator has chosen or sees.
+//! The coordinator makes the plans, and people do not read every step. The operator chooses or sees
+//! only the versions and the policy. So this module checks that they justify each step.
 
 use liftlock_proto::blocked::OnBlocked;
 use liftlock_proto::encryption::Recipient;
@@ -15,7 +15,7 @@ use crate::core::plan::planning::is_sealed;
 use crate::core::plan::sequence::{API_OUTAGE, DRAIN_ONLY_NODE};
 
 impl Proposal {
-    /// Returns why nobody should sign this proposal; `None` if no reason was found.
+    /// Returns a reason not to sign this proposal, or `None` if the checks find no problem.
     pub fn flaw(&self) -> Option<String> {
         let (first, last) = self.plans.first().zip(self.plans.last())?;
         for plan in &self.plans {
@@ -152,7 +152,7 @@ mod tests {
 
     // Invariant: SIGN-5
     #[test]
-    fn steps_that_the_operator_did_not_ask_for_are_found() {
+    fn review_finds_steps_that_the_operator_did_not_ask_for() {
         let (policy, role) = (Policy::default(), Role::Worker);
         let honest = under_lease(role, TO, &policy, None);
         assert_eq!(proposal(honest.clone()).flaw(), None);

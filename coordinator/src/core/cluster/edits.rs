@@ -36,8 +36,8 @@ pub enum Fate {
 }
 
 impl Edit {
-    /// Returns true if the setting is in a file on the node. Returns false if it is in a Kubernetes
-    /// object; every control plane reports such a setting.
+    /// Returns true if the setting is in a file on the node, and false if it is in a Kubernetes
+    /// object. Every control plane reports the settings in Kubernetes objects.
     pub fn is_in_a_file(&self) -> bool {
         self.file.starts_with('/')
     }
@@ -64,7 +64,7 @@ impl Edit {
     }
 }
 
-/// A value as people write it: `{cpu: 200m}` for `{"cpu":"200m"}`.
+/// Formats a JSON value without quotes: `{"cpu":"200m"}` becomes `{cpu: 200m}`.
 pub fn plain(value: &str) -> String {
     let read: Option<Value> =
         if value.starts_with(['{', '[']) { serde_json::from_str(value).ok() } else { None };
@@ -101,9 +101,9 @@ pub struct RewrittenFile {
 }
 
 impl RewrittenFile {
-    /// Returns the settings that the upgrade would lose and that are new since the report
-    /// `earlier`. Returns an empty list if the file itself is unchanged. So a change of the
-    /// cluster's configuration alone adds no setting to the result.
+    /// Returns the settings that the upgrade would lose, except for those that the report `earlier`
+    /// already listed. Returns an empty list if the file itself is unchanged, so that a change of
+    /// the cluster's configuration is not mistaken for an edit of the file.
     pub fn lost_since(&self, earlier: Option<&Self>) -> Vec<&str> {
         let is_same = |earlier: &Self| !self.sha256.is_empty() && self.sha256 == earlier.sha256;
         if earlier.is_some_and(is_same) {

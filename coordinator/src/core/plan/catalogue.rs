@@ -17,8 +17,8 @@
 //!
 //! Some minors of etcd can be installed only if every member already runs a late release of the
 //! previous minor. If a member is too old, Liftlock first installs such a late release. An
-//! `[[etcd]]` entry says which one, which is useful if you mirror images. A catalogue that has only
-//! `[[etcd]]` entries allows every Kubernetes version.
+//! `[[etcd]]` entry chooses this release. That is useful if you mirror images. A catalogue that has
+//! only `[[etcd]]` entries allows every Kubernetes version.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -77,12 +77,13 @@ pub struct CatalogueError {
     pub why: String,
 }
 
-/// The expected SHA-256 of a catalogue from another server, in lower-case hexadecimal.
+/// The expected SHA-256 of a catalogue that is downloaded from another server, in lower-case
+/// hexadecimal.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Checksum(String);
 
-/// A text that is not a SHA-256.
+/// The error for a text that is not a SHA-256.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("\"{text}\" is not a SHA-256 checksum: use the 64 hexadecimal digits that `sha256sum` prints")]
 pub struct ChecksumError {

@@ -1,9 +1,8 @@
 //! Decides whether etcd must be upgraded before Kubernetes.
 //!
 //! Each kubeadm release installs one release of etcd. Some minors of etcd can be installed only if
-//! every member already runs a late release of the previous minor. The release that the earlier
-//! kubeadm has installed is often too old for this. Then a path has an additional stop that
-//! upgrades only etcd.
+//! every member already runs a late release of the previous minor. The etcd that the cluster runs
+//! is often older than that. In this case the path gets an additional stop that upgrades only etcd.
 
 use liftlock_proto::etcd_release::EtcdRelease;
 use liftlock_proto::plan::Plan;
@@ -30,8 +29,8 @@ pub struct EtcdMinor {
     /// The intermediate etcd release that Liftlock installs if an etcd member is too old for this
     /// minor version. Kubernetes' own registry has an image of this release.
     pub before: EtcdRelease,
-    /// The first Kubernetes minor that needs this minor version of etcd. Its kubeadm, and every
-    /// later kubeadm, starts etcd with a flag that older etcd minors refuse.
+    /// The first Kubernetes minor that needs this minor version of etcd. From that Kubernetes minor
+    /// on, kubeadm starts etcd with a flag that older etcd minors refuse.
     needed_from: Option<u16>,
 }
 
@@ -87,9 +86,9 @@ impl EtcdMinor {
     }
 }
 
-/// Checks whether some etcd members are too old for the etcd minor that an upgrade to this version
-/// installs. If so, returns that minor and those members. Returns `None` if no member is too old,
-/// or if the operator pins etcd to an older minor.
+/// An upgrade to `target` can install a new etcd minor. Checks whether some etcd members are too
+/// old for that minor. If so, returns that minor and those members. Returns `None` if no member is
+/// too old, or if the operator pins etcd to an older minor.
 pub fn too_early(
     cluster: &ControlPlaneReport,
     target: KubernetesVersion,
@@ -177,9 +176,10 @@ mod tests {
         }
     }
 
-    /// Compares `MINORS` with minors.toml, which may end at an earlier minor.
+    /// Both tables must name the same Kubernetes minor as the first that installs an etcd minor.
+    /// minors.toml may end at an earlier Kubernetes minor than `MINORS`.
     #[test]
-    fn first_kubernetes_minor_with_each_etcd_minor_matches_minors_toml() {
+    fn table_of_etcd_minors_agrees_with_minors_toml() {
         for minor in &MINORS {
             let etcd = |number| minors().of(number)?.images.etcd.parse::<EtcdRelease>().ok();
             if let Some(brought) = etcd(minor.comes_with) {

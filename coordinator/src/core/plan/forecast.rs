@@ -8,8 +8,9 @@
 //! drain leaves its pods on the node, or deletes them if the plan says so, and the simulation
 //! continues with the next drain.
 //!
-//! If machines replace nodes, pods can move to the machines that have joined. All pods leave a node
-//! that leaves the cluster, even if an operator must help ([`membership`]).
+//! If machines replace nodes, pods can move to the machines that have joined. If a node leaves the
+//! cluster, the simulation moves all of its pods, including pods that an operator would have to
+//! remove by hand ([`membership`]).
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -67,7 +68,8 @@ pub struct Room {
     /// The node's taints that keep pods away. Each taint is identified by a number that is unique
     /// in the cluster.
     pub taints: BTreeSet<u32>,
-    /// The resource requests of the node's pods that no drain moves.
+    /// The resource requests of the pods that stay on the node during a drain, such as `DaemonSet`
+    /// pods.
     pub unmoved: Requests,
 }
 
@@ -119,8 +121,8 @@ pub struct PodGroup {
     pub empty_dir: bool,
     /// The labels that a node must have so that the pods can run there: `disk=ssd`
     pub node_labels: Vec<String>,
-    /// The only nodes on which the pods can run, because of a local volume or a rule that names
-    /// nodes. `None` if the pods have no such limit.
+    /// If a local volume or a scheduling rule binds the pods to certain nodes, these nodes.
+    /// Otherwise `None`.
     pub only_on: Option<BTreeSet<NodeName>>,
     /// The taints that the pods tolerate. Each taint is identified by a number, as in
     /// [`Room::taints`].
@@ -240,8 +242,8 @@ impl What {
         matches!(self, Self::Blocked { on_blocked: OnBlocked::Pause, .. } | Self::Refused(_))
     }
 
-    /// Whether the forecast shows this finding for every affected node, even if there are many such
-    /// nodes.
+    /// Whether this finding is always shown. The number of other findings that are shown is
+    /// limited.
     pub fn is_always_told(&self) -> bool {
         matches!(self, Self::Blocked { .. } | Self::Refused(_))
     }

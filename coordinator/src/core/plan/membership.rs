@@ -21,7 +21,8 @@ pub struct Membership {
     /// The nodes that this plan only drains. They stay in the cluster until the next plan removes
     /// them.
     pub empties: Vec<NodeName>,
-    /// The nodes that leave, including those whose agents cannot reset them.
+    /// The nodes that leave the cluster. The list includes nodes that cannot be reset because their
+    /// agent is not connected.
     pub leaves: Vec<NodeName>,
 }
 
@@ -38,7 +39,8 @@ impl Membership {
         Some(membership)
     }
 
-    /// Like [`Self::of`], but takes the name and the `Part` of each node.
+    /// Sorts nodes into those that join, are only drained, or leave. Each item is a node's name and
+    /// what the plan does with the node. Returns `None` if the nodes are upgraded in place.
     pub fn of_parts<'a>(parts: impl Iterator<Item = (&'a NodeName, Part)>) -> Option<Self> {
         let (mut membership, mut any) = (Self::default(), false);
         for (name, part) in parts {
@@ -85,7 +87,8 @@ impl fmt::Display for Membership {
     }
 }
 
-/// The nodes whose Nodes and etcd members this control plane removes from the cluster.
+/// The nodes that this control plane removes from the cluster by deleting their Node objects and
+/// etcd members.
 pub fn ended_by(planned: &PlannedNode) -> impl Iterator<Item = &NodeName> {
     let ended = planned.steps.iter().filter_map(|step| match step {
         Step::DeleteNode { node, also } => Some(std::iter::once(node).chain(also)),

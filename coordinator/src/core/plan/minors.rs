@@ -27,7 +27,7 @@ pub struct Minors {
 pub struct Minor {
     /// The number of the minor: 20 for 1.20.
     pub minor: u16,
-    /// Describes what minors.toml does not know about this minor yet; `None` if the entry is
+    /// The information that minors.toml still lacks about this minor; `None` if the entry is
     /// complete.
     pub unread: Option<Unread>,
     /// The images that kubeadm uses besides those of Kubernetes itself.
@@ -35,8 +35,8 @@ pub struct Minor {
     /// The flags, APIs and other features that the previous minor still had and this minor lacks.
     #[serde(default)]
     pub removed: Vec<Removal>,
-    /// The kinds of features, such as kubelet flags, that were checked and have no removals in this
-    /// minor. Each entry names its source.
+    /// The kinds of features, such as kubelet flags, from which this minor is known to remove
+    /// nothing. Each entry names its source.
     #[serde(default, rename = "nothing-removed")]
     pub nothing_removed: Vec<NothingRemoved>,
     /// Values of flags that this minor refuses, although the previous minor accepted them.
@@ -47,8 +47,8 @@ pub struct Minor {
     pub requires: Vec<Requirement>,
 }
 
-/// Describes what minors.toml does not know about a minor, because the entry was written before the
-/// minor was released.
+/// Marks an entry of minors.toml as incomplete, because it was written before its minor was
+/// released.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Unread {
@@ -192,7 +192,7 @@ impl Minors {
         self.rows.iter().find(|row| row.minor == minor)
     }
 
-    /// The first minor that has a requirement that matches the predicate `what`.
+    /// The first minor with a requirement for which the predicate `what` is true.
     pub fn first_to_require(&self, what: fn(&Requirement) -> bool) -> Option<u16> {
         self.rows.iter().find(|row| row.requires.iter().any(what)).map(|row| row.minor)
     }
@@ -233,8 +233,8 @@ mod tests {
 
     use super::*;
 
-    /// From this minor on, the tests compare the removals of each minor with the removals of the
-    /// two adjacent minors.
+    /// The first minor that the tests check for gaps in minors.toml. The check compares a minor's
+    /// removed features with those of the previous and the next minor.
     const FIRST_COMPARED: u16 = 31;
 
     fn read() -> Minors {
@@ -252,7 +252,7 @@ mod tests {
     /// previous and the next minor both remove kubelet flags, but the entry of the minor in between
     /// says nothing about kubelet flags.
     #[test]
-    fn table_of_minors_has_no_suspicious_gaps() {
+    fn recent_minors_in_the_table_were_checked_for_removed_features() {
         let table = read();
         let removes = |minor: &Minor, what| minor.removed.iter().any(|removal| removal.what == what);
         for row in table.rows.iter().filter(|row| row.minor >= FIRST_COMPARED) {

@@ -3,13 +3,13 @@
 //!
 //! kubeadm upgrades one minor at a time, so each minor in between is a stop. The stop is at the
 //! newest patch release that every node's package repositories offer and the catalogue approves. A
-//! version that the catalogue requires is also a stop. Its minor then has no other stop, because a
-//! second one would drain every node again for nothing. If the present etcd is too old for the next
-//! minor, an additional stop before that minor upgrades only etcd.
+//! version that the catalogue requires is also a stop. The path has no second stop in the minor of
+//! a required stop, because that would drain every node again for nothing. If the present etcd is
+//! too old for the next minor, an additional stop before that minor upgrades only etcd.
 //!
 //! The first plan is made from the cluster's present state. Each later plan is made from the
-//! predicted state after the plan before it. If the policy allows it, workers can skip a stop
-//! unless they would be too old for the next stop.
+//! predicted state after the plan before it. If the policy allows it, a worker skips a stop,
+//! provided that its kubelet is still new enough for the next stop.
 //!
 //! No worker skips a stop that the catalogue requires, because the reason for this stop applies to
 //! every node. Before 1.29, kubeadm allows kubelets to be only one minor behind. So workers skip no
@@ -193,9 +193,9 @@ pub fn make_etcd_stop(
 /// target.
 ///
 /// If a gate makes [`make_path`] refuse the path, that gate is closed in the result. The result can
-/// have more closed gates than `make_path` reports. This happens if a stop is impossible, for
-/// example because its release is not available: `make_path` reports only that reason, but this
-/// function also checks the gates at that stop.
+/// have further closed gates if a stop is impossible, for example because its release is not
+/// available. `make_path` then reports only that reason, but this function also checks the gates at
+/// that stop.
 ///
 /// If `make_path` refuses the path before it checks a gate, the gate can have the verdict `Unknown`
 /// and no findings. This happens, for example, if no control plane has reported.
@@ -263,8 +263,9 @@ struct Approach<'a> {
     spared: BTreeSet<NodeName>,
     /// The target version of the stop.
     version: KubernetesVersion,
-    /// The refusal that explains why this stop is impossible; `None` if the stop is possible. If no
-    /// release of the minor is available, the field `version` holds the minor's first release.
+    /// The refusal that explains why this stop is impossible; `None` if the stop is possible. If
+    /// the stop is impossible because no release of its minor is available, the field `version`
+    /// holds the minor's `.0` release.
     missing: Option<Refusal>,
     /// The etcd release of this stop, if it upgrades only etcd.
     etcd: Option<EtcdRelease>,
@@ -282,8 +283,8 @@ impl Approach<'_> {
     }
 
     /// If this stop is impossible, returns the [`Situation`] for an upgrade directly to the path's
-    /// target. Otherwise returns `None`. Only the gate `unknown-minor` can check such a situation,
-    /// because all other gates depend on the stops in between.
+    /// target; otherwise `None`. The result lets the gate `unknown-minor` check the target anyway.
+    /// The other gates cannot use it, because they depend on the stops in between.
     fn beyond(&self, target: KubernetesVersion) -> Option<Situation<'_>> {
         self.missing.as_ref().map(|_| Situation::new(&self.report, target))
     }
@@ -358,9 +359,8 @@ fn approaches<'a>(
 /// A stop of a path, before its exact version is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Halt {
-    /// A stop whose exact version is already known. That version is the target, or a version that
-    /// the catalogue requires. If some nodes are behind the control plane, it can also be the
-    /// control plane's present version.
+    /// A stop whose exact version is already known. It is the target, a version that the catalogue
+    /// requires, or the control plane's present version if some nodes must catch up with it first.
     At(KubernetesVersion),
     /// A stop at the newest approved release of this minor that every node can download.
     Within(KubernetesVersion),

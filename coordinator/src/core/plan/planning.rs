@@ -38,7 +38,8 @@ pub fn make_plan(
     plan_for(&Situation::new(report, target), policy)
 }
 
-/// Like [`make_plan`], but takes a [`Situation`], in which some nodes can keep their version.
+/// Makes the plan that upgrades the cluster to the target of `situation`. Unlike [`make_plan`],
+/// this function can leave some nodes at their present version.
 ///
 /// # Errors
 /// As [`make_plan`].
@@ -285,9 +286,9 @@ fn version_rules(cluster: &ControlPlaneReport, situation: &Situation<'_>) -> Vec
     refusals
 }
 
-/// The version that the plan starts from: the lowest version of the cluster and its kubelets. If
-/// the plan upgrades a control plane, the workers' kubelets are ignored, because a worker may be
-/// far behind.
+/// The version that the plan starts from: the lowest of the version in kubeadm-config and the
+/// kubelets' versions. If the plan upgrades a control plane, the workers' kubelets are ignored,
+/// because a worker may be several minors behind.
 fn lowest_version(
     situation: &Situation<'_>,
     cluster: &ControlPlaneReport,

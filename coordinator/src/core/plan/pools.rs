@@ -107,7 +107,8 @@ impl<'a> Arrangement<'a> {
         self.ranks.get(node).copied()
     }
 
-    /// The pool and zone with which this worker is upgraded; `None` if it is upgraded alone.
+    /// The worker's pool and zone, which decide which other workers may be upgraded at the same
+    /// time. `None` if the worker is upgraded alone.
     pub(super) fn place(&self, node: &NodeName) -> Option<Place> {
         self.places.get(node).cloned()
     }
@@ -132,7 +133,8 @@ fn planned(workers: &Workers, pool: Option<&Pool>, name: &str, size: usize) -> P
     }
 }
 
-/// The selectors of a policy's pools; `None` for those that cannot be parsed.
+/// The label selector of each pool in a policy. An entry is `None` if the selector cannot be
+/// parsed.
 pub(in crate::core) struct Selectors<'a> {
     pools: &'a [Pool],
     selectors: Vec<Option<Selector>>,
@@ -219,8 +221,8 @@ pub(super) fn cluster_rules(situation: &Situation<'_>, policy: &Policy) -> Vec<R
     refusals
 }
 
-/// Refuses a `maxUnavailable` that allows all nodes that accept pods to be drained at the same
-/// time. The evicted pods would find no other node, so every drain except the first would refuse to
+/// Refuses a `maxUnavailable` that is so high that all schedulable nodes could be drained at once.
+/// The evicted pods would find no other node, so every drain except the first would refuse to
 /// start.
 fn nowhere_to_go(situation: &Situation<'_>, workers: &Workers) -> Option<Refusal> {
     let takers = situation.nodes().filter(|node| node.object().is_some_and(NodeObject::takes_pods));

@@ -195,9 +195,9 @@ pub fn keep_a_snapshot() -> Vec<Step> {
 /// The steps that delete the Nodes of `leavers`, the machines that have left the cluster. A
 /// remaining control plane runs these steps.
 ///
-/// Control planes leave one at a time. If the leaver is a control plane, the steps also remove its
-/// etcd member. If it could not make its own backup before it left, `answered` is false, and the
-/// steps take a snapshot of etcd first.
+/// Control planes leave one at a time. If a control plane has left, the steps also remove its etcd
+/// member. `answered` is false if that control plane could not make its own backup before it left.
+/// The steps then take a snapshot of etcd first.
 pub fn end_memberships(leavers: &[NodeName], role: Role, answered: bool) -> Vec<Step> {
     let Some((node, also)) = leavers.split_first() else { return Vec::new() };
     let mut steps = Vec::new();

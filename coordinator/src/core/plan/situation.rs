@@ -23,7 +23,7 @@ pub struct Situation<'a> {
 pub struct Candidate<'a> {
     /// The node's name.
     pub name: &'a NodeName,
-    /// Whether the node keeps its version.
+    /// Whether the plan leaves this node at its present version.
     pub spared: bool,
     /// Whether the rollout itself may have made the node unavailable. If so, the gates ignore the
     /// state of this node.

@@ -74,8 +74,8 @@ impl Tools {
         }
     }
 
-    /// The command that restores a snapshot, either directly or in etcd's image. `command` gets the
-    /// name of a program, such as `etcdutl`, and returns the command line that restores with it.
+    /// The command that restores a snapshot, either directly or in etcd's image. The closure
+    /// `command` builds the command line for a given program, such as `etcdutl`.
     pub(super) fn restore(&self, data_dir: &str, command: impl FnOnce(&str) -> Argv) -> Argv {
         let command = command(self.restorer());
         match self {

@@ -1,4 +1,4 @@
-//! Finds out which commands of an operator would work now, so that messages suggest only these.
+//! Finds out which operator commands would work now, so that messages suggest only those commands.
 
 use liftlock_proto::name::NodeName;
 
@@ -89,8 +89,8 @@ impl Rollout {
         !matches!(self.phase(), Phase::Halted { .. }) || self.due(u64::MAX).is_ok()
     }
 
-    /// Whether the rollout is both halted and paused. Such a rollout needs `liftlock resume` as
-    /// well as a retry.
+    /// Whether the rollout is both halted and paused. To continue such a rollout, an operator must
+    /// retry the failed node and also run `liftlock resume`.
     pub fn is_also_paused(&self) -> bool {
         self.intent == Intent::Pause && matches!(self.phase(), Phase::Halted { .. })
     }

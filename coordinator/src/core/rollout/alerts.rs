@@ -12,8 +12,9 @@ use crate::core::plan::gates::alerts::CONSENT;
 /// kube-prometheus (<https://runbooks.prometheus-operator.dev/runbooks/general/watchdog/>).
 const NOBODY: &str = "none";
 
-/// The value that the label `component` has in alerts about Liftlock itself (deploy/prometheus).
-/// These alerts never delay a rollout, because the delay could keep them firing forever.
+/// The value of the label `component` in alerts about Liftlock itself (deploy/prometheus). These
+/// alerts never delay a rollout. Otherwise an alert about a stuck rollout could keep the rollout
+/// stuck forever.
 const OWN: &str = "liftlock";
 
 /// How many alerts a message names.

@@ -4,10 +4,10 @@
 //! pool and one zone may hold leases together, as far as the pool's budget allows. The canaries of
 //! a pool go first, one at a time.
 //!
-//! [`Rollout::after`](super::Rollout::after) refuses a grant beyond the budget. For this it uses
-//! only the leases and failures that the rollout itself records. Nodes can also be unavailable for
-//! other reasons, which are known only from the agents' last reports. These nodes can reduce the
-//! number of leases, but never increase it.
+//! [`Rollout::after`](super::Rollout::after) refuses a lease that would exceed the budget. It
+//! counts only the leases and failures that the rollout itself records. The agents' last reports
+//! may show further unavailable nodes. These reports can reduce the number of leases, but never
+//! increase it.
 //!
 //! The failure budget does not cover a failed canary, because canaries exist to find failures.
 
@@ -193,13 +193,13 @@ impl Rollout {
         if due.is_empty() { Err(no_more(&self.away_of_the_pool(first), limit)) } else { Ok(due) }
     }
 
-    /// Finds a node that waits for a retry and may get its lease before `planned`. The node must be
-    /// in the same pool as `planned`, but may be in another zone. All nodes that hold a lease must
-    /// be in the same zone as the node that is found.
+    /// Finds a node that waits for a retry and may get its lease before `planned`. This node is in
+    /// the same pool as `planned`, but may be in another zone. It qualifies only if no node outside
+    /// of its own zone holds a lease.
     ///
-    /// Such a node is already unavailable, so it counts against the pool's `maxUnavailable`. If it
-    /// had to wait for `planned`, each node could wait for the other forever. The retry makes no
-    /// further node unavailable.
+    /// A node that waits for a retry is already unavailable, so it counts against the pool's
+    /// `maxUnavailable` and can block `planned`. If it also had to wait for `planned`, the rollout
+    /// would deadlock. The retry makes no further node unavailable.
     fn away_elsewhere(&self, planned: &PlannedNode) -> Option<&PlannedNode> {
         let waits = |(other, state): &(&PlannedNode, &NodeState)| {
             matches!(state, NodeState::ToRetry { .. })
@@ -313,9 +313,9 @@ impl Rollout {
             && !self.dismissed.contains(&planned.name)
     }
 
-    /// Handles failures that the failure budget has allowed so far. When no further node can get a
-    /// lease, returns these failures as the reason to halt. Returns `None` if there are no such
-    /// failures, or if the rollout can continue.
+    /// Returns the reason to halt if no further node can get a lease and some workers have failed.
+    /// Until then, the failure budget lets the rollout continue despite these failures. Returns
+    /// `None` if there are no such failures, or if the rollout can continue.
     pub(super) fn at_the_end_of_the_failure_budget(&self) -> Option<String> {
         let mut failures: Vec<String> =
             self.bearable().map(|(planned, failure)| format!("{}: {failure}", planned.name)).collect();
@@ -355,7 +355,7 @@ impl Rollout {
         (done && goes_on).then(|| pool.name.clone())
     }
 
-    /// The workers that this rollout may have made unavailable. Gates do not close because of these
+    /// The workers that this rollout may have made unavailable. The gates ignore the state of these
     /// workers.
     pub fn taken_away(&self) -> BTreeSet<NodeName> {
         let away = self.nodes().filter(|(planned, state)| planned.place.is_some() && state.may_be_away());

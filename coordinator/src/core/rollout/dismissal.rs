@@ -1,13 +1,13 @@
 //! Handles a node whose certificate is revoked while it holds a lease.
 //!
 //! The lease ends, but commands that were started on the node may continue unnoticed. So the
-//! operator must first confirm that the machine is off or cut off from the network. After that no
-//! node is upgraded, whatever the policy and the budgets allow, until an operator decides how to
-//! continue.
+//! operator must first confirm that the machine is off or cut off from the network. After the
+//! revocation, no node is upgraded until an operator decides how to continue, whatever the policy
+//! and the budgets allow.
 //!
-//! Until then, the plan's policy does not roll back other nodes either. The machine may still run
-//! behind a broken network. With a rollback, two nodes would then change at the same time, as if
-//! both had a lease.
+//! Automatic rollbacks wait for this decision too. The machine may only be unreachable and still
+//! run its commands. If another node were rolled back meanwhile, two nodes would change at the same
+//! time, as if both had a lease.
 
 use liftlock_proto::name::{FencingToken, NodeName};
 
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn certificate_revocation_with_the_wrong_lease_is_refused() {
+    fn revocation_is_refused_if_it_names_a_lease_that_the_node_does_not_hold() {
         let held = after(&pooled(&["w1@gpu"], vec![pool("gpu", 1)], 0), &[granted("w1", 2)]);
         assert!(held.after(&dismissed("w1", 1)).is_err());
         assert!(held.after(&dismissed("w7", 2)).is_err());

@@ -36,9 +36,9 @@ pub struct RoleDuration {
     pub leases: u32,
 }
 
-/// The assumed duration of a lease without its drain, in milliseconds. It applies if no node of
-/// this role was upgraded before. The value is longer than any observed lease, so that the first
-/// node does not start in a window that is too short.
+/// The assumed duration of a lease without its drain, in milliseconds. It applies if no node with
+/// the same role was upgraded before. The value is longer than any observed lease, so that the
+/// upgrade of the first node does not start in a maintenance window that is too short.
 const ASSUMED_MS: u64 = 30 * 60 * 1000;
 
 /// The expected duration of the next lease of each role.

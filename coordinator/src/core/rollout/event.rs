@@ -122,8 +122,8 @@ pub enum Event {
         /// The node's name.
         node: NodeName,
     },
-    /// An operator accepted that the upgrade of a node loses settings that were changed after the
-    /// rollout had started.
+    /// An operator changed settings on a node after the rollout had started, and has now accepted
+    /// that the node's upgrade loses them.
     LossAccepted {
         /// The node's name.
         node: NodeName,
@@ -146,7 +146,7 @@ pub enum Event {
     },
     /// A hook is about to be called. This event is stored before the call.
     HookBegan {
-        /// The moment when the hook is due.
+        /// The point in the rollout at which the hook is due, such as before a certain node.
         moment: Moment,
         /// What the hook calls.
         target: Target,
@@ -155,7 +155,7 @@ pub enum Event {
     },
     /// A hook ended.
     HookEnded {
-        /// The moment when the hook was due.
+        /// The point in the rollout at which the hook was due, such as before a certain node.
         moment: Moment,
         /// What the hook calls.
         target: Target,

@@ -1,8 +1,8 @@
 //! Reasons why a running rollout does not upgrade the next node yet.
 //!
-//! The rollout continues automatically as soon as the reason no longer exists. Only a node that
-//! never had a lease waits. If a window or a gate closes during a lease, the agent still completes
-//! its work. These reasons delay neither the retry of a failed node nor a rollback.
+//! The rollout continues automatically as soon as the reason no longer exists. These reasons delay
+//! only nodes that never had a lease. If a window or a gate closes during a lease, the agent still
+//! completes its work. Retries of failed nodes and rollbacks do not wait either.
 //!
 //! The reasons are checked in this order, and the first one counts: an upgrade of the agent,
 //! windows, alerts, whether the Node exists, gates, the node's files, the pool's budget, hooks.
@@ -71,8 +71,9 @@ pub enum Hold {
     Replacement(String),
     /// A hook has not succeeded.
     Hook(String),
-    /// No control plane has reported yet, or these connected control planes have not reported for
-    /// more than a minute.
+    /// The rollout waits for a recent report about the cluster. Either no control plane has
+    /// reported yet, or the listed control planes are connected but have not reported for more than
+    /// a minute.
     Silent(Vec<NodeName>),
 }
 
@@ -112,8 +113,8 @@ impl Hold {
         (!lost.is_empty()).then_some(Self::LateEdits { node, lost })
     }
 
-    /// Returns an early warning if the node will not be upgraded because its files are unreadable
-    /// or were edited. `None` if the node waits for another reason.
+    /// Returns a warning if the node's files are unreadable or were edited, so that the operator
+    /// can act before it is the node's turn. Returns `None` if the node waits for another reason.
     pub fn warning(&self) -> Option<String> {
         self.in_files("will not be upgraded")
     }
@@ -188,8 +189,8 @@ impl fmt::Display for Hold {
     }
 }
 
-/// Refuses a path that can never run within these windows. Returns one refusal for each node role
-/// whose lease takes longer than every window.
+/// Refuses a path that can never run within these maintenance windows. Returns one refusal for each
+/// node role for which every window is shorter than the expected lease.
 pub fn refusals(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expected) -> Vec<Refusal> {
     if conduct.windows.is_empty() {
         return Vec::new();
@@ -262,8 +263,7 @@ pub fn fit(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expected) 
     ))
 }
 
-/// The maximum number of windows for which [`fit`] estimates an end time. An upgrade that needs
-/// more windows gets no such estimate.
+/// [`fit`] estimates an end time only if the upgrade needs at most this many maintenance windows.
 const MANY: usize = 52;
 
 fn duration(ms: u64) -> SignedDuration {

@@ -1,5 +1,5 @@
-//! The URLs that a document may name as hooks. Without this limit, whoever can write a document
-//! could make the coordinator send requests to any address that it reaches.
+//! Limits the URLs that an `UpgradePlan` document may use as hooks. Without this limit, the author
+//! of a document could make the coordinator send requests to any reachable address.
 
 use http::Uri;
 use liftlock_proto::lists::list_setting;
@@ -7,8 +7,8 @@ use serde::Deserialize;
 
 use super::hooks::origin;
 
-/// `hook-urls` in the coordinator's configuration. An entry allows its own URL and all URLs below
-/// its path. By default no URL is allowed.
+/// The setting `hook-urls` in the coordinator's configuration, which lists the URLs that hooks may
+/// call. An entry allows its own URL and all URLs below its path. By default no URL is allowed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "Words")]
 pub struct HookUrls(Vec<Uri>);
@@ -26,7 +26,8 @@ impl TryFrom<Words> for HookUrls {
 }
 
 impl HookUrls {
-    /// Reads the entries. Fails if one is not an http or https URL, or has a query.
+    /// Parses the entries of `hook-urls`. Fails if an entry is not an http or https URL, or has a
+    /// query.
     pub fn of(urls: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Self, String> {
         let read = |url: &str| {
             let parsed = url.trim().parse::<Uri>().ok();
@@ -39,7 +40,7 @@ impl HookUrls {
         urls.into_iter().map(|url| read(url.as_ref())).collect::<Result<_, _>>().map(Self)
     }
 
-    /// Fails unless a document may name this URL. The error shows only the URL's host.
+    /// Checks that `hook-urls` allows this URL as a hook. The error shows only the URL's host.
     pub fn check(&self, url: &str) -> Result<(), String> {
         if url.parse::<Uri>().is_ok_and(|url| self.0.iter().any(|allowed| is_below(&url, allowed))) {
             return Ok(());
@@ -69,7 +70,7 @@ mod tests {
 
     // Invariant: HOOK-5
     #[test]
-    fn only_urls_below_an_entry_are_allowed() {
+    fn hook_url_is_allowed_only_if_it_is_below_a_configured_url() {
         let urls = HookUrls::of(["https://chat.example/hooks/", "http://10.0.0.9:8080"]).unwrap();
         for url in
             ["https://chat.example/hooks", "https://CHAT.example/hooks/a/b?c=..", "http://10.0.0.9:8080/x"]

@@ -23,7 +23,7 @@ use crate::core::rollout::{NodeState, Phase, Rollout, TransitionError};
 /// after the rollout has ended, when nothing waits for the hook.
 const CALLS_AFTER_THE_END: u32 = 60;
 
-/// The hooks for each moment of a rollout.
+/// The hooks of a rollout, grouped by when they are called.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Hooks {
@@ -89,7 +89,7 @@ pub struct Progress {
     /// The hooks that are not called again: they have succeeded, or the coordinator has stopped
     /// retrying them.
     pub settled: Vec<Target>,
-    /// The last call of the hook that is due.
+    /// The last call of the hook that must succeed next.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<Run>,
 }
@@ -122,7 +122,7 @@ fn is_none(count: &u32) -> bool {
 /// A hook that must succeed before another node is upgraded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Call {
-    /// The moment when the hook is due.
+    /// The point in the rollout at which the hook is due, such as before a certain node.
     pub moment: Moment,
     /// The hook.
     pub hook: Hook,
@@ -130,7 +130,7 @@ pub struct Call {
     pub last: Option<Run>,
 }
 
-/// The error for a text that names no moment at which hooks are called.
+/// The error for a text that cannot be parsed as a [`Moment`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "\"{0}\" is not a moment at which hooks are called: use a moment such as before-plan or after-node:w1"
@@ -143,7 +143,7 @@ impl Hooks {
         *self == Self::default()
     }
 
-    /// The hooks of one moment, in their order.
+    /// The hooks to call at this point in the rollout, in order.
     pub fn of(&self, moment: &Moment) -> &[Hook] {
         match moment {
             Moment::BeforePlan => &self.before_plan,
@@ -155,7 +155,7 @@ impl Hooks {
         }
     }
 
-    /// Each list of hooks with the name of its field in a document.
+    /// Each list of hooks, with the name of its field in an `UpgradePlan` document.
     pub fn lists(&self) -> [(&'static str, &[Hook]); 6] {
         [
             ("beforePlan", &self.before_plan),
@@ -339,9 +339,9 @@ impl Rollout {
         Some(Call { last: last.filter(|run| run.target == hook.target), moment, hook })
     }
 
-    /// Lists the [`Moment`]s that the rollout has already reached, for the hooks that run after an
-    /// upgrade: first the `after-node` moments, then `after-pool`, then `after-plan`. During and
-    /// after a rollback, the list can contain only `after-plan`.
+    /// Lists the `after-…` [`Moment`]s that the rollout has already reached: first `after-node`,
+    /// then `after-pool`, then `after-plan`. During and after a rollback, the list can contain only
+    /// `after-plan`.
     fn ended_moments(&self) -> Vec<Moment> {
         let mut moments = Vec::new();
         if !matches!(self.phase(), Phase::RollingBack | Phase::RolledBack) {

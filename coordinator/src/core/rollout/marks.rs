@@ -1,9 +1,9 @@
 //! Decides which nodes have Liftlock's taint, which marks nodes that are not upgraded yet.
 //!
-//! The state of the rollout determines which nodes have the taint. A control plane sets the taints,
-//! and gets the complete list of these nodes whenever its list may be outdated: after each change
-//! of the rollout, each start of the coordinator, and each connection of the control plane's agent.
-//! If one list is lost, the next one replaces it.
+//! The state of the rollout determines which nodes have the taint. The agent of a control plane
+//! sets the taints. The coordinator sends this agent the complete list of nodes to taint whenever
+//! the rollout changes, the coordinator starts, or the agent connects. So if one list is lost, the
+//! next list repairs the taints.
 //!
 //! In a blue-green upgrade, all old nodes have this taint, but each node is cordoned only when its
 //! own drain starts. If all old nodes were cordoned at once, evicted pods that find no room on the

@@ -1,12 +1,12 @@
-//! Decides the order of the leases in plans in which machines join the cluster and nodes leave it,
-//! and how to roll back such a plan.
+//! Handles plans that replace nodes: decides the order of their leases, and how to roll them back.
 //!
 //! In a rollback, a machine that joined leaves again: its agent drains and resets it, and a control
 //! plane removes its Node and its etcd member. If a node was only drained, its agent uncordons it.
 //! A node cannot be rolled back after it was reset, or after its Node or etcd member was removed.
 //!
-//! The machine's agent alone could undo the join with its journal. But then it would not drain the
-//! node by the plan's rules, and the Node and the etcd member would stay in the cluster.
+//! The rollback of a join does not simply undo the steps in the agent's journal. If it did, the
+//! node would not be drained by the plan's rules, and the Node and the etcd member would stay in
+//! the cluster.
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{Plan, PlannedNode, Purpose, Role};
@@ -56,16 +56,17 @@ impl Rollout {
         parts().any(|part| part == (Part::Join, true)) && parts().any(|part| part == (Part::End, false))
     }
 
-    /// Whether this node waits for a retry of the drain that moves its pods to newly joined
-    /// machines. Returns false if the node has already started an irreversible step.
+    /// Whether this node waits for a retry and must still move its pods to newly joined machines.
+    /// Returns false if the node has already started an irreversible step.
     pub fn goes_on_again(&self, node: &NodeName) -> bool {
         let Some((planned, state @ NodeState::ToRetry { .. })) = self.node(node) else { return false };
         matches!(planned.part(), Part::Empty | Part::Leave) && final_step(planned, state).is_none()
     }
 
-    /// Names the drained nodes that wait for the next plan of the path to remove them. If an
-    /// operator applied another path now, these nodes would stay in the cluster, cordoned. Returns
-    /// `None` if there are no such nodes, or if the rollout is not between two plans.
+    /// Lists the nodes that this plan has drained and the next plan will remove. If an operator
+    /// applied another path instead of that next plan, these nodes would stay in the cluster,
+    /// cordoned. Returns `None` if there are no such nodes, or if the rollout is not between two
+    /// plans.
     pub fn nodes_that_wait_emptied(&self) -> Option<String> {
         let waits = matches!(self.phase(), Phase::BetweenStops | Phase::Paused) && self.is_raised();
         let emptied = Membership::of(&self.plan).filter(|_| waits)?.empties;

@@ -1,10 +1,10 @@
 //! The progress of a rollout on its path: the stop that its plan leads to, and the stops that
 //! follow.
 //!
-//! The store does not keep the plans of later stops. It keeps only their nodes' names and roles,
-//! and hashes. These are enough to recognise the next plan and to describe how it has changed. Each
-//! stop keeps the exact version that was planned, so a patch release that is published later
-//! changes nothing.
+//! The store does not keep the plans of later stops. It keeps only the hashes of these plans and
+//! the names and roles of their nodes. This is enough to recognise the next plan and to describe
+//! how it has changed. Each stop keeps the exact version that was planned, so a patch release that
+//! is published later changes nothing.
 
 use std::collections::BTreeSet;
 
@@ -18,8 +18,8 @@ use sha2::{Digest, Sha256};
 use crate::core::lists::listed_if_any;
 use crate::core::plan::membership::Membership;
 
-/// The number of characters in the hash of a node's entry in a plan. The hash is short, because a
-/// stop may have thousands of nodes. It only has to detect changes, not attacks.
+/// The length, in characters, of the hash that is stored for each node of a later plan. The hash is
+/// short, because a plan may have thousands of nodes. It only has to detect changes, not attacks.
 const SEAL: usize = 16;
 
 /// The position of a rollout on its path, and the stops that follow. Only the field `next` changes
@@ -52,7 +52,7 @@ pub struct Stop {
     pub nodes: Vec<Passing>,
 }
 
-/// A node in a later plan.
+/// A summary of one node in the plan for a later stop.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Passing {
@@ -73,7 +73,7 @@ pub struct Passing {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(tag = "phase", rename_all = "kebab-case", rename_all_fields = "camelCase")]
 pub enum Next {
-    /// The next stop starts automatically after this one.
+    /// The next stop starts automatically when the current stop is complete.
     #[default]
     Awaited,
     /// The rollout to the next stop has started.
@@ -108,7 +108,8 @@ impl PathProgress {
         }
     }
 
-    /// The next stop, unless its rollout has started.
+    /// The next stop of the path. `None` if there is none, or if the rollout to it has already
+    /// started.
     pub fn ahead(&self) -> Option<&Stop> {
         self.onward.first().filter(|_| self.next != Next::Begun)
     }
@@ -138,7 +139,8 @@ impl Stop {
         }
     }
 
-    /// Which nodes the stop's plan adds, empties and removes; `None` if it upgrades nodes in place.
+    /// Which nodes the stop's plan adds to the cluster, only drains, or removes; `None` if it
+    /// upgrades nodes in place.
     pub fn membership(&self) -> Option<Membership> {
         Membership::of_parts(self.nodes.iter().map(|node| (&node.name, node.part)))
     }

@@ -88,8 +88,9 @@ pub fn why_not_the_cluster(plan: &Plan) -> Option<String> {
 }
 
 /// Whether the plan changes the minor version of etcd, so that the earlier etcd cannot read the
-/// data any more. If minors.toml lacks the old or the new Kubernetes minor, a minor upgrade counts
-/// as such a change. Returns false for an external etcd, because no plan changes it.
+/// data any more. If minors.toml lacks the old or the new Kubernetes minor, every upgrade to a new
+/// Kubernetes minor is assumed to change etcd's minor too. Returns false for an external etcd,
+/// because no plan changes it.
 pub fn changes_etcd_minor(plan: &Plan) -> bool {
     let etcd = |version: KubernetesVersion| minors().of(version.minor).and_then(Minor::etcd_minor);
     let (from, to) = (etcd(plan.from_version), etcd(plan.to_version));
@@ -100,15 +101,17 @@ pub fn changes_etcd_minor(plan: &Plan) -> bool {
 /// Whether the node's operating system is known to be replaced. No rollback can undo a replacement.
 /// `reached` is the position of the last step that was started, counted from 0.
 ///
-/// Returns false if that step is the replacement itself. In this case only the node's agent knows
-/// whether the system was replaced, and it reports this when it is asked to roll back.
+/// Returns false if the last started step is the replacement itself. In this case only the node's
+/// agent knows whether the system was replaced. The agent reports that when it is asked to roll
+/// back.
 pub fn is_replaced(node: &PlannedNode, reached: usize) -> bool {
     let redeploy = node.steps.iter().position(|step| matches!(step, Step::Redeploy { .. }));
     redeploy.is_some_and(|redeploy| reached > redeploy)
 }
 
-/// Whether the earlier etcd refuses this node's etcd data, so that no automatic rollback is
-/// possible. `reached` is the position of the last step that was started, counted from 0.
+/// Whether a new etcd minor may have run on this node. The previous etcd minor then refuses the
+/// node's data, so no automatic rollback is possible. `reached` is the position of the last step
+/// that was started, counted from 0.
 pub fn etcd_has_moved_on(plan: &Plan, node: &PlannedNode, reached: usize) -> bool {
     let upgrades = |step: &Step| {
         matches!(

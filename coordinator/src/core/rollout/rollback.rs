@@ -10,9 +10,9 @@ use crate::core::lists::counted;
 use crate::core::plan::membership::Membership;
 use crate::core::plan::sequence::is_for_external_etcd;
 
-/// Limits for the stored message that explains why an automatic rollback started: the maximum
-/// number of characters, and the maximum number of nodes that it names. Hundreds of nodes may have
-/// failed. The history keeps every failure in full.
+/// The limits of the message that explains an automatic rollback: its maximum length in characters,
+/// and the maximum number of nodes that it names. The limits are needed because hundreds of nodes
+/// may have failed. The history keeps every failure in full.
 const ANSWERED: (usize, usize) = (2000, 3);
 
 /// The error message if an operator orders a rollback that was already ordered.
@@ -198,7 +198,7 @@ pub(super) fn not_to_roll_back(node: Option<&NodeName>, why: String) -> Transiti
 }
 
 /// Joins the messages of the first few failures into one text, and adds the number of the other
-/// failures. All messages are cut off at the same maximum length.
+/// failures. Each message is shortened to the same maximum length.
 pub(super) fn in_short(failures: &[String]) -> String {
     let (room, most) = ANSWERED;
     let share = room / failures.len().clamp(1, most);

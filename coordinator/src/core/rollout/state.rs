@@ -31,13 +31,14 @@ pub struct Rollout {
     pub started_by: String,
     /// The time at which the rollout became final, in milliseconds since the Unix epoch.
     pub ended_at_ms: Option<u64>,
-    /// The failure that made the plan's policy start a rollback: the node and the error.
+    /// The node and the error message of the failure that caused an automatic rollback.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answered: Option<String>,
     /// The stop of the path that this plan leads to, and the stops that follow.
     #[serde(rename = "leg", default)]
     pub path: PathProgress,
-    /// The pool after which the plan paused the rollout. An operator must resume it.
+    /// If the plan has paused the rollout after a pool, the name of that pool. An operator must
+    /// resume the rollout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused_after: Option<String>,
     /// The windows, alerts and hooks that decide when the upgrade of a node may start.
@@ -51,10 +52,11 @@ pub struct Rollout {
     /// an operator decides how to continue.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub dismissed: BTreeSet<NodeName>,
-    /// The progress of each hook, by the moment when it is due.
+    /// The progress of the hooks, for each point in the rollout at which hooks are due.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub hooks: BTreeMap<Moment, HookProgress>,
-    /// `metadata.name` of the document that started the rollout, if it has a name.
+    /// `metadata.name` of the `UpgradePlan` document that started the rollout, if the document has
+    /// a name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub document: Option<String>,
     /// The state of the files that kubeadm overwrites on each node, at the start of the rollout. A
@@ -82,7 +84,7 @@ pub enum Intent {
 pub enum NodeState {
     /// The node has not prepared yet.
     Pending,
-    /// The node has downloaded everything that it can get before it has a lease.
+    /// The node has downloaded all packages and images that it can download without a lease.
     Prepared,
     /// The preparation failed. Nothing was changed.
     Unprepared {
@@ -340,7 +342,7 @@ impl Rollout {
         Self { conduct, ..self }
     }
 
-    /// Sets the name of the document that started the rollout.
+    /// Sets the name of the `UpgradePlan` document that started the rollout.
     #[must_use]
     pub fn wanted_by(self, document: Option<String>) -> Self {
         Self { document, ..self }

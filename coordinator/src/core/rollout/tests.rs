@@ -391,10 +391,9 @@ fn nodes_are_rolled_back_only_in_reverse_order() {
     assert!(matches!(held.after(&rollback("n7")), Err(TransitionError::UnknownNode { .. })));
 }
 
-/// The refusal does not mention `liftlock pause` if the rollout is already paused or is being
-/// aborted.
+/// The refusal does not mention `liftlock pause` during an abort either.
 #[test]
-fn refusal_of_a_rollback_does_not_suggest_a_needless_pause() {
+fn refused_rollback_does_not_suggest_pausing_an_already_paused_rollout() {
     let held = after(&ready(2), &[granted("n0", 1)]);
     for (event, words) in [
         (Event::Aborted { at_ms: 9 }, "the rollout to v1.20.2 is being aborted"),
@@ -420,7 +419,7 @@ fn second_rollback_of_the_same_node_is_refused() {
 }
 
 #[test]
-fn retry_is_refused_for_a_busy_or_unknown_node() {
+fn retry_is_refused_if_the_node_holds_a_lease_or_is_unknown() {
     let running = after(&ready(1), &[granted("n0", 1)]);
     assert!(matches!(running.after(&retry("n0")), Err(TransitionError::NotFailed { .. })));
     assert!(matches!(running.after(&retry("n7")), Err(TransitionError::UnknownNode { .. })));
@@ -447,7 +446,7 @@ fn on_the_way(nodes: usize) -> Rollout {
     ready(nodes).on(PathProgress::first(&[plan(nodes)]))
 }
 
-/// Like [`on_the_way`], but with every node upgraded.
+/// A rollout to the first of two stops, in which every node is already upgraded.
 fn at_the_stop() -> Rollout {
     let raised = after(&on_the_way(1), &[granted("n0", 1), ended("n0", 1, None)]);
     assert_eq!((raised.phase(), raised.ended_at_ms), (Phase::BetweenStops, None));
@@ -484,7 +483,7 @@ fn next_stop_starts_only_after_every_node_is_upgraded() {
 }
 
 #[test]
-fn finished_stop_is_not_rolled_back() {
+fn rollback_is_refused_once_every_node_has_reached_the_stop() {
     let refused = at_the_stop().after(&ROLL_BACK_ALL).unwrap_err().to_string();
     assert!(refused.contains("only an incomplete upgrade can be rolled back"), "{refused}");
     let failed = after(&on_the_way(1), &[granted("n0", 1), ended("n0", 1, Some("no disk"))]);

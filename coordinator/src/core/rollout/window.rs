@@ -19,8 +19,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::lists::listed;
 
-/// The number of days that the search for the next window covers. Windows repeat weekly, but one
-/// week is not enough: a clock change may make a window too short in that week.
+/// The number of days that the search for the next window covers. Windows repeat weekly, but the
+/// search must cover more than one week, because a daylight saving change can make next week's
+/// window too short.
 const DAYS_AHEAD: i64 = 16;
 
 /// The time zones that are compiled into this program. They are the same on every machine.
@@ -196,8 +197,8 @@ impl fmt::Display for Window {
 }
 
 impl Window {
-    /// The period that starts when the window opens on this day. `None` if the window does not open
-    /// on this day, or if a clock change removes the whole period.
+    /// The period during which this window is open, if it opens on this day. `None` if it does not
+    /// open on this day, or if a daylight saving change skips the whole period.
     fn opening_on(&self, day: DateTime) -> Option<Opening> {
         if !self.days.iter().any(|open| open.is_of(day)) {
             return None;

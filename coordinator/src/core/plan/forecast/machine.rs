@@ -38,7 +38,8 @@ impl Machine {
     ///
     /// The room is the machine's resources minus the kubelet's default reserve, and minus the
     /// requests of pods that no drain moves, such as `DaemonSet` pods. These requests are not known
-    /// yet. So the forecast uses the largest such requests among the nodes that leave (`goers`).
+    /// yet. So the forecast takes them from the nodes that leave the cluster (`goers`), and uses
+    /// the highest values.
     ///
     /// A new control plane gets the taints of the control plane that it replaces. If the old
     /// control plane has no taint, the new one still gets a taint that no pod tolerates, because

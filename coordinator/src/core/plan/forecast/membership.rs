@@ -1,8 +1,8 @@
 //! Simulates plans in which machines replace nodes.
 //!
-//! As soon as a machine has joined, pods can move to it. The scheduler avoids nodes that still have
-//! to leave, because they carry a taint. A drained node is not uncordoned again, and no pod moves
-//! to a node that has left. A node whose agent is not connected is not drained: its pods start
+//! As soon as a machine has joined, pods can move to it. Nodes that will leave the cluster have a
+//! taint, so the scheduler avoids them. A drained node is not uncordoned again, and no pod moves to
+//! a node that has left. A node whose agent is not connected is not drained: its pods start
 //! elsewhere after its Node was deleted.
 
 use std::collections::BTreeSet;

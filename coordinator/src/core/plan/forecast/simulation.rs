@@ -404,9 +404,9 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    /// Reports the workloads that have no ready pod left after the pods in `gone` were evicted
-    /// together, and gives the cause for each. `before` is the result of [`Self::ready_before`]
-    /// from before the eviction.
+    /// Reports each workload that has no ready pod left, with the cause. `gone` lists the pods that
+    /// were evicted together. `before` is the result of [`Self::ready_before`] before that
+    /// eviction.
     fn tell_downtime(&self, met: &mut Vec<Met>, gone: &[usize], before: &BTreeMap<&str, u32>) {
         for group in gone.iter().filter_map(|&id| self.group(id)) {
             if !group.controlled {
@@ -435,7 +435,7 @@ fn forbidden(group: &PodGroup, policy: &Policy) -> Option<Forbidden> {
     }
 }
 
-/// Records in `met` that `what` happens to one more pod of this workload.
+/// Adds one pod of this workload to the finding `what`. `met` is the list of findings.
 fn tell(met: &mut Vec<Met>, group: &PodGroup, what: What) {
     let same = |(workload, _, known): &&mut Met| {
         *workload == group.workload && discriminant(known) == discriminant(&what)

@@ -87,7 +87,7 @@ fn disruption_budget_without_allowed_evictions_blocks_every_drain() {
     }
 }
 
-/// Changes what happens on this path if the drain of w1 is blocked.
+/// Sets the `onBlocked` setting of w1 in this path to `word`.
 fn with_a_word(mut path: Path, word: OnBlocked) -> Path {
     let drain = Step::Drain {
         timeout_seconds: 600,
@@ -223,7 +223,7 @@ fn forecast_reports_an_interrupted_job_for_each_drain() {
 }
 
 #[test]
-fn pod_with_a_local_volume_waits_for_its_node() {
+fn pod_with_a_local_volume_stays_pending_until_its_node_is_back() {
     let on = |name: &str| PodGroup {
         workload: "StatefulSet default/db".to_owned(),
         only_on: Some([node(name)].into()),

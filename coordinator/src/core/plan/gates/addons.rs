@@ -26,8 +26,8 @@ pub(super) static UNREADABLE: Gate = Gate {
     }),
 };
 
-/// Refuses control planes with different add-ons. Only the last control plane that is upgraded
-/// applies add-ons, so the result would depend on which control plane that is.
+/// Refuses an upgrade if the control planes have different add-ons. Only the last control plane
+/// that is upgraded applies add-ons, so the result would depend on which control plane that is.
 pub(super) static DIFFER: Gate = Gate {
     name: "addons-differ",
     about: "every control plane has the same add-ons for the target version",

@@ -23,8 +23,8 @@ pub(super) static WITHOUT_NODE: Gate = Gate {
     }),
 };
 
-/// Refuses a Linux node that has no agent. No plan can upgrade this node, so it would become too
-/// old for the cluster.
+/// Refuses a Linux node that has no agent. No plan can upgrade this node, so its kubelet would fall
+/// too far behind the control plane.
 pub(super) static MISSING: Gate = Gate {
     name: "node-without-agent",
     about: "every Node of the cluster that runs Linux has an agent",

@@ -38,9 +38,9 @@ pub(super) static EXPIRING: Gate = Gate {
 };
 
 impl super::Situation<'_> {
-    /// The problems that agents reported for the gate named `rule`. An operator must fix them
-    /// before any upgrade. If an agent could not run its checks, the finding reports an unknown
-    /// fact. The argument `what` names this fact.
+    /// Returns a finding for each problem that an agent reported for the gate named `rule`. An
+    /// operator must fix these problems before any upgrade. If an agent could not run its checks,
+    /// its finding says "it is unknown …", and `what` completes that phrase.
     pub(super) fn obstacles(&self, rule: &str, what: &str) -> Vec<Finding> {
         let agents = self.nodes().filter_map(|node| Some((node.name, node.agent()?)));
         let found = agents.flat_map(|(name, agent)| match &agent.obstacles {

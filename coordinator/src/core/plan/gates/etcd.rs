@@ -105,9 +105,9 @@ pub(in crate::core::plan) fn etcd_alarm(etcd: &Etcd) -> Option<String> {
     ))
 }
 
-/// Refuses versions of etcd from which an upgrade is impossible. During an upgrade, members may run
-/// at most two versions. Some upgrades of etcd need an intermediate version. Some versions that an
-/// operator pins do not start with the target's kubeadm.
+/// Refuses an upgrade if etcd's versions prevent it. The members must run at most two versions, at
+/// most one minor apart. No member may be too old for the target's etcd. If the operator has pinned
+/// an etcd version, the target's kubeadm must be able to start that version.
 pub(super) static VERSION: Gate = Gate {
     name: "etcd-version",
     about: "the etcd members run versions that can be upgraded to the target's etcd",

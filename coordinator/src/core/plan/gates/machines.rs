@@ -158,8 +158,8 @@ fn cgroup_v1(situation: &Situation<'_>, policy: &Policy) -> Vec<Finding> {
     found.collect()
 }
 
-/// The refusal if kubeadm does not let this machine join at this version because of cgroup v1.
-/// `None` if cgroup v1 is no obstacle, or if it is unknown whether the machine has cgroup v1.
+/// Returns an error message if kubeadm of this version would refuse to join the machine because it
+/// uses cgroup v1. Returns `None` otherwise, and also if the machine's cgroup version is unknown.
 pub(crate) fn cannot_join_on_cgroup_v1(
     name: &NodeName,
     agent: &AgentReport,
@@ -179,8 +179,9 @@ pub(crate) fn cannot_join_on_cgroup_v1(
     })
 }
 
-/// Refuses a node that has swap turned on, if its kubelet would then refuse to restart. Such a
-/// kubelet can still be running, because swap may have been turned on after the kubelet started.
+/// Refuses a node that has swap turned on, if its kubelet is configured not to start with swap.
+/// Swap may have been turned on after the kubelet started. The kubelet then runs now, but fails
+/// when the upgrade restarts it.
 pub(super) static SWAP: Gate = Gate {
     name: "swap",
     about: "swap is off on every node whose kubelet does not start with swap",

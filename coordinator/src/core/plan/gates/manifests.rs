@@ -1,5 +1,5 @@
-//! Gates for what kubeadm overwrites: the static pods' manifests, from which the control plane
-//! starts, and objects in the cluster.
+//! Gates for the files and objects that kubeadm overwrites, such as the static pod manifests of the
+//! control plane.
 
 use std::collections::BTreeSet;
 

@@ -130,19 +130,19 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// Makes the finding that the condition does not hold.
+    /// Creates a finding that says that the gate's condition is false.
     fn closed(message: impl Into<String>) -> Self {
         Self { node: None, message: message.into(), unread: None, fatal: false }
     }
 
-    /// Makes the finding that the condition could not be checked. `what` completes the phrase "it
-    /// is unknown …"; `why` is the reason.
+    /// Creates a finding that says that the gate's condition could not be checked. `what` completes
+    /// the phrase "it is unknown …"; `why` is the reason.
     fn unknown(what: &str, why: &str) -> Self {
         Self::because(format!("it is unknown {what}"), why)
     }
 
-    /// Makes a finding with this message and records its `cause`. If the same cause also prevents
-    /// the check of other gates, their refusals do not explain the cause again.
+    /// Creates a finding for a check that `cause` has prevented. If the same cause prevents the
+    /// checks of other gates, their refusals do not explain it again.
     fn because(message: String, cause: &str) -> Self {
         Self { node: None, message, unread: Some(cause.to_owned()), fatal: false }
     }
@@ -163,7 +163,9 @@ impl Finding {
 }
 
 impl Candidate<'_> {
-    /// Checks a fact about this node, like [`Finding::of`].
+    /// Checks a fact about this node with the function `problem`, which returns what is wrong with
+    /// the fact. If the fact is unknown, the finding says so and describes the fact with `what`
+    /// (see [`Finding::of`]).
     fn check<T>(
         &self,
         what: &str,
@@ -174,8 +176,8 @@ impl Candidate<'_> {
     }
 }
 
-/// The reasons why gates could not be checked. Each reason maps to the name of the gate whose
-/// refusal explains that reason. Later refusals then refer to that gate.
+/// Maps each error that prevented a check to the first gate whose refusal explains the error. Later
+/// refusals refer to that gate instead of repeating the error.
 pub type Causes = BTreeMap<String, &'static str>;
 
 /// The possible results of a gate, the best first.
@@ -263,8 +265,8 @@ pub fn consents() -> impl Iterator<Item = &'static str> {
 /// The minimum similarity, from 0 to 1, at which a known name is suggested for a mistyped name.
 const SIMILAR: f64 = 0.6;
 
-/// The length in bytes from which a mistyped name is no longer compared with the known names.
-/// Comparing longer names would take too much time.
+/// A mistyped name with at least this many bytes is not compared with the known names, because the
+/// comparison would take too long.
 const LONG: usize = 100;
 
 /// Suggests what to write instead of an unknown name: the most similar known name, or a list of all
@@ -301,8 +303,9 @@ impl Gate {
     /// operator accepted. Nodes with the same problem share one refusal.
     ///
     /// One problem can prevent the checks of several gates. Only the first of these gates explains
-    /// the problem, and the later refusals refer to that gate. An unreadable file causes no such
-    /// refusals, because the gate `unreadable-file` already tells the operator to repair it.
+    /// the problem, and the later refusals refer to that gate. If the problem is an unreadable
+    /// file, the later refusals are left out, because the gate `unreadable-file` already tells the
+    /// operator to repair the file.
     pub fn refusals(&self, situation: &Situation<'_>, policy: &Policy, causes: &mut Causes) -> Vec<Refusal> {
         let findings = self.findings(situation, policy).into_iter();
         let findings = findings.filter(|finding| !self.awaits_repair(finding, causes));
@@ -384,9 +387,9 @@ impl Gate {
     }
 }
 
-/// Finds the first closed gate that delays the next node with this role, and returns the gate's
-/// name and message. Only gates that are checked again before each node count, and only if the
-/// operator has not accepted them. The rollout continues as soon as no such gate is left.
+/// Returns the name and the message of the first closed gate that delays the next node with this
+/// role. Ignores gates that the operator has accepted, and gates that are checked only before the
+/// rollout starts. The rollout continues as soon as no gate delays the node.
 pub fn closed_before(
     role: Role,
     situation: &Situation<'_>,

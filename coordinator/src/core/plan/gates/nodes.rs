@@ -7,8 +7,8 @@ use crate::core::cluster::NodeObject;
 use crate::core::lists::listed_if_any;
 use crate::core::plan::sequence;
 
-/// Refuses an upgrade while a Node is not Ready. A drain moves pods to the other nodes, and kubeadm
-/// needs every control plane.
+/// Refuses an upgrade while a Node is not Ready. Workers must be Ready to take the pods of drained
+/// nodes, and kubeadm needs every control plane.
 pub(super) static NOT_READY: Gate = Gate {
     name: "node-not-ready",
     about: "every Node is Ready",

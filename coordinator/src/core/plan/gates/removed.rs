@@ -1,5 +1,5 @@
-//! Gates for flags, APIs and other features that this cluster still uses and that a minor on the
-//! way to the target removes.
+//! Gates that check whether the cluster still uses flags, APIs or other features that the upgrade
+//! removes.
 
 use std::collections::BTreeSet;
 
@@ -262,8 +262,8 @@ fn refused_values(
     found
 }
 
-/// Lists the removed features, such as feature gates, that are named in the comma-separated values
-/// of these flags.
+/// Searches the comma-separated values of these flags for features that the upgrade removes, such
+/// as feature gates. Returns a description of each match.
 fn named_in(
     situation: &Situation<'_>,
     arguments: &[ExtraArgument],

@@ -43,8 +43,8 @@ fn assert_refused(report: &ClusterReport, gate: &str, words: &[&str], acceptable
     assert_eq!(refused(report, &accepting(&[gate])).is_empty(), acceptable, "{message}");
 }
 
-/// Checks that only this gate refuses the upgrade of a healthy cluster at 1.`minor` after this
-/// change, and that no operator can accept the refusal.
+/// Applies `change` to a healthy cluster at 1.`minor`. Then checks that only this gate refuses the
+/// upgrade, and that no operator can accept the refusal.
 #[track_caller]
 fn refuses(minor: u16, gate: &str, words: &[&str], change: fn(&mut ClusterReport)) {
     let mut report = cluster_at(minor);
@@ -52,7 +52,8 @@ fn refuses(minor: u16, gate: &str, words: &[&str], change: fn(&mut ClusterReport
     assert_refused(&report, gate, words, false);
 }
 
-/// Like [`refuses`], but an operator can accept the refusal.
+/// Applies `change` to a healthy cluster at 1.`minor`. Then checks that only this gate refuses the
+/// upgrade, and that an operator can accept the refusal.
 #[track_caller]
 fn needs_consent(minor: u16, gate: &str, words: &[&str], change: fn(&mut ClusterReport)) {
     let mut report = cluster_at(minor);
@@ -360,7 +361,7 @@ fn refusal_says_that_two_etcd_members_are_worse_than_one() {
 }
 
 #[test]
-fn external_etcd_does_not_avoid_the_outage_of_a_single_api_server() {
+fn single_control_plane_causes_an_api_outage_even_with_external_etcd() {
     let refusals = |control_planes| {
         let mut report = cluster(control_planes, 2, version(30));
         report.use_external_etcd();
@@ -591,7 +592,7 @@ fn edited_manifest_is_refused_only_if_the_edit_would_be_lost() {
 }
 
 #[test]
-fn edited_kube_proxy_causes_one_refusal_for_all_control_planes() {
+fn edit_of_kube_proxy_is_refused_once_and_not_once_per_control_plane() {
     let words = ["env[HTTPS_PROXY]=http://proxy:3128", "would become nothing", "add-on"];
     needs_consent(30, "drift", &words, |report| {
         let file = "DaemonSet kube-system/kube-proxy";
@@ -603,7 +604,7 @@ fn edited_kube_proxy_causes_one_refusal_for_all_control_planes() {
 }
 
 #[test]
-fn added_manifest_argument_is_checked_only_if_it_survives_the_upgrade() {
+fn manually_added_flag_is_checked_only_if_the_upgrade_keeps_it() {
     let mut report = cluster_at(29);
     let mut set = |fate| {
         let file = "/etc/kubernetes/manifests/kube-apiserver.yaml";
@@ -654,7 +655,7 @@ fn cluster_that_cannot_run_kubeadms_health_check_job_is_refused() {
 }
 
 #[test]
-fn webhook_that_would_block_its_own_pods_closes_a_gate() {
+fn upgrade_is_refused_if_a_required_webhook_runs_on_only_one_node() {
     let on = |node: &str| {
         let mut report = cluster_at(30);
         let [name, service, node] = ["guard.example", "guard/guard", node].map(str::to_owned);

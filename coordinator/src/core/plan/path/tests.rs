@@ -66,7 +66,7 @@ fn target_in_the_next_minor_needs_one_plan() {
 }
 
 #[test]
-fn stop_uses_a_release_that_every_node_can_get() {
+fn path_stops_at_a_release_that_every_node_can_download() {
     let mut report = report(3, 2, minor(19, 7));
     report.agent_mut("w2").offered.retain(|version| *version != minor(20, 7));
     assert_eq!(versions(&path(&report, minor(21, 2)))[0].1, minor(20, 2));
@@ -213,8 +213,8 @@ fn deleted_node_does_not_count_as_a_change_of_plan() {
 
 proptest! {
     // Invariant: PATH-1
-    /// The plan that was made in advance for a later stop equals the plan that is made right before
-    /// this stop.
+    /// A later stop is planned twice: in advance, and again right before it starts. Both plans must
+    /// be equal.
     #[test]
     fn planning_a_stop_again_later_gives_the_same_plan(
         from in 19_u16..33, distance in 1_u16..4, workers in 2_u32..5,
@@ -336,10 +336,10 @@ proptest! {
         }
     }
 
-    /// The keeper plans one stop at a time. Each of its plans must equal the plan that was made
-    /// with the whole path.
+    /// The keeper plans each stop again, one at a time. Each new plan must equal the plan that was
+    /// made for this stop when the whole path was planned.
     #[test]
-    fn stop_has_the_same_plan_alone_as_within_its_path(from in 24_u16..31, distance in 1_u16..6, skips in any::<bool>()) {
+    fn planning_one_stop_gives_the_same_plan_as_planning_the_whole_path(from in 24_u16..31, distance in 1_u16..6, skips in any::<bool>()) {
         let mut now = report(3, 3, minor(from, 2));
         let policy = Policy { workers_skip_stops: skips, ..Policy::default() };
         let path = make_path(&now, minor(from + distance, 7), &policy, &OPEN).unwrap();
@@ -403,7 +403,7 @@ fn settings_that_a_later_minor_removes_are_refused_before_the_upgrade() {
 
 // Invariant: PATH-2
 #[test]
-fn removed_features_are_checked_even_for_skipped_stops() {
+fn removed_feature_is_refused_even_if_the_worker_skips_that_minor() {
     let mut report = report(3, 2, minor(29, 7));
     let gate =
         Setting { name: "KubeletPodResources".to_owned(), file: "/var/lib/kubelet/config.yaml".to_owned() };
@@ -418,9 +418,10 @@ fn removed_features_are_checked_even_for_skipped_stops() {
     assert!(told(&skipping()));
 }
 
-/// A path is possible because it upgrades etcd first.
+/// [`make_path`] succeeds, because it adds a stop that upgrades etcd. [`make_stop`] alone refuses
+/// the upgrade.
 #[test]
-fn outdated_etcd_prevents_a_single_plan_but_not_a_path() {
+fn outdated_etcd_is_refused_unless_an_earlier_stop_upgrades_it() {
     let mut report = report(3, 2, minor(33, 7));
     report.run_etcd("3.5.12");
     assert!(make_path(&report, minor(34, 2), &Policy::default(), &OPEN).is_ok());

@@ -29,8 +29,8 @@ use crate::core::plan::sequence::{
     API_OUTAGE, DRAIN_ONLY_NODE, end_memberships, join, leave, prepare_to_join,
 };
 
-/// The name of the gate that refuses to replace a node whose agent is not connected, because the
-/// node's pods may still run. By accepting this gate, the operator confirms that the machine is off
+/// The name of the gate that refuses to replace a node with a disconnected agent. Such a node may
+/// still run its pods. By accepting this gate, the operator confirms that the machine is off
 /// permanently.
 pub const NODE_IS_GONE: &str = "node-is-gone";
 
@@ -225,7 +225,7 @@ pub(super) fn others(
     refusals
 }
 
-/// The etcd members that are not healthy, according to the other members.
+/// The etcd members that count as unhealthy: those that did not answer, and learners.
 fn unwell(etcd: &Etcd) -> impl Iterator<Item = &str> {
     etcd.members
         .iter()
@@ -325,8 +325,8 @@ pub fn closed_before(
 
 /// The reason why no etcd member may be added or removed now; `None` if etcd allows the change.
 ///
-/// A dead member that the plan removes delays only the joining of machines. If a machine joined
-/// now, etcd would count both the dead member and the new member for its quorum.
+/// If the plan removes a dead member, only machines that join must wait for that removal. Otherwise
+/// etcd would count both the dead member and the new member for its quorum.
 fn etcd_closed(
     cluster: &ControlPlaneReport,
     plan: &Plan,

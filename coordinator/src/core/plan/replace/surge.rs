@@ -7,8 +7,8 @@
 //! upgrade of the control planes, the path continues with plans at the target version. In each of
 //! these plans, some machines join and as many workers leave. The path fixes in advance which
 //! machine replaces which worker. Workers leave in the order in which they would be upgraded.
-//! Machines join in the order that the operator gave, or else in the order of their names. A
-//! machine that has left may replace the next worker.
+//! Machines join in the order that the operator gave, or else in the order of their names. The
+//! machine of a replaced worker may join again to replace the next worker.
 //!
 //! With [`Strategy::BlueGreen`], all machines join and all pods move to them in one plan, and all
 //! workers leave in the next plan. Between the two plans is a soak time. Until the workers leave,
@@ -65,8 +65,8 @@ pub(in crate::core::plan) fn replacements(
     plans(&mut report.clone(), version, turns, policy)
 }
 
-/// The plans for these turns, in order. A turn is a group of nodes that join and leave together.
-/// Changes `report` to the cluster after the last plan.
+/// Makes one plan for each turn, in order. A turn is a group of nodes that join and leave together.
+/// Updates `report`, so that it describes the cluster after the last plan.
 ///
 /// # Errors
 /// All closed gates, each one once.
@@ -153,7 +153,8 @@ fn machines(
     )])
 }
 
-/// Groups the nodes into turns. The nodes of one turn join and leave in the same plan.
+/// Divides the old workers and the new machines into groups, called turns. Each turn becomes one
+/// plan, in which its machines join and its workers leave.
 fn turns(old: &[NodeName], machines: Vec<NodeName>, workers: &Workers) -> Vec<Membership> {
     if workers.strategy == Strategy::BlueGreen {
         let moves = Membership { joins: machines, empties: old.to_vec(), leaves: Vec::new() };
@@ -278,7 +279,7 @@ fn cannot_leave(report: &ClusterReport, name: &NodeName) -> Option<Refusal> {
     })
 }
 
-/// Changes `report` as if the new machines of this turn had joined and the old nodes had left.
+/// Changes `report` as if the new machines in `turn` had joined and its old nodes had left.
 fn take_places(report: &mut ClusterReport, version: KubernetesVersion, turn: &Membership) {
     let control_plane = role(report, &turn.leaves).is_control_plane();
     let joins = turn.joins.iter().map(|name| (name, true));

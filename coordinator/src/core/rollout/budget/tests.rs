@@ -38,7 +38,7 @@ fn only_workers_of_the_same_zone_are_upgraded_in_parallel() {
 
 /// The next worker is upgraded only after the blocked worker was rolled back.
 #[test]
-fn worker_with_a_blocked_drain_is_rolled_back_first() {
+fn worker_with_a_blocked_drain_is_rolled_back_before_the_next_upgrade() {
     let start = pooled(&["w1@w", "w2@w", "w3@w"], vec![pool("w", 2)], 1);
     let both = after(&start, &[granted("w1", 1), granted("w2", 2), blocked("w1", 1)]);
     assert_eq!(due(&both), [""; 0], "w2 holds its lease");
@@ -201,7 +201,7 @@ fn rollout_can_pause_between_two_pools() {
 }
 
 #[test]
-fn pause_after_a_pool_waits_for_pending_rollbacks() {
+fn rollout_pauses_after_a_pool_only_when_its_rollbacks_have_ended() {
     let pools = vec![PlannedPool { pause_after: true, ..pool("gpu", 2) }, pool("others", 2)];
     let start = pooled(&["w8@gpu", "w9@gpu", "w1@others"], pools, 0);
     let both = after(&start, &[granted("w8", 1), granted("w9", 2), blocked("w8", 1), ended("w9", 2, None)]);

@@ -11,7 +11,7 @@ fn named(name: &str) -> Hook {
     Hook { target: Target::Name(name.to_owned()), timeout_seconds: 60 }
 }
 
-/// One hook for each moment.
+/// One hook of each kind: before and after the plan, a pool and a node.
 fn one_each() -> Hooks {
     Hooks {
         before_plan: vec![named("bp")],
@@ -153,7 +153,7 @@ fn final_hook_is_called_even_if_the_rollout_is_aborted() {
 }
 
 #[test]
-fn failing_hook_has_limited_retries_after_the_rollout_ends() {
+fn failing_hook_is_not_retried_forever_after_the_rollout_ends() {
     let hooks = Hooks { after_node: vec![named("an")], after_plan: vec![named("ap")], ..Hooks::default() };
     let one = after(&ready(hooks), &[granted("n0", 1), ended("n0", 1, None)]);
     let mut rollout = one.after(&Event::Aborted { at_ms: 9 }).unwrap();
@@ -209,7 +209,7 @@ fn only_the_host_of_a_hook_url_is_shown() {
 }
 
 #[test]
-fn hook_moment_survives_a_round_trip_through_a_string() {
+fn key_of_a_hook_moment_is_parsed_back_to_the_same_moment() {
     let moments = [
         Moment::BeforePlan,
         Moment::AfterPlan,

@@ -122,7 +122,7 @@ fn rollback_removes_a_newly_joined_machine_from_the_cluster() {
 }
 
 #[test]
-fn failed_rollback_is_retried_as_a_rollback() {
+fn retry_after_a_failed_rollback_continues_the_rollback() {
     let failed = lease(&after_leases(&surge(), 1), Some("no"), 3);
     let failed = lease(&back(&failed).unwrap(), Some("blocked"), 0);
     assert!(matches!(failed.phase(), Phase::Halted { .. }));

@@ -40,7 +40,7 @@ fn operator_can_retry_a_skipped_worker() {
 }
 
 // Invariant: DRAIN-2
-/// A worker is not skipped either if the rollout was aborted.
+/// The test also checks that a worker with a blocked drain is not skipped after an abort.
 #[test]
 fn control_plane_with_a_blocked_drain_is_not_skipped() {
     let held = after(&ready(2), &[granted("n0", 1)]);

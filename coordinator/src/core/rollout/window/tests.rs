@@ -178,7 +178,7 @@ proptest! {
 
     // Invariant: HOLD-4
     #[test]
-    fn reported_opening_is_the_earliest_possible_start_of_an_upgrade(
+    fn reported_start_of_the_next_window_is_the_earliest_possible_start(
         windows in some_windows(),
         now in 1_267_000_000_i64..1_900_000_000,
         takes in 1_i64..600,

@@ -1,4 +1,5 @@
-//! Tests of strategies and replacements, and of properties that hold for every cluster.
+//! Tests of the forecast for plans that replace nodes, including properties that hold for every
+//! cluster.
 
 use std::collections::BTreeMap;
 

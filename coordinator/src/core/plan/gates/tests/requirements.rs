@@ -28,7 +28,7 @@ fn unsupported_or_unknown_container_runtime_is_refused() {
 }
 
 #[test]
-fn containerd_version_that_kubernetes_plans_to_drop_is_refused_unless_accepted() {
+fn deprecated_containerd_version_is_refused_unless_accepted() {
     let mut report = well_at(37);
     let accepted = accepting(&["unknown-minor"]);
     let found = refused(&report, &accepted);
@@ -65,7 +65,7 @@ fn on_cgroup_v1(minor: u16, starts: bool) -> ClusterReport {
 }
 
 #[test]
-fn cgroup_v1_must_be_allowed_for_the_kubelet_and_for_kubeadm() {
+fn cgroup_v1_is_refused_unless_both_the_kubelet_and_kubeadm_allow_it() {
     let ignoring = |report: &ClusterReport, checks: &[&str]| {
         let policy = Policy { ignore_preflight_errors: owned(checks), ..Policy::default() };
         refused(report, &policy)

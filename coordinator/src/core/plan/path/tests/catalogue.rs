@@ -35,7 +35,7 @@ fn refused(
 }
 
 #[test]
-fn stop_uses_the_newest_approved_release_that_is_available() {
+fn path_stops_at_the_newest_approved_release_that_is_available() {
     let mut report = report(3, 2, minor(19, 7));
     let stops =
         |report: &ClusterReport, entries: &[&str]| stops(report, minor(21, 2), &Policy::default(), entries);
@@ -115,7 +115,7 @@ fn refusal_names_the_required_stop_that_is_unavailable() {
 
 // Invariant: PATH-5
 #[test]
-fn later_stop_uses_the_newest_catalogue_of_approved_versions() {
+fn later_stop_is_refused_if_the_catalogue_no_longer_allows_it() {
     let report = report(3, 2, minor(19, 7));
     let planned = |entries: &[&str]| {
         let stop =

@@ -124,11 +124,11 @@ fn unfinished_etcd_upgrade_is_completed_first() {
 }
 
 proptest! {
-    /// The keeper plans one stop at a time. Each of its plans must equal the plan that was made
-    /// with the whole path, even if an earlier upgrade has installed a newer etcd release than
-    /// expected.
+    /// The keeper plans each stop again, one at a time. Each new plan must equal the plan that was
+    /// made for this stop when the whole path was planned. This holds even if an earlier upgrade
+    /// has installed a newer etcd release than expected.
     #[test]
-    fn etcd_stop_has_the_same_plan_alone_as_within_its_path(
+    fn planning_an_etcd_upgrade_again_later_gives_the_same_plan(
         from in 30_u16..35, distance in 1_u16..5, skips in any::<bool>(), newer in any::<bool>(),
     ) {
         let mut now = with_etcd(minor(from, 2), if from < 34 { "3.5.12" } else { "3.6.4" });

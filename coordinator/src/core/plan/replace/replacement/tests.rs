@@ -113,7 +113,7 @@ fn dead_node_can_be_replaced_by_its_own_reinstalled_machine() {
 }
 
 #[test]
-fn replacement_needs_a_machine_outside_of_the_cluster() {
+fn replacement_needs_a_machine_that_has_not_joined_a_cluster() {
     let mut gone = report();
     gone.nodes.remove(&name("n1"));
     let mut joined = report();

@@ -7,7 +7,7 @@
 //!
 //! The policy lists all control planes that the cluster will have at the end. Control planes that
 //! are missing in the list leave, in the order of their names. If one of them runs the coordinator,
-//! it is the last. Machines in the list that are outside of the cluster join, in the order of the
+//! it leaves last. Machines in the list that are outside of the cluster join, in the order of the
 //! list.
 
 use liftlock_proto::name::NodeName;

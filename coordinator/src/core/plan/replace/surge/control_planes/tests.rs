@@ -39,7 +39,7 @@ fn control_planes_are_replaced_one_at_a_time_after_the_upgrade() {
 
 /// The control plane that runs the coordinator is replaced last.
 #[test]
-fn only_unlisted_control_planes_are_replaced() {
+fn control_plane_is_replaced_only_if_the_policy_does_not_list_it() {
     let mut report = report(&["n1", "n2"]);
     report.coordinator_on = [name("cp1")].into();
     let way = |nodes: &[&str]| way(&path(&report, &policy(nodes)).unwrap())[1..].to_vec();
