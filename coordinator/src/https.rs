@@ -1,5 +1,5 @@
-//! Sends requests to other servers, with limits for the time and the size of an answer. A failed
-//! request is not repeated.
+//! Sends HTTP requests to other servers. Each request has a time limit, and each answer has a size
+//! limit. A failed request is not repeated.
 
 use std::error::Error;
 use std::io;

@@ -21,7 +21,7 @@ use crate::identity::token::TokenRecord;
 mod conduct;
 mod edits;
 
-/// The information about a node that the coordinator keeps only in memory.
+/// The live status of a node, which the coordinator keeps in memory and does not store.
 #[derive(Debug, Clone, Default)]
 pub struct Live {
     /// True if the agent is connected.

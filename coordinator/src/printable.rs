@@ -8,7 +8,8 @@ pub fn line(text: &str) -> Cow<'_, str> {
     but_for(text, &[])
 }
 
-/// Does the same as [`line`], but leaves the sequences in `kept` unchanged.
+/// Escapes the characters that control a terminal, as [`line`] does, but leaves the sequences in
+/// `kept` unchanged.
 pub fn but_for<'a>(text: &'a str, kept: &[&str]) -> Cow<'a, str> {
     if !text.contains(acts) {
         return Cow::Borrowed(text);

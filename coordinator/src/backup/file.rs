@@ -59,7 +59,7 @@ struct Head {
 }
 
 impl Backup {
-    /// Makes a backup of these records, which must all be from the same moment (`taken_at_ms`, in
+    /// Makes a backup. All `records` must have been read at the same moment, `taken_at_ms` (in
     /// milliseconds since the Unix epoch). Fails if a record is not JSON.
     pub fn new(
         taken_at_ms: u64,
@@ -80,7 +80,7 @@ impl Backup {
         })
     }
 
-    /// Adds the next CA of a rotation.
+    /// Adds the next CA to the backup. The next CA exists only while the CA is being rotated.
     #[must_use]
     pub fn with_next_ca(self, next: Option<KeyAndCertificate>) -> Self {
         Self { next_ca_pem: next.map(|next| (next.certificate_pem, next.key_pem)), ..self }

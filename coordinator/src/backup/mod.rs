@@ -56,7 +56,7 @@ pub enum BackupError {
         .0.display()
     )]
     NoCa(PathBuf),
-    /// The CA in the state folder is not the CA of the coordinator that answered.
+    /// The coordinator that answered has a different CA than the state folder.
     #[error(
         "another coordinator has answered, not the one whose state folder is {}: run the command without \
          --coordinator and --identity",

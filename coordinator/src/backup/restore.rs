@@ -1,9 +1,9 @@
 //! Restores the coordinator's state from a backup.
 //!
-//! The backup becomes a new store in a folder beside the present one. Then the two folders exchange
-//! their names in one step. So an interrupted restore changes nothing. The folder of the new store
-//! also has the files of the backup's CA. The next start of the coordinator installs this CA
-//! ([`install_ca`]).
+//! The restore builds a new store from the backup, in a folder beside the existing store. Then it
+//! swaps the two folders atomically, so an interrupted restore changes nothing. The folder of the
+//! new store also contains the files of the backup's CA. The coordinator installs this CA at its
+//! next start ([`install_ca`]).
 
 use std::path::{Path, PathBuf};
 

@@ -17,7 +17,7 @@ use crate::store::{Store, StoreError};
 /// coordinator grants that many leases between a backup and its restore.
 const SKIPPED_TOKENS: u64 = 1_000_000;
 
-/// The way in which a restore has stopped the unfinished rollout in the backup. Each variant
+/// Says how a restore has stopped the rollout that was unfinished in the backup. Each variant
 /// contains the rollout's target version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stopped {

@@ -27,8 +27,9 @@ pub const AGENT_LIFE: i64 = DAY;
 /// The lifetime of the certificate of an operator or a viewer, in seconds. After this time they need
 /// a new join token.
 pub const USER_LIFE: i64 = 7 * DAY;
-/// The lifetime of all certificates from older versions of Liftlock, in seconds. Older agents still
-/// get it, because they cannot replace a certificate that has expired.
+/// The lifetime that older versions of Liftlock gave all certificates, in seconds. Older agents
+/// still get certificates with this lifetime, because these agents cannot replace an expired
+/// certificate.
 pub const OLD_LIFE: i64 = 30 * DAY;
 /// The lifetime of the coordinator's own certificates, in seconds. When the coordinator starts, it
 /// renews them if half of this time is over. A shorter lifetime would not be safer: whoever can
@@ -123,7 +124,7 @@ pub fn remove_ca(folder: &Path) -> Result<(), FileError> {
     files::remove(&certificate)
 }
 
-/// A certificate request with a valid signature. Only its key is used.
+/// A certificate request whose signature is valid. The CA uses only the public key of the request.
 pub struct CheckedRequest {
     key: rcgen::PublicKey,
     /// SHA-256 of the public key, lower-case hexadecimal.
@@ -140,8 +141,9 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// Opens the CA in `folder`, or creates it. Also opens the next CA if a rotation has started, and
-    /// completes a rotation that an operator has finished.
+    /// Opens the CA in `folder`, or creates it. If a rotation of the CA has started, also opens the
+    /// next CA. If an operator has marked the rotation as finished, replaces the CA with the next
+    /// CA.
     pub fn open(folder: &Path, clock: &dyn Clock) -> Result<Self, IdentityError> {
         rotation::complete(folder)?;
         let next = rotation::next_ca(folder)?.map(|_| Self::open_one(&rotation::next_folder(folder), clock));
@@ -194,7 +196,8 @@ impl Authority {
         &self.fingerprint
     }
 
-    /// The CA that signs the certificates of clients: the next CA during a rotation, or else this one.
+    /// Returns the CA that signs the certificates of clients. During a rotation this is the next
+    /// CA. Otherwise it is `self`.
     pub fn signer(&self) -> &Self {
         self.next.as_deref().unwrap_or(self)
     }
@@ -204,12 +207,14 @@ impl Authority {
         self.next.is_some()
     }
 
-    /// The certificates that everybody must trust, PEM: this CA, and then the next one.
+    /// The CA certificates that all clients must trust, in PEM format: the certificate of this CA,
+    /// followed during a rotation by the certificate of the next CA.
     pub fn trusted_pem(&self) -> String {
         [self.certificate_pem(), self.next.as_ref().map_or("", |next| next.certificate_pem())].concat()
     }
 
-    /// Whether this CA or the next one has signed the certificate, which may have expired.
+    /// Returns whether the certificate was signed by this CA or, during a rotation, by the next CA.
+    /// Does not check whether the certificate has expired.
     pub fn has_issued(&self, certificate_pem: &str) -> bool {
         let Ok(der) = CertificateDer::from_pem_slice(certificate_pem.as_bytes()) else { return false };
         X509Certificate::from_der(&der).is_ok_and(|(_, certificate)| {
@@ -235,8 +240,8 @@ impl Authority {
         Ok(certificate.pem())
     }
 
-    /// Returns the coordinator's server certificate for these names from `folder`. Creates it again
-    /// if the names have changed or half of its life is over.
+    /// Returns the coordinator's server certificate, which is stored in `folder`. Creates a new
+    /// certificate if `names` have changed or half of the stored certificate's lifetime is over.
     pub fn server(
         &self,
         folder: &Path,

@@ -164,15 +164,16 @@ pub fn write(path: &Path, content: &str) -> Result<(), FileError> {
     replace(path, &path.with_extension("new"), content.as_bytes(), |_| Ok(()))
 }
 
-/// Like [`write`], for a file whose name a user has chosen. [`write`] would remove the file `a.new`
-/// when it writes `a.yaml`; this function changes no other file.
+/// Replaces a file atomically, with mode 0600. Use this function if a user has chosen the file's
+/// name, because it changes no other file. In contrast, [`write`] would remove the user's file
+/// `a.new` when it writes `a.yaml`.
 pub fn write_named(path: &Path, content: &[u8]) -> Result<(), FileError> {
     replace(path, &hidden(path), content, |_| Ok(()))
 }
 
-/// Like [`write_named`], for a configuration file. An existing file keeps its mode and its owner.
-/// A new file can be read by its owner and by the coordinator's group. If the path is a symbolic
-/// link, its target is replaced.
+/// Writes a configuration file atomically. An existing file keeps its mode and its owner. A new
+/// file can be read by its owner and by the coordinator's group. If the path is a symbolic link,
+/// the link's target is replaced.
 pub fn rewrite(path: &Path, content: &str) -> Result<(), FileError> {
     let Some(old) = found(path)? else {
         let group = Group::from_name(GROUP).ok().flatten().filter(|_| geteuid().is_root());
@@ -190,8 +191,8 @@ pub fn rewrite(path: &Path, content: &str) -> Result<(), FileError> {
     })
 }
 
-/// Returns the path of a temporary file in the same folder as `path`. It is used to write a file
-/// whose name a user has chosen.
+/// Returns the path of a hidden temporary file in the same folder as `path`. The new content of
+/// `path` is written there first if a user has chosen the name of `path`.
 fn hidden(path: &Path) -> PathBuf {
     let mut name = OsString::from(".");
     name.push(path.file_name().unwrap_or_default());
@@ -298,7 +299,7 @@ mod tests {
         assert!(error.ends_with("line 1, column 6: this is not UTF-8 text; save it as UTF-8"), "{error}");
     }
 
-    /// Reading an unreadable file returns an error that names the file.
+    /// The test also checks that the error for an unreadable file names the file.
     #[test]
     fn reading_a_missing_file_returns_none() {
         let folder = tempfile::tempdir().unwrap();

@@ -36,7 +36,8 @@ pub fn finish(ca: &Path) -> Result<(), FileError> {
     files::write(&finished_mark(ca), "")
 }
 
-/// Sets or removes the next CA, for a restore. The rotation is not finished afterwards.
+/// Stores `next` as the next CA, or removes the next CA if `next` is `None`. A restore uses this
+/// function. In both cases, the mark that the rotation is finished is removed.
 pub fn set_next(ca: &Path, next: Option<&KeyAndCertificate>) -> Result<(), FileError> {
     let folder = next_folder(ca);
     let Some(next) = next else {
@@ -49,8 +50,8 @@ pub fn set_next(ca: &Path, next: Option<&KeyAndCertificate>) -> Result<(), FileE
     write_ca(&folder, next)
 }
 
-/// If the rotation is finished, replaces the CA with the next one. After a crash in the middle, the
-/// next call does the rest.
+/// Replaces the CA with the next CA if the rotation is marked as finished. If a crash interrupts
+/// the replacement, the next call completes it.
 pub(super) fn complete(ca: &Path) -> Result<(), FileError> {
     if files::found(&finished_mark(ca))?.is_none() {
         return Ok(());
@@ -67,7 +68,7 @@ mod tests {
     use crate::clock::SystemClock;
 
     #[test]
-    fn rotation_is_completed_after_a_crash_between_the_two_files_of_the_ca() {
+    fn rotation_is_completed_after_a_crash_left_the_ca_half_replaced() {
         let folder = tempfile::tempdir().unwrap();
         let open = || Authority::open(folder.path(), &SystemClock).unwrap();
         let old = open().fingerprint().to_owned();

@@ -1,5 +1,6 @@
-//! What a join token and its certificates allow within a role: an operator's rights, or the role of
-//! a node. A certificate stores the scope as its organisational unit (OU).
+//! Scopes. A scope limits what the owner of a join token or certificate may do. For an operator,
+//! the scope is a list of rights. For an agent, it is the role of the agent's node. A certificate
+//! stores the scope as its organisational unit (OU).
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -11,11 +12,11 @@ named! {
     /// Something that an operator may do. Every operator may also read.
     #[derive(PartialOrd, Ord)]
     pub enum Right {
-        /// Upgrade nodes in place, and start other work on nodes.
+        /// The right to upgrade nodes in place, and to start other work on nodes.
         Rollouts = "rollouts",
-        /// Let machines join the cluster, and remove nodes from it.
+        /// The right to add machines to the cluster, and to remove nodes from it.
         Membership = "membership",
-        /// Create, list and revoke join tokens.
+        /// The right to create, list and revoke join tokens.
         Tokens = "tokens",
     }
 }
@@ -25,12 +26,12 @@ named! {
     pub enum NodeRole {
         /// The node runs an API server.
         ControlPlane = "control-plane",
-        /// Any other node.
+        /// The node runs no API server.
         Worker = "worker",
     }
 }
 
-/// The scope of a token or a certificate.
+/// Limits what the owner of a join token or certificate may do.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Scope {

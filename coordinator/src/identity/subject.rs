@@ -19,9 +19,9 @@ use super::scope::{Right, Scope};
 pub enum Role {
     /// The agent of a node. It may only send messages for its own node.
     Agent,
-    /// May read everything, and change what their [rights](Right) allow.
+    /// An operator, who may read everything and make the changes that their [rights](Right) allow.
     Operator,
-    /// May read everything and change nothing.
+    /// A user who may read everything and change nothing.
     Viewer,
     /// The coordinator itself.
     Coordinator,

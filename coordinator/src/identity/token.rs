@@ -24,7 +24,7 @@ pub const MAX_AT_ONCE: usize = 5000;
 pub struct TokenRecord {
     /// The subject that may use the token.
     pub subject: Subject,
-    /// The scope of the certificate that the token buys.
+    /// The scope of the certificate that a client gets in exchange for the token.
     #[serde(default, skip_serializing_if = "is_default")]
     pub scope: Scope,
     /// SHA-256 of the secret, lower-case hexadecimal.

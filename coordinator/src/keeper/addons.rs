@@ -1,4 +1,4 @@
-//! Asks the control planes what the add-ons of a path would change.
+//! Asks the control planes which changes the add-ons of an upgrade path would make in the cluster.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::core::plan::addons::applied_by;
 use crate::core::plan::path::Path;
 use crate::core::plan::refusal::Refusal;
 
-/// The time that one control plane may take to find out what its add-ons would change.
+/// The time limit for one control plane to preview the changes that the add-ons would make.
 const LIMIT: Duration = Duration::from_mins(2);
 
 impl Keeper {

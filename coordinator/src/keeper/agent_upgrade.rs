@@ -87,8 +87,8 @@ impl Keeper {
 }
 
 impl State {
-    /// Refuses a request that belongs to an agent upgrade if this node's agent must not be upgraded
-    /// now. Two requests belong to an agent upgrade: the search for a newer version, and the
+    /// Fails if `asked` is part of an agent upgrade and this node's agent must not be upgraded now.
+    /// An agent upgrade consists of two requests: the search for a newer version, and the
     /// installation of that version.
     pub(super) fn refuse_agent_upgrade(&self, node: &NodeName, asked: &v1::Asked) -> Result<()> {
         let belongs_to_an_upgrade = match &asked.kind {

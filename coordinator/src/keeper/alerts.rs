@@ -1,5 +1,5 @@
-//! Remembers for a short time which alerts fire, according to Prometheus. When the keeper needs a
-//! new answer, the code in `serve/` asks Prometheus.
+//! Caches the list of firing alerts from Prometheus for a short time. When the keeper needs a new
+//! list, the code in `serve/` asks Prometheus.
 
 use liftlock_proto::name::FencingToken;
 

@@ -22,19 +22,21 @@ use crate::core::rollout::decide::Decision;
 use crate::core::rollout::membership::steps_back;
 use crate::store::records::Change;
 
-/// A signature counts as expired this long before it expires, in milliseconds. The order needs time
-/// to arrive, and the node's clock can be ahead.
+/// The keeper treats a signature as expired this many milliseconds before its real expiry. The
+/// margin is necessary because a signed order needs time to reach the node, and the node's clock
+/// can be ahead.
 const MARGIN_MS: u64 = 30_000;
 
 impl Keeper {
-    /// The terms that operators would sign with this path now, and the fingerprints of the keys that
-    /// connected agents accept.
+    /// Returns the [`Terms`] that operators would now sign together with the plans of this path.
+    /// Also returns the fingerprints of the signing keys that connected agents accept.
     pub fn terms_for(&self, path: &Path) -> (Terms, Vec<String>) {
         let state = self.lock();
         (state.terms(path.plans(), self.clock.unix_ms()), state.signer_keys())
     }
 
-    /// What operators sign for the present rollout, and who has signed it.
+    /// Returns the [`Proposal`] that operators must sign for the present rollout, and the list of
+    /// those who have signed it.
     pub fn proposal(&self) -> Result<v1::GetProposalResponse> {
         let state = self.lock();
         let approved = state.to_sign(self.clock.unix_ms())?;
@@ -51,8 +53,9 @@ impl Keeper {
         })
     }
 
-    /// Adds a signature for the present rollout with these terms. It replaces an earlier signature of
-    /// the same key for the same purpose.
+    /// Stores an operator's signature for the present rollout. `terms` are the values that the
+    /// operator has signed in addition to the plans. The signature replaces an earlier signature
+    /// that was made with the same key for the same purpose (upgrade or rollback).
     pub fn approve(&self, terms: Terms, signature: Signature, operator: &str) -> Result<()> {
         if terms.package_digests.len() > MOST_DIGESTS
             || !terms.package_digests.iter().all(|sum| is_sha256(sum))
@@ -102,8 +105,8 @@ impl Keeper {
 }
 
 impl State {
-    /// The proposal to store when this path starts as the rollout `number`. `None` if no agent
-    /// requires signatures.
+    /// Makes the [`Proposal`] that operators must sign for this path. `number` is the number of the
+    /// path's first rollout. Returns `None` if no connected agent requires signatures.
     pub(super) fn propose(&self, number: u64, path: &Path, now_ms: u64) -> Option<Approved> {
         let unsigned = self.accept_unsigned_plans();
         if !unsigned.is_empty() {
@@ -124,7 +127,8 @@ impl State {
         self.sessions.iter().filter(|(_, session)| session.signers.is_none()).map(|(node, _)| node).collect()
     }
 
-    /// What proves to a node that its share of the present rollout is signed.
+    /// Returns the proof that operators have signed this node's part of the present rollout. The
+    /// node's agent checks this proof.
     pub(super) fn approval_for(&self, node: &NodeName) -> Option<v1::Approval> {
         let (approved, stop) = self.approved()?;
         approved.approval(stop, node)
@@ -151,7 +155,8 @@ impl State {
         true
     }
 
-    /// The kind of this node's rollback, as its agent will see it.
+    /// Returns which kind of rollback this node needs. The kind decides which signatures the node's
+    /// agent requires.
     fn rollback_of(&self, node: &NodeName) -> Work {
         let Some((plan, (planned, state))) =
             self.rollout().and_then(|rollout| Some((&rollout.plan, rollout.node(node)?)))
@@ -170,14 +175,16 @@ impl State {
         )
     }
 
-    /// The stored proposal, and the place of the present rollout's plan in it.
+    /// Returns the stored [`Proposal`] with its signatures, and the position of the present
+    /// rollout's plan among the proposal's plans.
     fn approved(&self) -> Option<(&Approved, usize)> {
         let ((number, rollout), approved) = self.saved.newest().zip(self.saved.approved.as_ref())?;
         Some((approved, approved.stop_of(number, &rollout.plan)?))
     }
 
-    /// The proposal for the present rollout. If none is stored, it has only the present plan. Until
-    /// the first signature, its terms come from the newest facts.
+    /// Returns the [`Proposal`] that operators must sign for the present rollout. If no proposal is
+    /// stored, makes one that contains only the present plan. Until the first operator has signed,
+    /// the proposal's [`Terms`] are computed from the newest facts.
     fn to_sign(&self, now_ms: u64) -> Result<Approved> {
         let (number, rollout) = self.present()?;
         if rollout.is_final() {

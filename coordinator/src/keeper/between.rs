@@ -191,7 +191,7 @@ impl State {
         asked
     }
 
-    /// The newest lease, and the number of nodes that hold a lease.
+    /// Returns the fencing token of the newest lease, and the number of nodes that hold a lease.
     fn leases(&self, rollout: &Rollout) -> (FencingToken, usize) {
         (self.saved.fence, rollout.leased().count())
     }

@@ -129,8 +129,8 @@ impl Keeper {
         source.read().map_err(|why| CatalogueUnread { source_name: source.to_string(), why })
     }
 
-    /// Every version that is installed on a node, offered by a package repository or listed in the
-    /// catalogue. `silent` are the nodes that did not answer.
+    /// Lists every version that is installed on a node, offered by a package repository or listed
+    /// in the catalogue. `silent` names the nodes that did not answer the request for facts.
     pub fn versions(&self, silent: Vec<NodeName>) -> v1::ListVersionsResponse {
         let report = self.lock().report();
         let (catalogue, flaw) = match self.catalogue() {

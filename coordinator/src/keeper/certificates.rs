@@ -19,8 +19,9 @@ use crate::identity::subject::{Peer, Role, Subject};
 use crate::identity::token::{TokenRecord, TokenRefused};
 use crate::store::records::{Change, Enrolled, Issued};
 
-/// For this many seconds after an agent's certificate was issued, the agent can replace it even if it
-/// has expired: 30 days. So an upgrade continues by itself after a node or the coordinator was off.
+/// The time during which an agent can replace its certificate even if the certificate has expired:
+/// 30 days from the certificate's issue, in seconds. This lets an upgrade continue without an
+/// operator after a node or the coordinator was switched off.
 const REPLACEABLE_FOR: i64 = 30 * 24 * 3600;
 
 /// The certificates that a client gets.
@@ -75,9 +76,9 @@ impl Keeper {
         Ok(certificate_pem)
     }
 
-    /// Certifies an agent's newest key again. The request is signed with this key, and only the owner
-    /// of the key can use the certificate. A key that was stolen earlier is refused, because the agent
-    /// has replaced it since.
+    /// Replaces an agent's expired certificate with a new certificate for the same key. This is
+    /// safe because the request must be signed with this key, and only the key's owner can use the
+    /// new certificate. Only the agent's newest key is accepted, so a stolen older key is useless.
     fn replace_expired(&self, state: &mut State, request: &v1::EnrollRequest) -> Result<String> {
         // All refusals look the same, because the client is not authenticated.
         let refused = || {
@@ -134,8 +135,9 @@ impl Keeper {
         self.certify_agent(state, node, &key, &scope)
     }
 
-    /// Issues a short-lived certificate, and stores it as the agent's newest one. The agent gets it
-    /// even if the disk is full, because the agent would otherwise be locked out within a day.
+    /// Issues a short-lived certificate to an agent, and stores it as the agent's newest
+    /// certificate. Returns the certificate even if a full disk prevents storing it. Otherwise the
+    /// agent's old certificate would expire within a day, and the agent could no longer connect.
     fn certify_agent(
         &self,
         state: &mut State,
@@ -172,9 +174,10 @@ impl Keeper {
         Ok((certificate_pem, Issued { key_sha256: key.key_sha256.clone(), from_s, signed_by }))
     }
 
-    /// Refuses a revoked certificate, and the expired certificate of a user. TLS checks the expiry only
-    /// when a connection starts. An agent renews its certificate without a new connection. Never waits
-    /// for the disk.
+    /// Fails if a client's certificate is revoked, or if a user's certificate has expired. This
+    /// check is necessary because TLS checks the expiry only when a connection starts. An agent's
+    /// expired certificate is accepted, because agents renew their certificates without opening a
+    /// new connection. Never waits for the disk.
     pub fn check_peer(&self, peer: &Peer) -> Result<()> {
         let revoked = self.revoked.read().unwrap_or_else(PoisonError::into_inner);
         let why = if revoked.get(&peer.subject).is_some_and(|revocation| revocation.covers(peer)) {
@@ -190,8 +193,9 @@ impl Keeper {
         )))
     }
 
-    /// A revocation of all present certificates of this subject. It also covers the newest known
-    /// certificate of a node if the system clock was set back since then.
+    /// Makes a revocation that covers all present certificates of this subject. For a node, the
+    /// revocation covers the newest known certificate even if the system clock was set back after
+    /// that certificate was issued.
     pub(super) fn revocation(&self, state: &State, subject: Subject) -> Revocation {
         let enrolled = node_of(&subject).and_then(|node| state.saved.enrolled.get(&node));
         let issued_s =
@@ -206,8 +210,9 @@ impl Keeper {
         revoked.extend(revocations.into_iter().map(|revocation| (revocation.subject.clone(), revocation)));
     }
 
-    /// If the rollout `number` completes its path, adds to `change` the revocation of each machine that
-    /// the path has removed from the cluster. Until then, such a machine may have to join again.
+    /// Revokes the certificates of the machines that an upgrade path has removed from the cluster,
+    /// by adding the revocations to `change`. Does nothing unless the rollout `number` completes
+    /// the path, because a removed machine may have to join again before the path is complete.
     pub(super) fn revoke_removed_nodes(
         &self,
         state: &State,

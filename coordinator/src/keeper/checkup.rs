@@ -165,7 +165,7 @@ fn check_secrecy(config: &Path) -> Option<Check> {
     })
 }
 
-/// Lists the first names, and counts the others.
+/// Joins the first few names into a text, and adds the number of the remaining names.
 fn first_few(names: &[impl ToString]) -> String {
     const SHOWN: usize = 8;
     let shown: Vec<String> = names.iter().take(SHOWN).map(ToString::to_string).collect();

@@ -14,7 +14,8 @@ use crate::store::records::Change;
 /// the nodes whose upgrade has not started yet.
 const EDITABLE: [&str; 3] = ["spec.windows", "spec.alerts", HOOKS];
 
-/// The field for hooks. Only hooks that the coordinator calls can change, not hooks on nodes.
+/// The field of an `UpgradePlan` that lists the hooks. During a rollout, an operator may change the
+/// hooks that the coordinator calls, but not the hooks that run on nodes.
 const HOOKS: &str = "spec.hooks";
 
 impl Keeper {
@@ -24,8 +25,9 @@ impl Keeper {
         self.edit_as(document, operator, None)
     }
 
-    /// Like [`Keeper::edit`], for a document that the coordinator follows. `hash` is the document's
-    /// hash.
+    /// Changes the windows, alerts and hooks of the present rollout to those in `document`. This is
+    /// [`Keeper::edit`] for a document that the coordinator watches in a folder or in the cluster.
+    /// `hash` is the document's hash.
     pub fn edit_by_document(&self, document: &UpgradePlan, followed: &Followed, hash: String) -> Result<()> {
         self.edit_as(document, &followed.to_string(), Some((followed, hash)))
     }

@@ -73,8 +73,8 @@ impl Keeper {
         self.lock().ask_for_facts(false);
     }
 
-    /// Does the same as [`Keeper::refresh_facts`], but returns a refusal that names the agents that
-    /// did not answer, if there are any.
+    /// Asks every connected agent for new facts and waits for the answers
+    /// ([`Keeper::refresh_facts`]). If any agents do not answer, returns a refusal that names them.
     pub async fn require_facts(&self, refresh_packages: bool) -> Vec<Refusal> {
         let silent = self.refresh_facts(refresh_packages).await;
         let refusal = |node: &NodeName| Refusal {

@@ -1,5 +1,5 @@
-//! Converts the findings that agents report to the types of the module `core`. If a part of a
-//! report is missing, the finding counts as unknown.
+//! Converts findings, the results of agents' checks, from gRPC messages to the types of the module
+//! `core`. If a part of a message is missing, the finding counts as unknown.
 
 use std::collections::BTreeMap;
 

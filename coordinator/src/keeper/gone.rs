@@ -36,8 +36,8 @@ impl Keeper {
 }
 
 impl State {
-    /// Asks a control plane which Nodes the cluster has, if the rollout waits for a node that may
-    /// have left.
+    /// Asks a control plane for the list of Node objects. Does so only if the rollout waits for a
+    /// node that may have left the cluster.
     fn ask_for_the_absent(&mut self, now_ms: u64) {
         let Some(rollout) = self.rollout() else { return };
         let is_awaited = |node: &NodeName| !self.sessions.contains_key(node) && rollout.can_do_without(node);

@@ -144,7 +144,8 @@ impl State {
         self.hook.as_ref().map(|call| Hold::Hook(call.waiting()))
     }
 
-    /// Refuses hooks that do not exist, and hooks for pools in a plan without pools.
+    /// Returns a refusal for each hook that does not exist. Also refuses hooks for pools if the
+    /// plan has no pools.
     pub(super) fn hook_refusals(&self, path: &Path, conduct: &Conduct) -> Vec<Refusal> {
         let mut refusals = Vec::new();
         let of = |rule, message| Refusal { rule, message, acceptable: false };

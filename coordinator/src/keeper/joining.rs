@@ -21,8 +21,8 @@ use super::sessions::clipped;
 use crate::core::plan::membership::Membership;
 
 impl State {
-    /// Asks a control plane for the credentials with which this node joins the cluster. Refuses if
-    /// the node does not join under its present lease.
+    /// Asks a control plane for the credentials with which this node joins the cluster. Refuses
+    /// unless the node holds a lease that includes the step to join.
     pub(super) fn ask_to_join(&mut self, node: &NodeName, asked: &v1::AskToJoin, now_ms: u64) {
         let token = FencingToken(asked.fencing_token);
         if let Err(why) = self.forward(node, token, now_ms) {
@@ -57,8 +57,8 @@ impl State {
         Ok(())
     }
 
-    /// The role with which a node joins the cluster under this lease. `None` if this is not the
-    /// node's present lease, or if the node does not join under it.
+    /// Returns the role that a node gets when it joins the cluster. Returns `None` if `token` is
+    /// not the node's present lease, or if this lease includes no step to join.
     fn joins_as(&self, node: &NodeName, token: FencingToken) -> Option<Role> {
         let (planned, _) = self.planned(node).filter(|_| self.holds(node, token))?;
         planned.steps.iter().find_map(|step| match step {
@@ -83,7 +83,8 @@ impl State {
         hosts.max_by_key(|(_, reported)| reported.at_ms).map(|(name, _)| name.clone())
     }
 
-    /// Forwards the answer of a control plane, if the joining machine still has the same lease.
+    /// Forwards a control plane's answer to the machine that has asked for credentials to join the
+    /// cluster. Does so only if the machine still holds the lease under which it asked.
     pub(super) fn pass_on(
         &mut self,
         host: &NodeName,

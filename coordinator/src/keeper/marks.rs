@@ -19,7 +19,8 @@ use super::{Keeper, State};
 use crate::core::rollout::marks::to_mark;
 use crate::core::rollout::{NodeState, Rollout};
 
-/// The time for which the next node waits for the update of the taint, in milliseconds.
+/// The longest time that the next node's lease waits for the update of the taint on nodes that are
+/// not upgraded yet, in milliseconds.
 const PATIENCE_MS: u64 = 30_000;
 
 /// The time that an agent waits before it repeats a failed update of the taint, in milliseconds.

@@ -111,7 +111,8 @@ struct State {
     /// The number of the last question to any agent.
     last_question: u64,
     facts: BTreeMap<NodeName, facts::Reported>,
-    /// The whole facts of nodes that claim to be control planes, but are not confirmed as such.
+    /// The unfiltered facts of nodes that claim to be control planes. They are kept here until a
+    /// known control plane confirms the claim.
     unconfirmed: BTreeMap<NodeName, v1::NodeFacts>,
     /// The last request for new facts that was sent because a lease had ended.
     after_leases: facts::Asked,
@@ -131,9 +132,10 @@ struct State {
     hooks: Option<BTreeSet<String>>,
     /// The URLs that documents may name as hooks.
     hook_urls: HookUrls,
-    /// Why a node gets no order although one is due: the plan lacks signatures.
+    /// The reason why the keeper withholds an order from a node: the plan lacks signatures that the
+    /// node's agent requires.
     unsigned: Option<String>,
-    /// The hook that must succeed next.
+    /// The next hook to call. The rollout waits until this hook has succeeded.
     hook: Option<Call>,
     /// The state of the taint that marks nodes that are not upgraded yet. `None` if the coordinator
     /// does not manage this taint.
@@ -323,7 +325,7 @@ impl Keeper {
         self.happen_with(state, event, Change { history, ..Change::default() })
     }
 
-    /// Like `happen`, but stores all of `change` in the same batch.
+    /// Applies an event to the present rollout, and stores the result in one batch with `change`.
     fn happen_with(&self, state: &mut State, event: &Event, mut change: Change) -> Result<()> {
         let (number, before) = state.present()?;
         let after = before.after(event)?;

@@ -62,7 +62,8 @@ impl Order {
     }
 }
 
-/// The right that an operator needs for a plan in which these nodes join and leave.
+/// Returns the right that an operator needs to apply a plan. `membership` lists the nodes that join
+/// or leave the cluster under this plan.
 pub fn right_for(membership: Option<&Membership>) -> Right {
     if membership.is_some() { Right::Membership } else { Right::Rollouts }
 }
@@ -93,9 +94,10 @@ impl Keeper {
         self.start(path, conduct, name, operator, None)
     }
 
-    /// Like [`Keeper::apply_conducted`], for an `UpgradePlan` that the coordinator watches.
-    /// `document` is the document's hash. Refuses a document that has started a rollout before.
-    /// Refuses every document while a rollout is active or a path is between two stops.
+    /// Starts the rollout for an `UpgradePlan` that the coordinator watches, with the same checks
+    /// as [`Keeper::apply_conducted`]. `document` is the document's hash. Refuses a document that
+    /// has started a rollout before. Refuses every document while a rollout is active or a path is
+    /// between two stops.
     pub fn apply_document(
         &self,
         path: &Path,

@@ -27,7 +27,7 @@ use crate::core::rollout::path_progress::{PathProgress, Stop};
 use crate::core::rollout::{Event, Phase, Rollout};
 use crate::store::records::Change;
 
-/// The pause between two calls of [`Keeper::look_again`].
+/// The pause between two periodic checks of a waiting rollout ([`Keeper::look_again`]).
 pub const LOOK_AGAIN: Duration = Duration::from_secs(5);
 
 /// The time for which the keeper tries to start the rollout to the next stop, in milliseconds.

@@ -29,8 +29,8 @@ pub enum Followed {
     },
 }
 
-/// Formats the document as the history shows it. The history names the document where it would
-/// otherwise name an operator.
+/// Formats the document's name for the history. In a history record, this name takes the place of
+/// an operator's name.
 impl fmt::Display for Followed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -147,7 +147,8 @@ impl Keeper {
         Ok((rollout.not_started(), rollout.conduct.clone()))
     }
 
-    /// The newest events before this sequence number, newest first. At most `most` events.
+    /// Returns up to `most` history records whose sequence number is below `sequence`, newest
+    /// first.
     pub fn history_before(&self, sequence: u64, most: usize) -> Vec<(u64, HistoryRecord)> {
         let state = self.lock();
         let newest_first = state.saved.history.range(..sequence).rev().take(most);

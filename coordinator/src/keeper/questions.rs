@@ -26,13 +26,14 @@ pub(super) type Unanswered = BTreeMap<u64, Waiting>;
 
 /// The party that waits for an agent's answer to a question.
 pub(super) enum Waiting {
-    /// The answer goes to an operator. It goes to the coordinator instead if the coordinator has
-    /// asked on behalf of an operator.
+    /// The answer goes to the caller of [`Keeper::ask`]: an operator, or the coordinator itself if
+    /// it needs the answer for an operator's request.
     Caller(oneshot::Sender<Outcome>),
     /// The answer goes to an operator who upgrades this agent. The upgrade continues even if the
     /// operator stops waiting.
     Upgrade(oneshot::Sender<Outcome>),
-    /// The answer goes to a machine that joins the cluster under this lease.
+    /// The answer goes to a machine that is joining the cluster. The fields are the machine's name
+    /// and the fencing token of its lease.
     Joining(NodeName, FencingToken),
 }
 

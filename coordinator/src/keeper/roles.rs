@@ -1,9 +1,10 @@
-//! Decides which nodes are control planes. Plans and gates depend on what control planes report about
-//! the cluster, so a worker must not be able to send such a report.
+//! Decides which nodes are control planes. Plans and gates depend on what control planes report
+//! about the cluster, so a worker must not be able to send such a report.
 //!
-//! A node's role comes from its join token, or from the plan under which it joined. If the token had
-//! no role, the node's first facts decide. Its claim to be a control plane then counts only if a known
-//! control plane confirms it, or if no control plane is known yet.
+//! A node's role comes from its join token, or from the plan under which it joined. If the token
+//! names no role, the role comes from the first facts that the node reports. If these facts claim
+//! that the node is a control plane, a known control plane must confirm the claim. No confirmation
+//! is needed while no control plane is known.
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::Purpose;
@@ -17,7 +18,8 @@ use crate::identity::scope::NodeRole;
 use crate::store::records::{Change, Enrolled};
 
 impl Keeper {
-    /// Stores the role of a node whose token had none, as soon as its facts show the role.
+    /// Stores a node's role as soon as the node's facts show it. This is necessary only if the
+    /// node's join token named no role.
     pub(super) fn settle_role(&self, state: &mut State, node: &NodeName) -> Result<()> {
         let Some(enrolled) = state.saved.enrolled.get(node).filter(|enrolled| enrolled.role.is_none()) else {
             return Ok(());
@@ -34,14 +36,16 @@ impl Keeper {
 }
 
 impl State {
-    /// The role of a node, from the store or else from its certificate. `None` if it is not known.
+    /// Returns a node's role from the store or, if the store has none, from the node's certificate.
+    /// `None` if the role is not known.
     pub(super) fn role(&self, node: &NodeName) -> Option<NodeRole> {
         let stored = self.saved.enrolled.get(node).and_then(|enrolled| enrolled.role);
         stored.or_else(|| self.sessions.get(node)?.certificate.as_ref()?.scope.node_role())
     }
 
-    /// Returns the facts that this node may report. If it is not a control plane but claims to be one,
-    /// replaces the claim with an error.
+    /// Removes from `facts` what this node may not report. If the node claims to be a control plane
+    /// but is not known as one, the result contains an error instead of the claim and the facts
+    /// about the cluster.
     pub(super) fn within_role(&mut self, node: &NodeName, facts: v1::NodeFacts) -> v1::NodeFacts {
         self.unconfirmed.remove(node);
         if !(facts.control_plane || facts.cluster.is_some()) || self.is_control_plane(node) {
@@ -67,7 +71,8 @@ impl State {
         }
     }
 
-    /// Accepts the whole facts of each node that a control plane has confirmed in the meantime.
+    /// Accepts the unfiltered facts of nodes that had claimed to be control planes, if a known
+    /// control plane has now confirmed the claim.
     pub(super) fn confirm_control_planes(&mut self) {
         let confirmed: Vec<NodeName> =
             self.unconfirmed.keys().filter(|node| self.is_control_plane(node)).cloned().collect();
@@ -93,8 +98,9 @@ impl State {
         listed.map(|listed| listed.control_plane).or(planned).unwrap_or_else(is_first)
     }
 
-    /// The record of a node whose role changes with this event: a machine gets its role when it may
-    /// join, and counts as a worker after its reset.
+    /// Returns the updated record of a node if this event changes the node's role. A machine gets
+    /// its role when it is granted the lease to join the cluster. A node counts as a worker after
+    /// `kubeadm reset` has run on it.
     pub(super) fn role_after(&self, event: &Event) -> Option<(NodeName, Enrolled)> {
         let (node, role) = match event {
             Event::LeaseGranted { node, purpose: Purpose::Raise, .. } => {

@@ -34,8 +34,8 @@ use crate::store::records::{Change, Enrolled};
 /// The default time that a lease lasts without renewal, in milliseconds.
 pub const LEASE_TTL_MS: u32 = 30_000;
 
-/// The largest amount by which a fencing token that an agent reports may exceed the highest token
-/// that the coordinator knows. A larger difference means that the agent's data is damaged.
+/// The limit for the difference between a fencing token that an agent reports and the highest token
+/// that the coordinator knows. If the agent's token is further ahead, the agent's data is damaged.
 const LARGEST_LEAP: u64 = 1 << 32;
 
 /// The maximum length of a text from an agent, in bytes. Longer texts are cut off.
@@ -61,7 +61,8 @@ pub(super) struct Session {
     pub(super) certificate: Option<Peer>,
     /// The operators whose signatures the agent requires. `None` if it accepts unsigned plans.
     pub(super) signers: Option<Signers>,
-    /// The key to which an invitation for this machine is encrypted. Empty for an older agent.
+    /// The public key with which a control plane encrypts this machine's credentials for joining
+    /// the cluster. Empty for an older agent.
     pub(super) invitation_key: String,
 }
 
@@ -498,9 +499,8 @@ impl State {
         steps.find(|record| record.node.as_ref() == Some(node))
     }
 
-    /// Returns whether a step report is new, and not one that is already recorded. Reports can
-    /// repeat because an agent that reconnects sends all reports of its lease again, in the same
-    /// order.
+    /// Returns true if a step report has not been recorded yet. Reports can repeat because an agent
+    /// that reconnects sends all reports of its lease again, in the same order.
     fn is_next_report(
         &self,
         node: &NodeName,
@@ -524,7 +524,8 @@ impl State {
         (progress, rank(kind)) > (*recorded, rank(last.kind))
     }
 
-    /// The unanswered questions to a node, if it has a session.
+    /// Returns the questions that a node's agent has not answered yet. `None` if the agent has no
+    /// session.
     pub(super) fn unanswered_of(&mut self, node: &NodeName) -> Option<&mut Unanswered> {
         self.sessions.get_mut(node).map(|session| &mut session.unanswered)
     }
@@ -606,7 +607,7 @@ impl State {
         self.last_seen_ms.insert(node.clone(), at_ms);
     }
 
-    /// Returns whether the plan skips this node if it cannot be drained.
+    /// Returns whether the plan says to skip this node if the node's drain fails.
     fn passes_over(&self, node: &NodeName) -> bool {
         self.planned(node).is_some_and(|(planned, _)| decided_for(planned) == OnBlocked::Skip)
     }
@@ -645,7 +646,7 @@ impl State {
         self.lease_of(node).is_some_and(|lease| lease.token == token)
     }
 
-    /// Returns whether the rollout of this plan is the present one and has not ended.
+    /// Returns whether the present rollout belongs to this plan and has not ended.
     fn goes_on(&self, plan: &str) -> bool {
         self.rollout().is_some_and(|rollout| !rollout.is_final() && rollout.plan.id.as_str() == plan)
     }

@@ -553,7 +553,7 @@ fn paused_rollout_shows_which_node_still_finishes_its_lease() {
 }
 
 #[test]
-fn running_rollout_does_not_close_gates_with_its_own_changes() {
+fn gates_do_not_mistake_the_changes_of_a_running_rollout_for_problems() {
     let (coordinator, agents) = running();
     // kubeadm has written a manifest, and the drain has cordoned the other nodes.
     agents[0].reports(&coordinator, |facts| {
@@ -625,7 +625,7 @@ async fn facts_from_before_the_last_lease_are_marked_as_outdated() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn facts_for_a_plan_are_newer_than_the_end_of_the_last_lease() {
+async fn planning_uses_facts_collected_after_the_last_lease_ended() {
     let (coordinator, agents) = running();
     let mut refreshed = Box::pin(coordinator.keeper.refresh_facts(false));
     assert!(refreshed.as_mut().now_or_never().is_none());
@@ -638,7 +638,7 @@ async fn facts_for_a_plan_are_newer_than_the_end_of_the_last_lease() {
 }
 
 #[test]
-fn refusal_after_a_restart_says_how_soon_agents_should_reconnect() {
+fn plan_refused_after_a_coordinator_restart_says_when_agents_should_be_back() {
     let coordinator = Coordinator::new();
     coordinator.enrolled("w1");
     let _agents = ["cp1", "cp2", "cp3"].map(|node| coordinator.connect(node));
@@ -692,7 +692,7 @@ fn disconnected_node_keeps_its_lease_and_blocks_the_other_nodes() {
 }
 
 #[test]
-fn agent_counts_as_last_seen_at_the_time_of_its_disconnection() {
+fn last_seen_time_of_an_agent_is_the_time_at_which_it_disconnected() {
     let clock = Watch::at("2026-11-28T12:00:00Z");
     let coordinator = Coordinator::with_clock(&clock);
     coordinator.enrolled("w1");
@@ -1081,7 +1081,7 @@ fn enrolment_fails_if_the_store_is_full() {
 
 // Invariant: ACCESS-6
 #[test]
-fn revoked_subject_gets_no_certificate_with_another_used_token() {
+fn revoked_node_cannot_enrol_again_with_an_earlier_join_token() {
     let coordinator = Coordinator::new();
     let (first, second, key) = (coordinator.token("cp1"), coordinator.token("cp1"), request());
     let again = || coordinator.keeper.enroll(&enrolment(&first.id, &first.secret, "cp1", &key.csr_der));
@@ -1583,7 +1583,7 @@ fn failed_node_can_be_retried_while_it_is_not_ready() {
     assert_eq!(agents[0].grants().len(), 1);
 }
 
-/// The gate `quorum` exists, but operators may not accept it either.
+/// The test also checks that the gate `quorum` cannot be accepted, although this gate exists.
 #[test]
 fn unknown_gate_cannot_be_accepted() {
     let coordinator = Coordinator::new();

@@ -150,8 +150,9 @@ impl Post {
         }
     }
 
-    /// Changes the outbox, and writes the changed outbox to its file. If the write fails, a restart
-    /// of the coordinator may repeat or lose notifications.
+    /// Applies `change` to the outbox, the stored state of a destination with its unsent
+    /// notifications. Then writes the outbox to its file. If the write fails, a restart of the
+    /// coordinator may repeat or lose notifications.
     async fn change<T>(&self, change: impl FnOnce(&mut Outbox) -> T) -> T {
         let (result, changed) = {
             let mut outbox = self.outbox();
@@ -206,7 +207,8 @@ impl Post {
     }
 }
 
-/// Reads an outbox. It is empty if the file does not exist.
+/// Reads the stored state of a destination, including its unsent notifications. Returns an empty
+/// state if the file does not exist.
 fn load(file: &Path) -> Result<Outbox, String> {
     match files::read(file).map_err(|error| error.source.to_string())? {
         Some(text) => serde_json::from_str(&text).map_err(|error| error.to_string()),

@@ -126,7 +126,8 @@ impl Seen {
         }
     }
 
-    /// The first lines of `liftlock status`, and for a halted rollout also its whole error.
+    /// Makes the text of a notification: the first lines of `liftlock status`, followed by the
+    /// whole error if the rollout has halted.
     fn text(&self) -> String {
         let Self { now, rollout, standstill } = self;
         let mut lines = vec![rollout.headline(Paint::OFF)];

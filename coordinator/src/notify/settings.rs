@@ -29,7 +29,7 @@ named! {
     }
 }
 
-/// An unchecked table `[[notify]]` of the configuration.
+/// One `[[notify]]` table of the configuration file, before its settings are validated.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub(crate) struct Table {

@@ -26,7 +26,8 @@ pub(crate) fn authenticated<T>(keeper: &Keeper, request: &Request<T>) -> Result<
     Ok(peer)
 }
 
-/// Like [`authenticated`], but also fails if the client's role is not in `roles`.
+/// Returns the client that sent `request`. Fails if the client is not [`authenticated`], or if its
+/// role is not in `roles`.
 pub(super) fn caller<T>(keeper: &Keeper, request: &Request<T>, roles: &[Role]) -> Result<Peer, Status> {
     let peer = authenticated(keeper, request)?;
     if roles.contains(&peer.subject.kind) {

@@ -38,8 +38,8 @@ pub const MAX_ENROLMENT: usize = 16 * 1024;
 /// The time that an agent has to send its `Hello` after it has opened a stream.
 pub const HELLO_WITHIN: Duration = Duration::from_secs(10);
 
-/// The gRPC service for agents. tonic has one size limit for all calls of a server, so each call
-/// has its own server.
+/// The gRPC service for agents. Each gRPC method has its own tonic server, because the methods need
+/// different limits for the message size and tonic allows only one limit per server.
 #[derive(Clone)]
 pub struct AgentsServer {
     enrolment: AgentServiceServer<Agents>,

@@ -73,7 +73,7 @@ impl Operators {
         Self { notifier, ..self }
     }
 
-    /// Lets operators sign in to this page.
+    /// Sets the web page to which operators can sign in.
     #[must_use]
     pub(crate) fn with_page(self, page: Option<Arc<Site>>) -> Self {
         Self { page, ..self }
@@ -86,8 +86,9 @@ impl Operators {
         operator(&self.keeper, request, rights)
     }
 
-    /// Fails unless the caller may read. Returns whether the nodes update their package lists for this
-    /// caller. They do so only for callers who may start work on nodes.
+    /// Returns whether the nodes should update their package lists for this request. They do so
+    /// only if the caller has the right to start work on nodes. Fails if the caller may not even
+    /// read.
     fn refreshes_packages<T>(&self, request: &Request<T>) -> Result<bool, Status> {
         let rights = caller(&self.keeper, request, READERS)?.rights();
         Ok(rights.contains(&Right::Rollouts) || rights.contains(&Right::Membership))
@@ -512,7 +513,8 @@ impl OperatorService for Operators {
     }
 }
 
-/// If the nodes have not updated their package lists, says so in a refusal that depends on them.
+/// Adds a hint to a `version-not-offered` refusal if the nodes have not updated their package
+/// lists. The hint says that the lists may be old.
 fn unless_refreshed(refreshed: bool, mut refusal: v1::Refusal) -> v1::Refusal {
     if !refreshed && refusal.rule == "version-not-offered" {
         refusal.message.push_str(
@@ -523,8 +525,8 @@ fn unless_refreshed(refreshed: bool, mut refusal: v1::Refusal) -> v1::Refusal {
     refusal
 }
 
-/// Whether the answer to this question changes something on the node, or reads whole backups or
-/// folders there.
+/// Returns whether an agent must do real work to answer this question: change something on its
+/// node, or read whole backups or folders.
 fn starts_work(asked: &Kind) -> bool {
     match asked {
         Kind::ListBackups(_)

@@ -1,4 +1,5 @@
-//! Limits the connections of strangers, and closes the connections of revoked certificates.
+//! Limits the connections of strangers, and closes the connections of clients whose certificate is
+//! revoked.
 //!
 //! A stranger is a client that has not authenticated yet. Its connection needs a file descriptor
 //! before the coordinator knows who opened it. So the coordinator limits the number of such
@@ -27,19 +28,21 @@ use crate::identity::subject::Peer;
 use crate::keeper::Keeper;
 use crate::rpc::access::authenticated;
 
-/// The time after which the connection of a stranger is closed. The TLS handshake counts towards
-/// this time.
+/// The time after which a connection is closed if its client has not authenticated. The TLS
+/// handshake counts towards this time.
 const AUTHENTICATE_WITHIN: Duration = Duration::from_secs(20);
 
-/// The maximum number of connections of strangers. Agents and operators authenticate as soon as
-/// they are connected.
+/// The maximum number of connections whose client has not authenticated yet. Agents and operators
+/// authenticate as soon as they are connected.
 const STRANGERS: usize = 256;
 
-/// The maximum number of gRPC calls on the connection of a stranger. An enrolment needs one call.
+/// The maximum number of gRPC calls that an unauthenticated client may make on one connection. An
+/// enrolment needs one call.
 pub(super) const STRANGER_CALLS: u64 = 16;
 
-/// The interval between two searches for connections whose certificate was revoked. Such a
-/// connection is closed at the next search, so that its last answer can still reach the client.
+/// The interval between two searches for connections whose certificate was revoked. The coordinator
+/// also waits this long before it closes such a connection, so that the last answer can still reach
+/// the client.
 const REVOKED_EVERY: Duration = Duration::from_secs(1);
 
 /// The pause after a connection could not be accepted, for example because the system had no file
@@ -63,7 +66,7 @@ struct Open {
 
 struct Connection {
     address: SocketAddr,
-    /// The number of gRPC calls that the client has made as a stranger.
+    /// The number of gRPC calls that the client has made without authenticating.
     calls: AtomicU64,
     closed: AtomicBool,
     task: AtomicWaker,
@@ -129,13 +132,13 @@ impl Connections {
     }
 
     /// Records that the user at this address has signed in to the web page. The limits for
-    /// strangers no longer apply to the connection.
+    /// unauthenticated clients no longer apply to the connection.
     pub(super) fn signed_in(&self, address: SocketAddr) {
         self.open().take_stranger(address);
     }
 
-    /// Records that the client at this address has a valid certificate. The limits for strangers no
-    /// longer apply to the connection.
+    /// Records that the client at this address has a valid certificate. The limits for
+    /// unauthenticated clients no longer apply to the connection.
     fn certified(&self, address: SocketAddr, peer: Peer) {
         let mut open = self.open();
         if let Some((number, connection)) = open.take_stranger(address) {
@@ -143,8 +146,8 @@ impl Connections {
         }
     }
 
-    /// Counts a gRPC call without a valid certificate. Returns false if a stranger has made too
-    /// many calls.
+    /// Counts a gRPC call from a client without a valid certificate. Returns false if the client
+    /// has made too many such calls.
     fn allows_call(&self, address: SocketAddr) -> bool {
         let open = self.open();
         let stranger = open.strangers.values().find(|stranger| stranger.address == address);
@@ -177,8 +180,9 @@ impl Open {
         self.strangers.remove_entry(&number)
     }
 
-    /// Closes the oldest connection of the IP address with the most strangers. So a flood from one
-    /// machine does not displace an agent that is still in its TLS handshake.
+    /// Closes one unauthenticated connection: the oldest one from the IP address that has the most
+    /// of them. So a flood from one machine does not displace an agent that is still in its TLS
+    /// handshake.
     fn close_one_stranger(&mut self) {
         let mut counts: HashMap<IpAddr, usize> = HashMap::new();
         for stranger in self.strangers.values() {
@@ -201,8 +205,8 @@ impl Connection {
     }
 }
 
-/// An interceptor for all gRPC calls. It finds out which clients are strangers, and limits their
-/// calls. The services decide what a client may do.
+/// An interceptor for all gRPC calls. It finds out which clients have no valid certificate, and
+/// limits their calls. The services decide what a client may do.
 #[derive(Clone)]
 pub(super) struct Greeter {
     pub(super) connections: Connections,
@@ -230,12 +234,13 @@ pub(super) struct Guest {
     connections: Connections,
     number: u64,
     connection: Arc<Connection>,
-    /// The time at which the connection is closed if its client is still a stranger.
+    /// The time at which the connection is closed if its client has not authenticated by then.
     deadline: Pin<Box<Sleep>>,
 }
 
 impl Guest {
-    /// Fails if the connection has to be closed. Otherwise, the task is woken when this changes.
+    /// Fails if the connection has to be closed. Otherwise arranges for the task to be woken when
+    /// the connection has to be closed.
     fn check_open(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         self.connection.task.register(cx.waker());
         if self.connection.closed.load(Ordering::Acquire) {

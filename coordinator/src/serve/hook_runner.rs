@@ -53,7 +53,8 @@ const LAST_WORDS: Duration = Duration::from_secs(1);
 pub(super) struct Hooks {
     pub(super) targets: HookTargets,
     pub(super) urls: HookUrls,
-    /// The socket behind which commands run as another user. `None` if this process starts them.
+    /// The socket of the service that runs the commands as another user. `None` if this process
+    /// starts the commands itself.
     pub(super) socket: Option<PathBuf>,
 }
 
@@ -65,7 +66,8 @@ struct Invocation {
     limit: Duration,
     /// The id of the call.
     id: String,
-    /// Whether the same call was made before, so that its processes may still run.
+    /// True if the same hook call was made before. Processes from that earlier attempt may still be
+    /// running.
     is_repeated: bool,
 }
 
@@ -100,7 +102,8 @@ pub(super) enum HookError {
     Unknown(String),
     #[error("{0}")]
     Distrusted(String),
-    /// The text comes from the process behind the socket, or says why this process did not answer.
+    /// An error from the service that runs hook commands as another user, or the reason why this
+    /// service did not answer.
     #[error("{0}")]
     Elsewhere(String),
     #[error("the URL of the hook is invalid: {0}")]
@@ -387,8 +390,9 @@ async fn call_one(keeper: &Arc<Keeper>, hooks: &Hooks, order: HookOrder) -> Resu
     blocking(move || keeper.hook_ended(&order, failure.as_deref())).await
 }
 
-/// `liftlock run-hook`: runs the command that the coordinator sends. If the coordinator closes the
-/// connection, the command is killed. The next call kills the command's children.
+/// `liftlock run-hook`: runs the hook command that the coordinator sends. If the coordinator closes
+/// the connection, the command is killed. The command's child processes are killed only when the
+/// hook call is repeated.
 pub(crate) async fn run_hook() -> io::Result<()> {
     hook_socket::serve(hook_socket::of_standard_input()?, run).await
 }

@@ -13,10 +13,11 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
 
-/// The longest line, in bytes.
+/// The maximum length of a line of JSON on the socket, in bytes.
 const LONGEST: u64 = 1 << 20;
 
-/// Runs a command behind the socket, and waits for its end. The error is a text for operators.
+/// Asks the service at `socket` to run a hook's command, and waits until the command has ended. The
+/// error is a text for operators.
 pub(super) async fn call(socket: &Path, invocation: &impl Serialize) -> Result<(), String> {
     let exchange = async {
         let mut stream = UnixStream::connect(socket).await?;

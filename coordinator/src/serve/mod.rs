@@ -262,8 +262,8 @@ impl Coordinator {
     }
 }
 
-/// Runs a task that no upgrade needs. If the task panics, the coordinator continues without it.
-/// `what` names the task in the log.
+/// Runs a background task on which no upgrade depends. If the task panics, the coordinator
+/// continues without it. `what` names the task in the log.
 async fn optional(what: &'static str, task: impl Future<Output = ()>) {
     if AssertUnwindSafe(task).catch_unwind().await.is_err() {
         tracing::error!(

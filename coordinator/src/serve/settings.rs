@@ -80,7 +80,8 @@ pub struct ServeOptions {
     pub lease_ttl: Option<u32>,
 }
 
-/// Where the coordinator of this machine has its files, for commands that read or write them.
+/// The options that locate the files of the coordinator on this machine. Commands that read or
+/// write these files have these options.
 #[derive(Debug, Clone, Default, Args)]
 pub struct StateArgs {
     /// Configuration file of the coordinator [default: /etc/liftlock/coordinator.toml]

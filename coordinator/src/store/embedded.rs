@@ -140,14 +140,16 @@ impl SledStore {
         Ok(pieces::steps(pieces::of(batch, |key, from| self.left_over(key, from))?))
     }
 
-    /// The keys of a record's pieces, starting with piece number `from`. Leaves out empty pieces.
+    /// Returns the keys of the non-empty [`pieces`] in which a record is stored, starting with
+    /// piece number `from`.
     fn left_over(&self, key: &str, from: usize) -> Result<Vec<Vec<u8>>, StoreError> {
         let pieces = self.sled.db.range(pieces::keys_from(key, from));
         let full = pieces.filter(|piece| piece.as_ref().map_or(true, |(_, value)| !value.is_empty()));
         full.map(|piece| Ok(piece.map_err(|error| explain(&self.folder, error))?.0.to_vec())).collect()
     }
 
-    /// Writes a portion of a batch atomically, makes it durable and counts it.
+    /// Writes one portion of a batch atomically, makes it durable, and increases the stored number
+    /// of commits.
     fn write(&self, progress: &mut Progress, writes: Vec<Write>) -> Result<(), StoreError> {
         let commits = progress.commits + 1;
         let mut batch = sled::Batch::default();
@@ -196,7 +198,7 @@ impl Store for SledStore {
     }
 }
 
-/// Reads one of the numbers that the store keeps beside its records.
+/// Reads one of the store's own counters, such as the number of commits.
 fn number(folder: &Path, db: &sled::Db, key: &[u8]) -> Result<Option<u64>, StoreError> {
     let Some(bytes) = db.get(key).map_err(|error| explain(folder, error))? else { return Ok(None) };
     let number = bytes.as_ref().try_into().map(u64::from_be_bytes);

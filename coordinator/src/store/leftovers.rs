@@ -18,8 +18,8 @@ use std::path::Path;
 /// The suffix of a file that sled has not finished.
 const UNFINISHED: &str = ".generating";
 
-/// The size in bytes of the field with the content's length. The checksum follows this field, at
-/// the end of the file.
+/// The size in bytes of the length field in a snapshot file of sled. The file ends with this field
+/// and a checksum.
 const LENGTH: usize = 8;
 const CHECKSUM: usize = 4;
 

@@ -84,7 +84,7 @@ pub struct Saved {
     /// The `UpgradePlan` objects that the coordinator has handled, by uid. Each of them has started
     /// a rollout or needed no upgrade.
     pub objects: BTreeMap<String, ActedOnObject>,
-    /// The newest proposal, with its signatures.
+    /// The plans and terms that were last proposed to operators for signing, with their signatures.
     pub approved: Option<Approved>,
 }
 
@@ -121,10 +121,12 @@ pub struct Enrolled {
     /// versions of Liftlock ignore this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_agent: Option<String>,
-    /// The node's role. `None` if its token had none, and the role was not found out yet.
+    /// The node's role. `None` if the node's join token named no role, and the node's facts have
+    /// not shown the role yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<NodeRole>,
-    /// The agent's newest short-lived certificate. `None` if it has only certificates for 30 days.
+    /// The agent's newest short-lived certificate. `None` if the agent has only got certificates
+    /// that are valid for 30 days, as older agents do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<Issued>,
 }
@@ -309,7 +311,8 @@ pub struct Change {
     pub revocations: Vec<Revocation>,
     /// Nodes that have left the cluster, and whose agents are no longer expected.
     pub unenrolled: Vec<NodeName>,
-    /// A new proposal, or the same one with other signatures.
+    /// A new value for [`Saved::approved`]: new plans for operators to sign, or the same plans with
+    /// changed signatures.
     pub approved: Option<Approved>,
     /// An `UpgradePlan` document to record as handled, so that it starts no further rollout.
     pub acted_on: Option<ActedOn>,

@@ -26,7 +26,7 @@ fn reporting() -> (Coordinator, Vec<Agent>) {
 }
 
 // Invariant: HOLD-7
-/// The node waits until the operator allows this with `liftlock retry`.
+/// The node waits until the operator runs `liftlock retry`.
 #[test]
 fn operator_can_allow_an_upgrade_to_overwrite_a_changed_setting() {
     let (coordinator, mut agents) = reporting();
@@ -49,7 +49,7 @@ fn operator_can_allow_an_upgrade_to_overwrite_a_changed_setting() {
 // Invariant: HOLD-7
 /// The node still waits after a restart of the coordinator.
 #[test]
-fn node_waits_until_a_late_change_of_its_settings_is_undone() {
+fn node_waits_until_a_setting_changed_during_the_rollout_is_restored() {
     let (coordinator, mut agents) = reporting();
     report_file(&coordinator, &agents, &["maxPods=250"]);
     assert_eq!(agents[0].grants(), []);

@@ -171,8 +171,8 @@ impl Journey {
     }
 }
 
-/// After this many periodic checks, the keeper has stopped waiting for the next stop and has halted
-/// the path. The checks use up the time limit, because the test's clock advances by a second
+/// The number of periodic checks after which the keeper has given up on the next stop and has
+/// halted the path. Time passes during these checks because the test's clock advances by a second
 /// whenever it is read.
 pub(super) const TOO_LONG: usize = 400;
 

@@ -291,7 +291,7 @@ async fn url_that_the_configuration_no_longer_allows_is_not_called() {
 
 // Invariant: HOOK-6
 #[tokio::test]
-async fn command_runs_only_behind_the_socket_if_one_is_configured() {
+async fn command_is_run_only_by_the_hook_service_if_its_socket_is_configured() {
     let folder = tempfile::tempdir().unwrap();
     let (socket, ran) = (folder.path().join("socket"), folder.path().join("ran"));
     let script = format!("touch {}; echo \"no, $LIFTLOCK_NODE\"; exit 3", ran.display());

@@ -84,7 +84,7 @@ impl Served {
         self.enroll(&self.token(subject, name).await, name).await.unwrap()
     }
 
-    /// Opens the session of an agent, which starts with this message.
+    /// Opens the session of an agent, and sends `first` as the agent's first message.
     async fn session(&self, identity: &Identity, first: v1::AgentMessage) -> Result<Agent, Status> {
         let agent = self.silent_session(identity).await?;
         agent.said.send(first).await.unwrap();
@@ -502,7 +502,7 @@ async fn large_request_to_enrol_is_refused() {
 }
 
 #[tokio::test]
-async fn agent_may_send_larger_messages_than_a_stranger() {
+async fn agent_may_send_larger_messages_than_an_unauthenticated_client() {
     let served = Served::start().await;
     let cp1 = served.identity(v1::Subject::Node, "cp1").await;
     let large = v1::Hello {
@@ -516,7 +516,7 @@ async fn agent_may_send_larger_messages_than_a_stranger() {
 
 // Invariant: ACCESS-7
 #[tokio::test]
-async fn only_the_calls_of_strangers_are_limited() {
+async fn number_of_calls_is_limited_only_for_unauthenticated_clients() {
     let served = Served::start().await;
     let mut stranger = AgentServiceClient::new(served.dial_without_certificate().await);
     let mut operator = served.operator(&served.local()).await;
@@ -552,7 +552,7 @@ async fn revocation_ends_the_open_streams_of_an_operator() {
 
 // Invariant: ACCESS-6
 #[tokio::test]
-async fn hello_after_a_revocation_changes_nothing() {
+async fn hello_message_from_a_revoked_agent_is_refused() {
     let served = Served::start().await;
     let token = served.token(v1::Subject::Node, "cp1").await;
     let mut agent = served.silent_session(&served.enroll(&token, "cp1").await.unwrap()).await.unwrap();
