@@ -50,9 +50,9 @@ pub(super) struct StartArgs {
     digests: DigestArgs,
 }
 
-/// The coordinator's plans for an operator's request.
+/// The plans that the coordinator has made for an operator's request.
 pub(super) struct Planned {
-    /// The request that starts the plans.
+    /// The request that applies these plans.
     order: ApplyRequest,
     /// The plans as the operator sees them.
     pub(super) view: PlanAnswerView,
@@ -62,7 +62,8 @@ pub(super) struct Planned {
 }
 
 impl Planned {
-    /// Asks the coordinator for plans. `document` is the name of the document with the request.
+    /// Asks the coordinator for plans. `document` is the name of the `UpgradePlan` document from
+    /// which the request was made, or empty.
     pub(super) async fn ask(
         client: &mut Client,
         asked: MakePlanRequest,
@@ -75,14 +76,15 @@ impl Planned {
         Ok(Self { order: ApplyRequest { plan, onward, conduct, document }, view, asked, terms, signer_keys })
     }
 
-    /// What the operator signs. Fails unless the plans have the version and the policy of the request.
+    /// Returns the proposal that the operator signs. Fails if the last plan has a different version
+    /// or policy than the operator asked for.
     fn proposal(&self, digests: &DigestArgs) -> Result<Proposal, CliError> {
         let plans = self.order.plan.iter().chain(&self.order.onward).cloned().collect();
         let mut proposal = Proposal::try_from(v1::Proposal { plans, terms: self.terms.clone() })?;
         digests.begin(&mut proposal)?;
         let policy = Policy::try_from(self.asked.policy.clone().unwrap_or_default())?;
         let is_asked = |plan: &Plan| {
-            // A request for a replacement names no version, because the version stays.
+            // A request to replace a node names no version, because the cluster keeps its version.
             let target = self.asked.to_version.parse().unwrap_or(plan.from_version);
             plan.policy == policy && plan.to_version == target
         };

@@ -26,11 +26,12 @@ use crate::view::plan::{PlanAnswerView, PlanView};
 use crate::view::rollout::RolloutView;
 use crate::view::time::{clock, moment};
 
-/// How far the clock of the first operator who signed may be ahead, in milliseconds. Nodes that have
-/// run a plan from the future would refuse all plans until then.
+/// How far the time of a plan's first signature may be in the future, in milliseconds. The limit is
+/// needed because a node refuses plans that are older than a plan it has already run. So a plan
+/// with a future time would block all new plans until that time.
 const CLOCK_SKEW_MS: u64 = 10 * 60 * 1000;
 
-/// The options with which an operator signs.
+/// The options for signing a plan: `--sign` and `--valid-for`.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Signing")]
 pub(super) struct SignArgs {
@@ -44,7 +45,8 @@ pub(super) struct SignArgs {
     valid_for: u32,
 }
 
-/// The option with which the first operator who signs lists the allowed packages.
+/// The option `--package-digests`. With it, the first signer of a plan lists the packages that
+/// nodes may install.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Signing")]
 pub(super) struct DigestArgs {
@@ -141,7 +143,7 @@ pub(crate) async fn run(desk: &Desk, args: ApproveArgs) -> Result<Exit, CliError
 }
 
 impl SignArgs {
-    /// Reads the key; `None` without `--sign`.
+    /// Reads the operator's signing key. Returns `None` if `--sign` was not given.
     pub(super) fn signer(&self) -> Result<Option<Signer>, CliError> {
         let valid_for_ms = u64::from(self.valid_for) * 1000;
         self.sign.as_deref().map(|file| Ok(Signer { key: SigningKey::read(file)?, valid_for_ms })).transpose()
@@ -149,7 +151,8 @@ impl SignArgs {
 }
 
 impl DigestArgs {
-    /// Sets the terms that the first operator who signs chooses: the time and the package digests.
+    /// Adds the current time and the package digests to a proposal. Only the first signer of a plan
+    /// sets these values.
     pub(super) fn begin(&self, proposal: &mut Proposal) -> Result<(), CliError> {
         proposal.terms.proposed_at_ms = SystemClock.unix_ms();
         proposal.terms.package_digests = self.read()?.unwrap_or_default();
@@ -176,7 +179,8 @@ fn read_digests(file: &Path) -> Result<Vec<String>, CliError> {
 }
 
 impl Signer {
-    /// Fails unless an agent accepts this key. `accepted` has the fingerprints of the accepted keys.
+    /// Fails if no connected agent accepts signatures from this signer's key. `accepted` has the
+    /// fingerprints of the keys that the agents accept.
     pub(super) fn is_among(&self, accepted: &[String]) -> Result<(), CliError> {
         if accepted.contains(&self.key.fingerprint) {
             return Ok(());
@@ -188,7 +192,8 @@ impl Signer {
         )))
     }
 
-    /// Signs a proposal that has passed the [`review`], and returns the request for the coordinator.
+    /// Signs a proposal, and returns the request that sends the signature to the coordinator. To
+    /// sign an upgrade, check the proposal with [`review`] first.
     pub(super) async fn sign(
         &self,
         desk: &Desk,
@@ -202,8 +207,8 @@ impl Signer {
         Ok(ApproveRequest { terms: Some(proposal.terms.into()), signature: Some(signature.into()) })
     }
 
-    /// Signs the rollback of the present rollout. This needs no review: agents roll back only plans
-    /// whose upgrade was signed too.
+    /// Signs the rollback of the current rollout. This function does not call [`review`], because
+    /// agents roll back a plan only if its upgrade was signed too.
     pub(super) async fn approve_rollback(&self, desk: &Desk, client: &mut Client) -> Result<(), CliError> {
         let answer = client.get_proposal(GetProposalRequest {}).await?.into_inner();
         self.is_among(&answer.signer_keys)?;
@@ -213,7 +218,8 @@ impl Signer {
     }
 }
 
-/// Fails if nobody should sign this proposal.
+/// Checks a proposal before an operator signs it. Fails if the proposal is invalid, or if the time
+/// of its first signature is in the future.
 pub(super) fn review(proposal: &Proposal) -> Result<(), CliError> {
     let is_early = proposal.terms.proposed_at_ms > SystemClock.unix_ms().saturating_add(CLOCK_SKEW_MS);
     let early =
@@ -224,7 +230,8 @@ pub(super) fn review(proposal: &Proposal) -> Result<(), CliError> {
     }
 }
 
-/// Describes what an operator signs in addition to the plans.
+/// Describes what a signature covers besides the plans, such as the cluster's CA and the package
+/// digests.
 pub(super) fn terms(proposal: &Proposal) -> String {
     let terms = &proposal.terms;
     let mut text = format!(

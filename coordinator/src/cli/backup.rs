@@ -34,7 +34,8 @@ pub struct BackupArgs {
 
 pub(crate) async fn run(desk: &Desk, args: BackupArgs) -> Result<Exit, CliError> {
     let BackupArgs { file: path, encrypt_to, place } = args;
-    // clap would repeat an invalid value, which can be a private key.
+    // The keys are not parsed by clap, because its error would print an invalid value. That value
+    // could be a private key.
     let encrypt_to: Result<Vec<Recipient>, _> = encrypt_to.iter().map(|key| key.parse()).collect();
     let encrypt_to = encrypt_to.map_err(|why| CliError::Usage(format!("cannot use --encrypt-to: {why}")))?;
     let to_stdout = path == Path::new("-");
@@ -101,7 +102,8 @@ async fn records(
     ca: &KeyAndCertificate,
 ) -> Result<BTreeMap<String, Vec<u8>>, CliError> {
     let mut whereabouts = desk.whereabouts.clone();
-    // Use this coordinator's identity. Root may also have one for another coordinator.
+    // Use the identity in the state folder. Root's default identity may belong to another
+    // coordinator.
     whereabouts.identity.get_or_insert_with(|| state_dir.join("operator"));
     let mut client = whereabouts.connect().await?;
     let mut messages = client.read_store(ReadStoreRequest {}).await?.into_inner();

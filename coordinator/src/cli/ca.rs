@@ -93,7 +93,8 @@ async fn finish(desk: &Desk, state_dir: &Path, force: bool) -> Result<(), CliErr
     Ok(())
 }
 
-/// Continues as the coordinator's user, so that the coordinator can read the new files.
+/// Switches this process to the user who owns the state folder, so that the coordinator can read
+/// the files that this process writes.
 fn become_owner(state_dir: &Path) -> Result<(), CliError> {
     own_ca(state_dir)?;
     if files::act_as_owner(state_dir)? {

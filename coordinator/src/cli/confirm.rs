@@ -8,7 +8,8 @@ use tokio::task::spawn_blocking;
 use crate::cli::error::CliError;
 use crate::cli::output;
 
-/// The options `--dry-run` and `--yes` of verbs that show what they will change, and then ask.
+/// The options `--dry-run` and `--yes`, for subcommands that ask for confirmation before they
+/// change something.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct ConfirmArgs {
     /// Show what would be changed, and change nothing.

@@ -17,7 +17,7 @@ const STDIN: &str = "-";
 /// very large cluster is smaller than this limit.
 const LONGEST: u64 = 256 * 1024 * 1024;
 
-/// The document that a verb reads.
+/// The option that names the `UpgradePlan` document for a subcommand.
 #[derive(Debug, Args)]
 pub struct DocumentArgs {
     /// The document (YAML or JSON, kind `UpgradePlan`); `-` is standard input.

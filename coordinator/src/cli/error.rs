@@ -163,7 +163,7 @@ pub enum CliError {
     /// Something on this machine or in the cluster does not work. The text says why, and what to do.
     #[error("{0}")]
     Failed(String),
-    /// The operator did not answer the question with yes.
+    /// The operator did not answer the confirmation prompt with yes.
     #[error("not confirmed: nothing was changed")]
     NotConfirmed,
     /// Standard output or a file cannot be written.
@@ -232,8 +232,9 @@ impl From<Status> for CliError {
     }
 }
 
-/// Whether a request failed because the connection to the coordinator broke. A `Status` that the
-/// coordinator has sent has no source error, so a source error shows that the failure is local.
+/// Returns whether a request failed because the connection to the coordinator broke. Only a
+/// `Status` from such a local failure has a source error; a `Status` that the coordinator has sent
+/// has none.
 ///
 /// The connection can also break because of the client's certificate: in TLS 1.3, a server can
 /// reject it after the client has established the connection.

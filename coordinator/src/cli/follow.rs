@@ -84,7 +84,7 @@ pub(crate) async fn to_the_end(
     if display.shows_documents() { Ok(exit(&last)) } else { conclude(&last, format, desk.paint) }
 }
 
-/// Passes each state of a rollout to a display.
+/// Receives each new state of a rollout from the coordinator, and passes it to a [`Display`].
 pub(super) struct Following<'a> {
     desk: &'a Desk,
     /// The id of the current stop's plan.
@@ -158,8 +158,8 @@ impl<'a> Following<'a> {
         }
     }
 
-    /// Waits before the next attempt to connect. Fails with `status` instead if the coordinator has
-    /// not answered for [`PATIENCE`].
+    /// Waits before the next attempt to connect. If the coordinator has not answered for
+    /// [`PATIENCE`], gives up and returns `status` as the error.
     async fn wait_or(&mut self, status: Status) -> Result<(), CliError> {
         match self.away_since {
             Some(since) if since.elapsed() >= PATIENCE => return Err(status.into()),

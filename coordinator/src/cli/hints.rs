@@ -15,7 +15,8 @@ use crate::cli::{Cli, output, wanted};
 use crate::view::wrap::wrapped;
 
 /// Subcommand names that users know from other tools, each with the hint that `liftlock` prints for
-/// it. Names with exactly one counterpart in `liftlock` are aliases and are not listed here.
+/// it. If such a name matches exactly one subcommand of `liftlock`, it is an alias instead and is
+/// not listed here.
 const VAGUE: [(&str, &str); 5] = [
     ("stop", "`liftlock pause` stops the rollout until `liftlock resume`, and `liftlock abort` ends it"),
     (
@@ -222,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn every_subcommand_that_asks_for_confirmation_accepts_the_option_yes() {
+    fn subcommands_that_ask_for_confirmation_accept_the_yes_flag() {
         for verb in [
             &["apply", "v1.31.2"][..],
             &["replace", "w1", "--with", "n1"],

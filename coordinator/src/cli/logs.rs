@@ -222,7 +222,7 @@ impl Following<'_> {
             self.away_since = Some(Instant::now());
             output::note(&format!("{error}; trying again"));
         }
-        // If this fails, the next request returns the reason.
+        // A failure to connect is ignored here, because the next request reports it.
         if let Ok(client) = self.desk.whereabouts.connect().await {
             self.source.client = client;
         }

@@ -300,10 +300,11 @@ pub enum OperatorVerb {
     Man(man::ManArgs),
 }
 
-/// What every subcommand needs: the identity, the coordinator and the colours.
+/// What every subcommand needs from its environment, such as the user's identity, the coordinator's
+/// address and the colour settings.
 #[derive(Debug, Clone)]
 pub struct Desk {
-    /// Finds the identity and the coordinator.
+    /// Where to look for the user's identity, and which coordinator to connect to.
     pub whereabouts: Whereabouts,
     /// The colours of standard output.
     pub paint: Paint,

@@ -67,7 +67,7 @@ fn parse(content: &[u8]) -> Result<NodeList, String> {
     Ok(NodeList::of(nodes))
 }
 
-/// Reads one name as people write it: in quotes, in capitals, or as `node/NAME`.
+/// Parses one node name. The name may be in quotes, have capital letters, or start with `node/`.
 fn name(text: &str) -> Result<NodeName, NameError> {
     let bare = text.trim_matches(|c: char| c.is_whitespace() || "\"',".contains(c)).to_lowercase();
     let name = bare.strip_prefix("node/").unwrap_or(&bare);

@@ -129,8 +129,8 @@ fn show(desk: &Desk, answer: Response<Rollout>, args: OutputArgs) -> Result<Exit
 
 impl OrderArgs {
     /// Runs a command such as `abort` or `retry`. First prints a preview of `order` to standard
-    /// error, and asks for confirmation if there is a terminal. Then sends `order` to the
-    /// coordinator and prints the rollout. `signer` signs a rollback before that. Fails if the
+    /// error, and asks for confirmation if there is a terminal. If `signer` is given, signs the
+    /// rollback. Then sends `order` to the coordinator and prints the rollout. Fails if the
     /// coordinator refuses.
     async fn carry_out(self, desk: &Desk, order: Order, signer: Option<Signer>) -> Result<Exit, CliError> {
         let mut client = desk.whereabouts.connect().await?;

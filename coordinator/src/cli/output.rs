@@ -60,7 +60,8 @@ pub fn write(text: &str) -> Result<(), CliError> {
     write_bytes(text.as_bytes())
 }
 
-/// Does the same as [`write`], for output that is not text.
+/// Writes binary data to standard output and flushes the stream. If the pipe is closed, the command
+/// ends without an error message.
 pub(crate) fn write_bytes(bytes: &[u8]) -> Result<(), CliError> {
     let mut stdout = io::stdout().lock();
     stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(|error| match error.kind() {
@@ -69,8 +70,8 @@ pub(crate) fn write_bytes(bytes: &[u8]) -> Result<(), CliError> {
     })
 }
 
-/// Fails if a subcommand cannot write its output file at `path`. Also fails if `path` is a folder,
-/// a link or a device such as /dev/null, because the file must not replace these. Call this before
+/// Checks that a subcommand can write its output file at `path`. Refuses a path that is a folder, a
+/// link or a device such as /dev/null, because the output file would replace it. Call this before
 /// you start slow work.
 pub(crate) fn check_file(path: &Path) -> Result<(), CliError> {
     if files::found(path)?.is_some() && !files::is_file(path)? {

@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn output_contains_the_login_code_and_the_certificate_fingerprint() {
+    fn page_command_prints_the_sign_in_code_and_the_certificate_fingerprint() {
         let notes = notes(&page("https://lift.example:7444", "0a1b"), "lift.example");
         assert_has(
             &notes,

@@ -72,8 +72,8 @@ pub(crate) fn view(
     })
 }
 
-/// Says that the cluster cannot be upgraded to this version. [`refuse`] prints this text before the
-/// reasons.
+/// Returns the heading which says that the upgrade to `to_version` is refused. [`refuse`] prints
+/// this heading before the reasons.
 pub(crate) fn upgrade_refused(to_version: &str) -> String {
     format!("the cluster cannot be upgraded to {to_version}")
 }

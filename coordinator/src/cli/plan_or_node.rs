@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use liftlock_proto::name::{NameError, NodeName, PlanId};
 
-/// What `status` and `history` show.
+/// The argument of `liftlock status` and `liftlock history`: a plan, a node, or nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PlanOrNode {
     /// Neither a plan nor a node was named. Then `status` shows the newest rollout, and `history`
@@ -17,12 +17,12 @@ pub enum PlanOrNode {
 }
 
 impl PlanOrNode {
-    /// The plan's id for a request; empty if there is none.
+    /// Returns the plan's id, or an empty string if the argument is not a plan.
     pub fn plan(&self) -> String {
         if let Self::Plan(id) = self { id.to_string() } else { String::new() }
     }
 
-    /// The node's name for a request; empty if there is none.
+    /// Returns the node's name, or an empty string if the argument is not a node.
     pub fn node(&self) -> String {
         if let Self::Node(name) = self { name.to_string() } else { String::new() }
     }

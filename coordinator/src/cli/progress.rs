@@ -23,7 +23,7 @@ pub(crate) trait Display {
     }
     /// Shows a message about the connection to the coordinator.
     fn note(&mut self, text: &str) -> Result<(), CliError>;
-    /// Returns true if `rollout` is in a state in which the display stops following it.
+    /// Returns whether the display should stop following the rollout in this state.
     fn ends_with(&self, rollout: &RolloutView) -> bool {
         rollout.is_at_rest()
     }
@@ -64,8 +64,8 @@ impl Display for Documents {
 /// Reports that a rollout is stuck, and does not repeat this report.
 #[derive(Default)]
 struct Alarm {
-    /// The node at which the rollout was stuck at the last check, and the time at which it got
-    /// stuck. `None` if the rollout was not stuck.
+    /// Where and since when the rollout was stuck at the last check: a node's name and a time.
+    /// `None` if the rollout was not stuck.
     reported: Option<(Option<String>, Option<Timestamp>)>,
 }
 

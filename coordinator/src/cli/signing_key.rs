@@ -12,7 +12,7 @@ use tokio::net::UnixStream;
 use crate::cli::error::CliError;
 use crate::identity::files;
 
-/// The numbers of two messages in the protocol of ssh-agent.
+/// The message types of the ssh-agent protocol for a signing request and for its response.
 const SIGN_REQUEST: u8 = 13;
 const SIGN_RESPONSE: u8 = 14;
 
@@ -23,7 +23,7 @@ const LARGEST_ANSWER: u32 = 16 * 1024;
 pub(super) struct SigningKey {
     file: PathBuf,
     public: PublicKey,
-    /// `None` if only ssh-agent can sign with the key.
+    /// The private key; `None` if only ssh-agent can sign with this key.
     private: Option<PrivateKey>,
     /// The key's fingerprint: `SHA256:…`.
     pub(super) fingerprint: String,
@@ -86,7 +86,7 @@ impl SigningKey {
     }
 }
 
-/// The bytes after their length in four bytes, as SSH writes them.
+/// Encodes `bytes` as an SSH string: a four-byte length, followed by the bytes.
 fn with_length(bytes: &[u8]) -> Vec<u8> {
     [&u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes(), bytes].concat()
 }

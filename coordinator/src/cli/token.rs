@@ -102,7 +102,7 @@ struct RevokeArgs {
     fenced: bool,
 }
 
-/// Reads how long a token is valid, such as `30m` or `2h`. Returns this time in seconds.
+/// Parses the lifetime of a token, such as `30m` or `2h`, and returns it in seconds.
 fn life(text: &str) -> Result<u32, String> {
     let seconds = parse_seconds(text).map_err(|error| error.to_string())?;
     if seconds > MAX_TTL_SECONDS {
@@ -158,7 +158,8 @@ async fn create_one(desk: &Desk, args: CreateArgs) -> Result<Exit, CliError> {
 }
 
 impl CreateArgs {
-    /// The scope of the tokens as text; empty if they have none.
+    /// Returns the scope of the new tokens as text: the value of `--role` or `--rights`. The text
+    /// is empty if neither option was given.
     fn scope(&self) -> String {
         self.role
             .map_or_else(|| Scope::Rights(self.rights.iter().copied().collect()), Scope::Node)

@@ -192,8 +192,8 @@ async fn upgrade(
     let kind = Kind::UpgradeAgent(UpgradeAgent { version: version.to_owned() });
     let request = AskRequest { node: node.to_string(), asked: Some(Asked { kind: Some(kind) }) };
     match client.ask(request).await {
-        // The package restarts the agent, so the agent cannot answer. If only the coordinator has
-        // stopped, the agent continues.
+        // Neither error means that the upgrade failed. The new package restarts the agent, so the
+        // agent cannot answer. And the agent continues its upgrade even if the coordinator stops.
         Err(status) if status.code() == Code::DeadlineExceeded || is_cut(&status) => {}
         answered => drop(answered?),
     }

@@ -19,7 +19,8 @@ use crate::cli::duration::parse_seconds;
 use crate::cli::error::CliError;
 use crate::document::UpgradePlan;
 
-/// A version and a policy, or a document with both.
+/// The arguments that describe an upgrade: either a version with policy options, or a document that
+/// contains both.
 #[derive(Debug, Args)]
 pub struct WantedArgs {
     #[command(flatten)]
@@ -28,7 +29,7 @@ pub struct WantedArgs {
     policy: PolicyArgs,
 }
 
-/// A version, or the document that contains it.
+/// The target of an upgrade: either a version, or a document that contains the version.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 struct Target {
@@ -120,8 +121,8 @@ struct PolicyArgs {
     with: Vec<String>,
 }
 
-/// The command-line arguments that cannot be used with a document. Each is paired with the field of
-/// the document that has the same setting.
+/// The command-line arguments that cannot be combined with `--file`. Each is paired with the
+/// document field to use instead.
 const FIELDS: [(&str, &str); 18] = [
     ("[VERSION]", "spec.toVersion"),
     ("--accept", "spec.policy.accepted"),

@@ -105,7 +105,8 @@ pub struct Metadata {
 }
 
 impl UpgradePlan {
-    /// The document for this version and policy, named after the version.
+    /// Creates a document for this version and policy. The document's name is derived from the
+    /// version.
     pub fn new(to_version: KubernetesVersion, policy: Policy) -> Self {
         let workers = policy.workers.clone().into();
         let control_planes = policy.control_planes.clone().into();

@@ -142,7 +142,8 @@ fn what(error: &Error, field: &str, value: Option<String>) -> String {
     }
 }
 
-/// Returns whether the parser has refused a value, for example because of its type.
+/// Returns whether the parser's error is about a field's value, for example a value of the wrong
+/// type.
 fn is_of_a_value(error: &Error) -> bool {
     matches!(
         error,

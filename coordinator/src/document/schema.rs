@@ -35,7 +35,8 @@ fn in_words(schema: &Value) -> Option<String> {
         return Some(values);
     }
     let kind = match schema.get("type")? {
-        // Only a share of workers can be a number or a string.
+        // Only fields such as `maxUnavailable` accept both types: a number of workers or a
+        // percentage.
         Value::Array(kinds) if kinds.contains(&"string".into()) && kinds.contains(&"integer".into()) => {
             return Some("a whole number from 1, or a string from \"1%\" to \"100%\"".to_owned());
         }

@@ -175,13 +175,13 @@ fn utf16_document_with_a_byte_order_mark_is_parsed() {
 }
 
 #[test]
-fn version_may_have_a_capital_v_and_spaces() {
+fn target_version_may_have_a_capital_v_and_surrounding_spaces() {
     assert_eq!(parse(&PLAN.replace("v1.20.2", "\" V1.20.2 \"")), parse(PLAN));
 }
 
 // Invariant: PLAN-8
 #[test]
-fn error_about_a_long_value_is_short() {
+fn error_message_stays_short_if_the_invalid_value_is_long() {
     let long = "a\u{301}".repeat(1_000_000);
     for (text, allowed) in [
         (PLAN.replace("v1.20.2", &long), "such as v1.36.2"),
@@ -286,7 +286,7 @@ fn maintenance_windows_do_not_change_the_policy_of_a_document() {
 fn status_and_comments_of_a_document_are_ignored() {
     let with_status = format!("# a comment\n{PLAN}status:\n  plan: {{nodes: [a, {{b: c}}]}}\n");
     assert_eq!(parse(&with_status), parse(PLAN));
-    // As long as the status of a cluster with a thousand nodes.
+    // This status is as large as the status of a cluster with a thousand nodes.
     let nodes =
         "  - {name: a, steps: [a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p, q, r]}\n".repeat(20_000);
     assert_eq!(parse(&format!("{PLAN}status:\n{nodes}")), parse(PLAN));

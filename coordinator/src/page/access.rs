@@ -69,8 +69,8 @@ impl Visitor {
 }
 
 impl Access {
-    /// Creates a sign-in code for the owner of this certificate. As in all methods of [`Access`],
-    /// `now_ms` must come from a clock that never jumps.
+    /// Creates a sign-in code for the owner of the certificate `peer`. `now_ms` must come from a
+    /// monotonic clock, here and in all other methods of [`Access`].
     pub(crate) fn invite(&self, peer: Peer, now_ms: u64) -> Result<String, IdentityError> {
         let characters = random::<10>()?.map(|byte| ALPHABET.get(usize::from(byte) % ALPHABET.len()));
         let code: String = characters.into_iter().flatten().map(|byte| char::from(*byte)).collect();

@@ -11,7 +11,7 @@ use crate::view::history::HistoryEventView;
 use crate::view::paint::Tone;
 use crate::view::time::span;
 
-/// The width of the narrowest bar, in percent of the scale.
+/// The minimum width of a bar, in percent of the time axis.
 const NARROWEST: f64 = 0.5;
 
 /// A Gantt chart that shows all leases of an upgrade on one time axis.
@@ -61,7 +61,7 @@ impl Chart {
                 _ => continue,
             };
             let what = event.text.strip_prefix(node).unwrap_or(&event.text).trim_start();
-            // The reason of a failure is shown once, beside the chart.
+            // Cut off the reason for a failure, because the page already shows it beside the chart.
             let what = what.split_once(": ").filter(|_| tone == Tone::Bad).map_or(what, |(what, _)| what);
             let what = what.to_owned();
             let lease = leases.entry(token).or_insert_with(|| Lease::start(node, time));
@@ -160,7 +160,7 @@ impl Scale {
         }
     }
 
-    /// The start and the width of a bar, in percent of the scale.
+    /// Returns the start and the width of a bar, in percent of the time axis.
     fn place(self, bar: &Bar) -> (String, String) {
         let whole = self.to.duration_since(self.from).as_secs_f64().max(1.0);
         let percent = |seconds: f64| seconds / whole * 100.0;
@@ -176,8 +176,8 @@ impl Lease {
         Self { node: node.to_owned(), bar, steps: Vec::new() }
     }
 
-    /// Adds an event of the lease. When a step ends, its finished bar replaces the bar that was
-    /// added at its start.
+    /// Adds an event to this lease's bars. The start of a step adds an unfinished bar, and the end
+    /// of the step replaces it with a finished bar.
     fn add(&mut self, kind: &str, time: Timestamp, bar: Bar) {
         if kind.starts_with("lease-") {
             self.bar = Bar { from: self.bar.from, to: Some(time), ..bar };

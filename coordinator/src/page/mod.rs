@@ -52,8 +52,8 @@ pub(crate) struct Address {
     pub(crate) encrypted: bool,
     /// The configured URL, such as `https://upgrades.example`.
     pub(crate) url: Option<String>,
-    /// The SHA-256 fingerprint of the page's TLS certificate, in lower-case hexadecimal. It is set
-    /// only if the coordinator's CA has signed the certificate, and is empty otherwise.
+    /// The SHA-256 fingerprint of the page's TLS certificate, in lower-case hexadecimal. Empty
+    /// unless the coordinator's own CA has signed the certificate.
     pub(crate) certificate_sha256: String,
 }
 

@@ -88,7 +88,7 @@ pub(super) struct Target {
 /// The form with which an operator confirms an order, such as `pause`.
 #[derive(Deserialize)]
 pub(super) struct Confirmed {
-    /// The form token of the session.
+    /// The session's token against cross-site request forgery.
     token: String,
     /// The id of the plan that the page showed when it asked the operator for confirmation.
     plan: String,

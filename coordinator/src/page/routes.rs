@@ -95,7 +95,8 @@ async fn guard(State(site): State<Arc<Site>>, mut request: Request, next: Next) 
         response.headers_mut().insert(name, HeaderValue::from_static(value));
     }
     if is_stranger {
-        // The connection ends after one answer, so strangers cannot use up all connections.
+        // Close the connection after one answer, so that clients without a session cannot use up
+        // all connections.
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     response

@@ -30,8 +30,8 @@ pub(super) async fn form(Query(Code { code }): Query<Code>) -> Html<String> {
     form_with(&code, None)
 }
 
-/// The page with the form for a sign-in code. `code` is already filled in. `refusal` is the reason
-/// if the coordinator has refused this code.
+/// Renders the sign-in page, with `code` already filled in. If the coordinator has refused this
+/// code, `refusal` says why.
 fn form_with(code: &str, refusal: Option<&str>) -> Html<String> {
     let is_ready = !code.is_empty() && refusal.is_none();
     let content = html! {
@@ -67,7 +67,7 @@ pub(super) async fn sign_in(
     Ok(([(SET_COOKIE, cookie)], Redirect::to("/")).into_response())
 }
 
-/// A form that contains only the form token.
+/// A form that contains only the token against cross-site request forgery.
 #[derive(Deserialize)]
 pub(super) struct Token {
     token: String,

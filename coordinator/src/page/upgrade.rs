@@ -194,7 +194,7 @@ impl Upgrade {
         advice.filter(is_given).or_else(|| Some(standstill.help.clone()).filter(is_given))
     }
 
-    /// Further facts about the upgrade, each with its label.
+    /// Renders additional notes about the upgrade, each with a label.
     fn notes(&self) -> Markup {
         let RolloutView { reason, document, plans, taint, onward, left_behind, warnings, .. } = &self.rollout;
         let standstill = self.rollout.standstill(self.now);

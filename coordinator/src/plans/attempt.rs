@@ -11,9 +11,9 @@ use crate::core::plan::refusal::Refusal;
 use crate::document::UpgradePlan;
 use crate::keeper::{Followed, Keeper, KeeperError, addons};
 
-/// The time to wait before a refused document is tried again, if the coordinator knows of no change
-/// in the cluster. Attempts should be rare, because each attempt makes the nodes update their
-/// package lists.
+/// How long the coordinator waits before it retries a refused document, unless it learns that the
+/// cluster has changed. The wait is long because each attempt makes the nodes update their package
+/// lists.
 const TRY_AGAIN: Duration = Duration::from_mins(5);
 
 /// The reason why the upgrade of a document was not started.
@@ -47,17 +47,17 @@ pub(super) struct Attempts {
 
 struct Failed {
     hash: String,
-    /// The refusals that resulted from the old facts, before the attempt asked the agents for new
-    /// facts. If planning now gives other refusals, the cluster has changed and the coordinator
-    /// tries again.
+    /// The gate refusals just before the failed attempt, computed from the facts that the
+    /// coordinator already had. If the same computation later gives a different result, the cluster
+    /// has changed, and the coordinator tries again at once.
     known: Vec<Refusal>,
     why: NotBegun,
     at: Instant,
 }
 
 impl Attempts {
-    /// Returns why the last attempt to start an upgrade failed. `None` if the attempt did not fail,
-    /// or if its document did not have this hash.
+    /// Returns why the upgrade of the document with this hash could not start. Returns `None` if
+    /// the last attempt succeeded or was for another document.
     pub(super) fn failed(&self, hash: &str) -> Option<&NotBegun> {
         self.failed.as_ref().filter(|failed| failed.hash == hash).map(|failed| &failed.why)
     }

@@ -54,7 +54,8 @@ impl Follower {
         }
     }
 
-    /// Checks the folder once. The error says why nothing was started.
+    /// Checks the folder once, and starts the document's upgrade if possible. The error says why
+    /// the upgrade did not start.
     async fn look(&mut self) -> Result<(), String> {
         let folder = self.folder.clone();
         let found = blocking(move || folder::documents(&folder)).await;

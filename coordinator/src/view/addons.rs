@@ -14,7 +14,7 @@ use crate::view::paint::{Paint, Tone};
 /// objects are never listed.
 const SHOWN: usize = 40;
 
-/// The changes that applying the add-ons of one stop would make to the current cluster.
+/// The changes that the add-ons of one stop would make to the current cluster.
 #[derive(Debug, Serialize)]
 pub struct AddonsView {
     /// The version of the stop.

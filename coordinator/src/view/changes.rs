@@ -54,7 +54,8 @@ pub fn changes(before: Option<&RolloutView>, now: &RolloutView) -> Vec<Change> {
         changes.extend(lease(earlier, node));
         changes.extend(outcome(earlier, node));
     }
-    // A reached stop is reported once, even if the rollout to the next stop has already started.
+    // Report the end of a stop only once, although the phase changes again when the next stop
+    // starts.
     if before.is_none_or(|before| before.phase != now.phase && !(reached(before) && reached(now))) {
         changes.push(phase(now));
     } else if let Some(waits) = now.waits()

@@ -28,7 +28,7 @@ pub struct DifferenceView {
     pub field: String,
     /// The value that the field has in the `UpgradePlan` document.
     pub document: Value,
-    /// The actual value, which the rollout or the node has; null if it is unknown.
+    /// The value that the field has in the rollout or on the node; null if it is unknown.
     pub runs: Value,
     /// The node on which the differing value was found; null if the document was compared with a
     /// rollout.

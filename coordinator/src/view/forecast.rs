@@ -11,8 +11,8 @@ use super::{counted, said, value_name};
 use crate::view::paint::{Paint, Tone};
 use crate::view::time::{seconds, span};
 
-/// The value of `kind` in findings about blocked drains. The table always lists all of these
-/// findings.
+/// The `kind` of a finding that reports a blocked drain. The table lists every finding of this
+/// kind, however many there are.
 const BLOCKED: &str = "blocked";
 const REFUSED: &str = "refused";
 
@@ -23,16 +23,15 @@ const SHOWN: usize = 10;
 /// The forecast for all rollouts of a path.
 #[derive(Debug, Serialize)]
 pub struct ForecastView {
-    /// The reason why the forecast cannot tell how the drains affect workloads; null if it can
-    /// tell.
+    /// Why the effect of the drains on workloads cannot be predicted; null if it can be predicted.
     pub unknown: Option<String>,
     /// The findings, in the order of the drains.
     pub findings: Vec<FindingView>,
     /// How many findings the coordinator has left out of its answer. It leaves out only findings of
     /// the kinds `downtime` and `no-room`.
     pub left_out: u32,
-    /// The number of pods whose scheduling rules, such as affinities, the forecast does not take
-    /// into account.
+    /// The number of pods that have scheduling rules which the forecast ignores, such as
+    /// affinities.
     pub bound_otherwise: u32,
     /// How long earlier leases took in this cluster, by role.
     pub leases: Vec<RoleDurationView>,
@@ -223,7 +222,7 @@ impl ForecastView {
         text
     }
 
-    /// Summarizes the findings of a forecast in which no finding halts the rollout.
+    /// Summarizes the findings. Call this only if none of them halts the rollout.
     fn without_a_halt(&self) -> String {
         let at =
             |word: OnBlocked| self.findings.iter().filter(move |finding| finding.on_blocked == Some(word));

@@ -64,7 +64,8 @@ impl HistoryView {
     /// again keeps its id.
     #[must_use]
     pub(crate) fn since(self, start: Option<Timestamp>) -> Self {
-        // If the clock is set back during the rollout, its later events must stay.
+        // Remove events only from the start of the list. If the clock was set back during the
+        // rollout, a later event can have a time before `start`, and must stay.
         Self(self.0.into_iter().skip_while(|event| event.time < start).collect())
     }
 }

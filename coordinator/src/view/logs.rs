@@ -56,10 +56,9 @@ pub struct CommandView {
 }
 
 impl LogsView {
-    /// Creates the view, and selects the commands whose output is shown. By default, this is only
-    /// the newest command. `of_step` is true if the user asked for one step. The view then shows
-    /// the output of all commands that the step ran in its newest plan, and leaves out older
-    /// commands.
+    /// Creates the view, and selects the commands whose output is shown. By default, only the
+    /// newest command is selected. If the user asked for one step (`of_step`), all commands of that
+    /// step in the newest plan are selected, and commands of older plans are left out.
     pub fn new(node: &NodeName, message: v1::Commands, of_step: bool) -> Self {
         let mut commands: Vec<CommandView> = message.commands.into_iter().map(Into::into).collect();
         if of_step && let Some(plan) = commands.last().map(|newest| newest.plan.clone()) {
@@ -122,7 +121,7 @@ impl CommandView {
 impl View for CommandView {
     fn table(&self, paint: Paint) -> String {
         match &self.output {
-            // Tabs are control characters, which would be escaped.
+            // Replace tabs with spaces. Otherwise they would be escaped as control characters.
             Some(output) => paint.whole(&output.replace('\t', "    ")),
             None => self.summary(paint),
         }
@@ -132,7 +131,8 @@ impl View for CommandView {
 impl View for LogsView {
     fn table(&self, paint: Paint) -> String {
         if self.commands.is_empty() {
-            // The agent runs a command even if it cannot store the output.
+            // Steps may have run anyway: the agent runs a command even if it cannot store the
+            // output.
             return format!(
                 "No output is stored on {0}. `liftlock history {0}` shows whether steps have run there.\n",
                 self.node
@@ -191,9 +191,10 @@ mod tests {
         );
     }
 
-    /// Steps may have run, although the node has no output: its disk may have been full.
+    /// A node without stored output may still have run steps, for example if its disk was full. So
+    /// the message refers to `liftlock history`.
     #[test]
-    fn logs_without_output_point_to_the_history() {
+    fn logs_command_suggests_liftlock_history_if_no_output_is_stored() {
         assert_eq!(
             render(&view(Vec::new(), false), Format::Table, Paint::OFF).unwrap(),
             "No output is stored on cp1. `liftlock history cp1` shows whether steps have run there.\n"

@@ -4,9 +4,9 @@ use liftlock_proto::v1::{OutputText, ReadOutput};
 
 use crate::view::logs::{CommandView, LogsView};
 
-/// Fetches from the agent all command outputs that `view` shows. `ask` sends a question to the
-/// agent. If `last` is 0, the whole output is read. Otherwise only the final lines of each output
-/// are kept, and `last` is their approximate size in bytes.
+/// Fetches the output of each command that `view` shows with output. The callback `ask` sends a
+/// question to the node's agent. `last` limits each output to its final lines, about `last` bytes
+/// in total. If `last` is 0, the whole output is kept.
 ///
 /// # Errors
 /// The first error of `ask`.
@@ -66,8 +66,8 @@ mod tests {
         assert_eq!(last_lines("one\ntwo\nthree", 6), "three");
     }
 
-    /// Reads an output of 100 lines from a fake agent. `last` asks for only the last bytes of the
-    /// output, but the fake agent always sends all lines.
+    /// Reads a command output of 100 lines from a fake agent, with a limit of `last` bytes. The
+    /// fake agent ignores the limit and sends all lines, as an older agent does.
     async fn output(last: usize) -> String {
         let commands = Commands { commands: vec![CommandEntry::default()], fencing_token: 0 };
         let mut view = LogsView::new(&"w1".parse().unwrap(), commands, false);

@@ -27,8 +27,8 @@ use crate::view::paint::{Paint, Tone};
 use crate::view::pools::{PoolView, is_none, write_pools};
 use crate::view::{View, counted};
 
-/// The coordinator's answer to the request for a plan: one plan per stop, or the reasons against
-/// the upgrade.
+/// The coordinator's answer to a request for a plan. It has either one plan per stop, or the
+/// reasons why the upgrade is refused.
 #[derive(Debug, Default, Serialize)]
 pub struct PlanAnswerView {
     /// The plan for the first stop; null if the upgrade is refused.
@@ -49,7 +49,7 @@ pub struct PlanAnswerView {
     /// The Windows nodes. They must be upgraded by hand, because there is no agent for Windows.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub raised_by_hand: Vec<String>,
-    /// The reasons against the upgrade; empty if there is a plan.
+    /// The reasons why the upgrade is refused; empty if there is a plan.
     pub refusals: Vec<RefusalView>,
     /// Whether the table also lists the commands of each step.
     #[serde(skip)]
@@ -544,7 +544,8 @@ impl PlanView {
         match (&self.way_back, &self.point_of_no_return) {
             (way_back, Some(end)) => {
                 let line = format!("Point of no return: {} on {}.", end.step, end.node);
-                // For all other causes, no rollback is possible after this step.
+                // Only `Cause::ApiMinor` still allows a rollback after this step, until the last
+                // node is upgraded.
                 let until = match way_back {
                     PointOfNoReturn::At { cause: Cause::ApiMinor, .. } => {
                         " After the last node is upgraded, nothing can be rolled back."
@@ -644,9 +645,9 @@ fn write_step(text: &mut String, number: usize, step: &StepView, undone: Option<
     }
 }
 
-/// Quotes an argument if it has spaces or control characters. Some commands come from a node's
-/// configuration. Without quotes, such a command could imitate another command or control the
-/// terminal.
+/// Quotes a command's argument if it has spaces or control characters. Some commands come from a
+/// node's configuration and cannot be trusted. An unquoted argument could look like another
+/// command, or control the terminal.
 pub(super) fn word(argument: &str) -> String {
     let quoted = format!("{argument:?}");
     let is_plain = quoted.len() == argument.len() + 2 && !argument.contains(char::is_whitespace);

@@ -150,8 +150,8 @@ impl Preview {
     fn rollback(&self, paint: Paint) -> String {
         let mut waiting = self.in_phase(|phase| phase == NodePhase::ToRollBack);
         waiting.reverse();
-        // A control plane with `Part::End` removes the Nodes of other machines. It comes last,
-        // because these machines must leave the cluster first.
+        // A control plane with `Part::End` is rolled back last. It deletes the Node objects of
+        // other machines, and these machines must leave the cluster first.
         waiting.sort_by_key(|node| node.part() == Part::End);
         let back = [self.in_phase(|phase| phase == NodePhase::Leased), waiting].concat();
         let (from, to) = (self.plan.to_version, self.plan.from_version);

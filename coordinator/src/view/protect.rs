@@ -38,12 +38,12 @@ pub struct ProtectedPathView {
     pub source: String,
     /// Whether the path exists now.
     pub exists: bool,
-    /// The number of regular files at this path when its state was last recorded; `None` if the
-    /// content is not checked.
+    /// The number of regular files at this path when the agent last recorded the path's state.
+    /// `None` if the agent does not check the content of this path.
     pub files: Option<u64>,
     /// The total size of the files at this path when its state was last recorded.
     pub bytes: Option<u64>,
-    /// Whether the content was copied and can be restored.
+    /// Whether the agent has a copy of the path's content, from which it can restore the path.
     pub copied: bool,
 }
 
@@ -52,7 +52,7 @@ pub struct ProtectedPathView {
 pub struct SealView {
     /// The name of the backup that contains the recorded state.
     pub backup: String,
-    /// The id of the plan to which the lease belongs.
+    /// The id of the plan during which the agent recorded this state.
     pub plan: String,
     /// The time at which the agent started to take the backup.
     pub taken_at: Option<Timestamp>,

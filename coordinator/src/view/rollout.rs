@@ -59,16 +59,16 @@ pub struct RolloutView {
     /// The name of the document that was applied; omitted if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub document: Option<String>,
-    /// The reason why Liftlock could not update the taint that it sets on nodes that are not
-    /// upgraded yet. Omitted if the taint is up to date.
+    /// Why Liftlock could not update its taint, which marks the nodes that are not upgraded yet.
+    /// Omitted if the taint is up to date.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub taint: Option<String>,
     /// Describes what `liftlock abort` left unfinished, and gives the commands to clean up. Omitted
     /// if there is nothing to clean up.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub left_behind: Vec<String>,
-    /// Warnings about problems that do not block the rollout now, and about changes such as
-    /// restored files; omitted if there are none.
+    /// Warnings for the operator; omitted if there are none. A warning reports a problem that does
+    /// not block the rollout now, or a change such as a restored file.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// The time at which the rollout last made progress or last received an operator's command.
@@ -159,7 +159,8 @@ pub struct LeaseTime {
     pub wait_s: Option<f64>,
     /// The time that the snapshot of etcd took, in seconds.
     pub snapshot_s: Option<f64>,
-    /// The rest of `lease_s`: the time that Liftlock itself needed.
+    /// The part of the lease that Liftlock itself needed, in seconds: `lease_s` minus the time for
+    /// commands, waits and the snapshot.
     pub overhead_s: Option<f64>,
 }
 
@@ -396,10 +397,11 @@ impl RolloutView {
         self.ended_at.is_none() && (has_failed || (asks && is_next()))
     }
 
-    /// What an operator can do now, with commands that the coordinator accepts; empty if nothing is
-    /// needed.
+    /// Returns advice on what an operator can do now. The advice names only commands that the
+    /// coordinator would accept. It is empty if the operator does not need to act.
     pub fn advice(&self) -> String {
-        // No order works until the coordinator can store changes. The standstill says what helps.
+        // While the coordinator cannot write to its store, it refuses every command.
+        // `Self::standstill` gives the advice for this case.
         if self.waits_for == Some(Cause::Store) {
             return String::new();
         }
@@ -417,7 +419,8 @@ impl RolloutView {
                     self.to_version
                 )
             }
-            // A node whose upgrade or rollback is incomplete may run the new version too.
+            // "At least", because a node whose upgrade or rollback is incomplete may run the new
+            // version too.
             RolloutPhase::Aborted if self.raised() > 0 => format!(
                 "At least {} of {} nodes run {}. `liftlock plan {}` shows how to upgrade the others.",
                 self.raised(),
@@ -433,7 +436,7 @@ impl RolloutView {
         }
     }
 
-    /// The ways to continue or to end a halted rollout.
+    /// Returns advice that lists the commands which continue or end a halted rollout.
     fn advice_on_halt(&self) -> String {
         let retry = |phase: NodePhase| {
             let nodes = self.nodes.iter().filter(|node| node.phase == phase);

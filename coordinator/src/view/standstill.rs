@@ -44,7 +44,7 @@ pub struct Standstill {
 }
 
 impl Standstill {
-    /// The standstill in one line.
+    /// Describes in one line why the rollout makes no progress.
     pub fn line(&self, now: Timestamp, paint: Paint) -> String {
         let Self { stuck, since, why, help, .. } = self;
         let help = if help.is_empty() { String::new() } else { format!(". {help}") };
@@ -127,7 +127,8 @@ impl RolloutView {
         }
         let mut nodes = self.nodes.iter();
         match self.phase {
-            // All connected nodes prepare at the same time, so look for one that is not connected.
+            // All connected nodes prepare at the same time, so only a disconnected node can delay
+            // the rollout.
             RolloutPhase::Preparing => nodes.find(|node| node.phase == NodePhase::Pending && !node.connected),
             RolloutPhase::Running => nodes.find(|node| {
                 matches!(node.phase, NodePhase::Pending | NodePhase::Prepared | NodePhase::ToRetry)
@@ -137,7 +138,8 @@ impl RolloutView {
         }
     }
 
-    /// Returns the time at which the agent that the rollout waits for disconnected.
+    /// If the rollout needs an agent that is not connected, returns the time at which that agent
+    /// disconnected.
     fn absent_since(&self) -> Option<Timestamp> {
         let holder = self.nodes.iter().find(|node| node.phase == NodePhase::Leased && !node.connected);
         let next = || self.next().filter(|node| !node.connected);
@@ -146,7 +148,8 @@ impl RolloutView {
     }
 
     fn waiting(&self, now: Timestamp) -> Option<Standstill> {
-        // During a rollback, the reason can be the failure that started the rollback.
+        // During a rollback, `reason` does not prove that the rollout waits. It can also describe
+        // the failure that started the rollback.
         if self.phase == RolloutPhase::RollingBack && self.waits_for.is_none() {
             return None;
         }
@@ -260,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn first_line_says_that_a_rollback_has_failed() {
+    fn failed_rollback_is_reported_in_the_first_line_of_the_status() {
         let failed =
             v1::RolloutNode { purpose: v1::Purpose::RollBack.into(), ..node("w1", NodePhase::Failed) };
         let line = line(RolloutPhase::Halted, "w1: no backup", failed);
@@ -303,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn status_shows_the_unit_of_a_command_that_outlives_its_lease() {
+    fn status_names_the_systemd_unit_that_still_runs_after_its_lease() {
         let waits = |minutes| {
             let last_output = left_running("liftlock-kubeadm.service");
             line(v1::RolloutPhase::Running, "", v1::RolloutNode { last_output, ..at("", minutes) })
@@ -327,7 +330,8 @@ mod tests {
         }
     }
 
-    /// The rollback is on hold only if the coordinator reports that it waits for something.
+    /// A rollback counts as on hold only if the coordinator reports what it waits for
+    /// (`waits_for`).
     #[test]
     fn running_automatic_rollback_is_not_shown_as_on_hold() {
         let rollout = |waits_for: &str| v1::Rollout {
@@ -346,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn wait_for_an_agent_is_measured_from_its_disconnection() {
+    fn waiting_time_is_counted_from_when_the_agent_disconnected() {
         let rollout = v1::Rollout {
             phase: v1::RolloutPhase::Running.into(),
             reason: "w1 is next, but no agent is connected there".to_owned(),

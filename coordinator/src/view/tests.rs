@@ -208,7 +208,8 @@ fn status_of_a_waiting_rollout_shows_why_it_waits() {
     assert!(table.contains("pool others: the soak time of the canaries ends in 3 min 10 s"), "{table}");
 }
 
-/// The rollout is not shown as on hold, and the progress log reports the failure only once.
+/// A failed taint update does not put the rollout on hold. The progress log reports the failure
+/// only once.
 #[test]
 fn status_reports_a_failed_taint_update() {
     let taint = "liftlock.dev/not-raised could not be brought up to date by cp1".to_owned();
@@ -238,7 +239,7 @@ fn halted_rollout_is_still_active_while_a_node_has_a_lease() {
     assert!(!RolloutView::from(halted).is_at_rest());
 }
 
-/// A node also stops counting as unfinished if the rollout has halted and no node holds a lease.
+/// Exception: if the rollout has halted and no node holds a lease, no node counts as unfinished.
 #[test]
 fn node_counts_as_unfinished_until_its_lease_ends() {
     let running = RolloutView::from(running());
@@ -640,7 +641,7 @@ fn saturday_nights() -> Conduct {
     }
 }
 
-/// The progress log gives the reason only once.
+/// Also checks that the progress log prints the reason for the wait only once.
 #[test]
 fn status_shows_why_and_how_long_a_rollout_waits() {
     let until = Timestamp::now() + SignedDuration::from_secs(3 * 3600 + 10 * 60 - 5);

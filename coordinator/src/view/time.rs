@@ -52,7 +52,7 @@ pub fn elapsed(duration: SignedDuration) -> String {
 mod tests {
     use super::*;
 
-    /// The timestamp 0 means "never".
+    /// Also checks that the timestamp 0, which means "never", becomes `None`.
     #[test]
     fn time_is_shown_in_utc() {
         assert_eq!(clock(moment(1_767_268_800_123)), "2026-01-01T12:00:00Z");

@@ -93,7 +93,8 @@ impl Archive {
         written.map_err(|error| CliError::Unwritable(error.to_string()))
     }
 
-    /// Adds the list of all files, and returns the whole archive and this list.
+    /// Adds a list of all files to the archive. Returns the finished archive and the text of that
+    /// list.
     pub(super) fn finish(mut self, paint: Paint) -> Result<(Vec<u8>, String), CliError> {
         self.write("contents.txt", &self.list(Paint::OFF))?;
         let list = self.list(paint);

@@ -19,14 +19,14 @@ pub(super) struct Exchange {
 }
 
 impl Exchange {
-    /// Records the current time as the start of the exchange. Call this before you send the
-    /// question.
+    /// Records the current time as the time at which a question was sent. Call this just before you
+    /// send the question.
     pub(super) fn begin() -> Self {
         let now_ms = SystemClock.unix_ms();
         Self { asked_ms: now_ms, answered_ms: now_ms }
     }
 
-    /// Records the current time as the end of the exchange. Call this when the answer has arrived.
+    /// Records the current time as the time at which the answer arrived.
     pub(super) fn end(self) -> Self {
         Self { answered_ms: SystemClock.unix_ms(), ..self }
     }

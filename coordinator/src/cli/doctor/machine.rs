@@ -50,8 +50,8 @@ pub(super) async fn check() -> Vec<CheckView> {
     checks.into_iter().map(|check| Place::Here.checked(check)).collect()
 }
 
-/// Checks the configuration file of a service with `read`. `None` if the file does not exist, or if
-/// this user may not read it.
+/// Checks the configuration file of a service. The callback `read` parses the file's text. Returns
+/// `None` if the file does not exist, or if this user may not read it.
 fn check_file(path: &str, service: &str, read: impl Fn(&str) -> Result<(), String>) -> Option<Check> {
     let text = files::read(Path::new(path)).ok().flatten()?;
     Some(match read(&text) {
@@ -79,7 +79,7 @@ pub(in crate::cli) async fn log(service: &str) -> Option<String> {
     output(&journalctl(service)).await.filter(|log| !log.trim().is_empty())
 }
 
-/// Runs a command that only reads, and returns its output. `None` if the command fails.
+/// Runs a read-only command, and returns its output. Returns `None` if the command fails.
 #[expect(clippy::disallowed_methods, reason = "systemd reports its services only through its commands")]
 async fn output(argv: &Argv) -> Option<String> {
     let (program, arguments) = argv.split_first()?;

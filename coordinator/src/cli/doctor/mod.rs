@@ -66,7 +66,7 @@ pub(super) struct Examination {
     failure: Option<Exit>,
 }
 
-/// Makes all checks, or only those of one node.
+/// Runs all checks of `liftlock doctor`. If a node is given, checks only that node.
 pub(super) async fn examine(
     whereabouts: &Whereabouts,
     node: Option<&NodeName>,

@@ -21,9 +21,9 @@ pub(super) fn check_report(is_reported: bool) -> Check {
     )
 }
 
-/// Checks that a node has a connected agent and a Node object, and that the agent's version is
-/// `version`, the coordinator's version. `is_reported` is false if no control plane has reported
-/// the cluster's Nodes yet.
+/// Checks that a node has a connected agent and a Node object. Also checks that the agent has the
+/// same version as the coordinator (`version`). `is_reported` is false if no control plane has
+/// reported the cluster's Nodes yet.
 pub(super) fn check(entry: &NodeEntry, is_reported: bool, version: &str) -> Vec<Check> {
     let NodeEntry { name, enrolled, connected, last_seen_ms, facts, cluster_node, revoked, .. } = entry;
     let mut labels = cluster_node.iter().flat_map(|node| &node.labels);

@@ -15,8 +15,8 @@ struct File {
     names: Option<Spanned<Names>>,
 }
 
-/// Puts `name` first in the setting `names`. The other names stay, because agents may still connect
-/// with them.
+/// Returns the text of coordinator.toml with `name` as the first entry of the setting `names`. The
+/// other entries stay, because agents may still use them to reach the coordinator.
 ///
 /// # Errors
 /// If the text is not valid TOML, or `names` is not a list of strings.
@@ -45,7 +45,7 @@ pub(super) fn with_name(text: &str, name: &str) -> Result<String, toml::de::Erro
 /// Whether the setting `names` in this text contains at least one name.
 ///
 /// # Errors
-/// The same as for [`with_name`].
+/// If the text is not valid TOML, or `names` is not a list of strings.
 pub(super) fn is_set(text: &str) -> Result<bool, toml::de::Error> {
     let File { names } = toml::from_str(text)?;
     Ok(names.is_some_and(|names| !names.get_ref().0.is_empty()))

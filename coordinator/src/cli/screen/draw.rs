@@ -64,7 +64,7 @@ fn screen(model: &Model, now: Timestamp, paint: Paint, height: usize) -> Vec<Lin
 fn head(rollout: &RolloutView, now: Timestamp, paint: Paint, most: usize) -> Vec<Line<'static>> {
     let mut head = Vec::new();
     if let Some(mut standstill) = rollout.standstill(now) {
-        // The command that helps gets lines of its own, so that it is never cut off.
+        // The advice for the operator gets its own lines, so that it is never cut off.
         let help = paint.paint(Tone::Strong, &take(&mut standstill.help));
         let help = if help.is_empty() { Vec::new() } else { lines(&help, paint.columns()) };
         head = lines(&standstill.line(now, paint), paint.columns());
@@ -296,7 +296,8 @@ fn section(title: &str, mut shown: Vec<Line<'static>>, paint: Paint, room: usize
     [Line::default()].into_iter().chain(title).chain(shown).collect()
 }
 
-/// The output of the selected node's newest command, without its last `below` lines.
+/// Draws the output of the newest command on the selected node. The last `below` lines are hidden,
+/// because the operator has scrolled up.
 fn log(model: &Model, below: usize, paint: Paint, room: usize) -> Vec<Line<'static>> {
     let Some(node) = model.focus() else { return Vec::new() };
     let output = &model.output;

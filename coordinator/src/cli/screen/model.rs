@@ -18,7 +18,8 @@ const HALTED: SignedDuration = SignedDuration::from_mins(1);
 /// How long the view shows the result of a key press.
 const ANSWER: SignedDuration = SignedDuration::from_secs(15);
 
-/// A node in one of these phases is urgent: an operator wants to see it before other nodes.
+/// The node phases that need an operator's attention. The view prefers nodes in these phases to
+/// other nodes.
 const URGENT: [NodePhase; 8] = [
     NodePhase::Leased,
     NodePhase::Failed,
@@ -215,7 +216,8 @@ impl Model {
                     self.closes_at = has_halted(&rollout).then(|| now + HALTED);
                 }
                 let is_news = rollout.phase != self.rollout.phase;
-                // A new state arrives only if the coordinator answers again.
+                // A new state shows that the connection works, so remove any message about the
+                // connection.
                 if is_news || self.notice.as_ref().is_some_and(|notice| notice.until.is_none()) {
                     self.notice = None;
                 }
@@ -327,7 +329,8 @@ impl Model {
     }
 }
 
-/// By how many lines a key scrolls down. `None` if it does not scroll.
+/// Returns the number of lines by which a key scrolls down; negative for up. Returns `None` if the
+/// key does not scroll.
 fn scrolls(code: KeyCode) -> Option<isize> {
     match code {
         KeyCode::Up | KeyCode::Char('k') => Some(-1),

@@ -1,5 +1,5 @@
-//! Reads the output of commands and the newest events for the full-screen view. The coordinator's
-//! messages about a rollout contain neither.
+//! Fetches command output and the newest events for the full-screen view. These need separate
+//! requests, because the coordinator's updates about a rollout do not contain them.
 
 use std::mem::replace;
 use std::time::Duration;

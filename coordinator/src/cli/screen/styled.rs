@@ -16,7 +16,8 @@ pub(super) fn lines(text: &str, columns: Option<usize>) -> Vec<Line<'static>> {
     text.trim_end_matches('\n').split('\n').map(|line| styled(line, &mut style)).collect()
 }
 
-/// Converts one line. A colour lasts until the text ends it, which may be on a later line.
+/// Converts one line of coloured terminal text to a styled line. `style` carries the current colour
+/// from line to line, because a colour can span several lines.
 fn styled(line: &str, style: &mut Style) -> Line<'static> {
     let mut spans = Vec::new();
     for (number, part) in line.split(START).enumerate() {

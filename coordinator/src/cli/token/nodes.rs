@@ -58,13 +58,14 @@ pub(super) async fn invite(
     Ok(Exit::Done)
 }
 
-/// Fails if the token lacks the wanted scope. An older coordinator ignores the scope, and the token
-/// would then allow too much. Nobody can use such a token, because it is never printed.
+/// Fails if a new token does not have the requested scope (its role or rights). An older
+/// coordinator ignores the scope, and so creates a token that allows too much. Such a token is
+/// harmless, because it is never printed.
 pub(super) fn check_scope(created: &CreateTokenResponse, wanted: &str) -> Result<(), CliError> {
     if created.scope == wanted { Ok(()) } else { Err(CliError::OtherVersion) }
 }
 
-/// Creates a token for each node with one request.
+/// Creates one token for each node. A single request asks for all of the tokens.
 async fn create(
     client: &mut Client,
     nodes: &[NodeName],
@@ -188,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn command_for_enrolment_requires_a_valid_coordinator_address() {
+    fn join_command_requires_a_valid_coordinator_address() {
         for (address, said) in [("", "older version"), ("https://two names:7443", "liftlock init --name")] {
             let error = command(&"cp1".parse().unwrap(), &created(address)).unwrap_err().to_string();
             assert!(error.contains(said), "{error}");

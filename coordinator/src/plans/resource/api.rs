@@ -32,8 +32,8 @@ const CONNECT: Duration = Duration::from_secs(5);
 /// The time limit for a request.
 const REQUEST: Duration = Duration::from_secs(15);
 
-/// The longest time that the coordinator waits if the API server asks it to send no requests for a
-/// while. During this time, the coordinator does not notice changes of the `UpgradePlan` objects.
+/// The upper limit for a pause that the API server requests with `Retry-After`. The limit is needed
+/// because the coordinator does not notice changes of `UpgradePlan` objects during the pause.
 const LEFT_ALONE: Duration = Duration::from_mins(1);
 
 /// The maximum size of an answer from the API server, in bytes. This is plenty: even in a large
@@ -223,7 +223,8 @@ impl Api {
             .uri(format!("{}{path}", self.server))
             .header(ACCEPT, "application/json")
             .header(CONTENT_TYPE, "application/json")
-            // The part before the slash becomes the manager in managedFields.
+            // The API server records the part before the slash as the field manager in
+            // managedFields.
             .header(USER_AGENT, concat!("liftlock/", env!("CARGO_PKG_VERSION")))
             .body(body)
             .map_err(|error| unreachable(error.to_string()))?;

@@ -49,9 +49,9 @@ use status::{Acceptance, Status};
 /// operators. The upgrade of an API server takes less time, so it causes no report.
 const PATIENCE: Duration = Duration::from_mins(2);
 
-/// The time that the coordinator waits before it writes a status again. It waits if the API server
-/// has refused the status, or if another program has changed the status. Without this pause, two
-/// coordinators that watch the same objects would overwrite each other's status all the time.
+/// How long the coordinator waits before it writes an object's status again, after the API server
+/// has refused the status or another program has changed it. Without this pause, two coordinators
+/// that watch the same objects would keep overwriting each other's status.
 const WRITE_AGAIN: Duration = Duration::from_mins(1);
 
 /// Follows the `UpgradePlan` objects of a cluster.
@@ -66,11 +66,12 @@ pub struct ResourceFollower {
     /// The time at which the API server refused to write a status, and a message about the refusal.
     /// Operators see this message until the coordinator tries again.
     unwritten: Option<(Instant, String)>,
-    /// The last status that was written to each object, and when, by uid.
+    /// For each object's uid: the status that the coordinator last wrote, and the time of that
+    /// write.
     written: BTreeMap<String, (Status, Instant)>,
     /// The end of the pause that the API server has asked for; `None` if it has not asked for one.
     left_alone_until: Option<Instant>,
-    /// The last attempt for each object, by uid.
+    /// For each object's uid: the last failed attempt to start the object's upgrade.
     attempts: BTreeMap<String, Attempts>,
     /// The messages for operators that the last check of the objects has produced.
     said: Vec<String>,
@@ -191,7 +192,7 @@ impl ResourceFollower {
         }
         if let Some(plan) = self.keeper.unfinished() {
             let waits = format!("the rollout of plan {plan} has not ended yet");
-            // Changes to the object of the active rollout can apply at once.
+            // If this object started the active rollout, apply its changes to that rollout at once.
             if self.keeper.rollout_of(&object.uid).is_some_and(|rollout| rollout.ended_at_ms == 0) {
                 return match attempt::edit(&self.keeper, &followed, document, hash).await {
                     Ok(()) => Acceptance::Begun,
@@ -210,14 +211,16 @@ impl ResourceFollower {
         }
     }
 
-    /// Returns what the coordinator has done with the `UpgradePlan` object when its content had
-    /// this hash. `None` if the coordinator has not handled this content yet.
+    /// Checks whether the coordinator has already handled the `UpgradePlan` object with the content
+    /// that has this hash. If so, returns the result, such as [`Acceptance::Begun`]. Otherwise
+    /// returns `None`.
     fn acted_on(&self, followed: &Followed, hash: &str) -> Option<Acceptance> {
         let Followed::Object { uid, .. } = followed else { return None };
         self.keeper.acted_on(followed).filter(|acted_on| acted_on == hash)?;
         Some(match self.keeper.rollout_of(uid) {
             Some(_) => Acceptance::Begun,
-            // The object's status already has the result and does not change.
+            // The store no longer has the rollout. The object's status already shows the result, so
+            // leave the status unchanged.
             None if self.keeper.rollout_is_forgotten(uid) => Acceptance::BegunElsewhere,
             None => Acceptance::AlreadyThere,
         })

@@ -54,7 +54,8 @@ impl Object {
         })
     }
 
-    /// The object with a new status. `None` if the status is the same as before.
+    /// Returns the object's JSON with `status` as its new status. Returns `None` if the object
+    /// already has this status.
     pub(super) fn with_status(&self, status: &Status) -> Option<Value> {
         let status = serde_json::to_value(status).ok()?;
         if self.listed.get("status") == Some(&status) {

@@ -379,7 +379,8 @@ fn progress(rollout: &v1::Rollout) -> String {
 }
 
 fn succeeded(acceptance: &Acceptance, phase: Phase) -> Verdict {
-    // If a rollout is active, it belongs to an earlier spec.
+    // The upgrade of the current spec has not started. Any active rollout belongs to an earlier
+    // spec, so ignore its result.
     if matches!(acceptance, Acceptance::Waiting(_) | Acceptance::Refused { .. }) {
         return (Is::Unknown, word(phase), "it has not started".to_owned());
     }
@@ -416,10 +417,10 @@ fn degraded(phase: Phase, rollout: Option<&v1::Rollout>) -> Verdict {
     }
 }
 
-/// Makes the condition `Ready`. `kubectl wait --for=condition=Ready` reads it, and so do Flux and
-/// other tools that use kstatus. These tools need the conditions `Ready`, `Reconciling` and
-/// `Stalled`. Without them, the tools would treat an object as complete as soon as its generation
-/// was observed (<https://github.com/kubernetes-sigs/cli-utils/blob/master/pkg/kstatus/README.md>).
+/// Makes the condition `Ready`, which `kubectl wait --for=condition=Ready` reads. Flux and other
+/// tools that use kstatus need `Ready`, `Reconciling` and `Stalled`. Without these conditions, they
+/// would treat an object as complete as soon as the coordinator has observed its generation
+/// (<https://github.com/kubernetes-sigs/cli-utils/blob/master/pkg/kstatus/README.md>).
 fn ready(acceptance: &Acceptance, phase: Phase, rollout: Option<&v1::Rollout>) -> Verdict {
     let (fulfilled, reason, message) = succeeded(acceptance, phase);
     if fulfilled == Is::True {

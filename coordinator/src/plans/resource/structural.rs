@@ -33,7 +33,7 @@ const SAME: [&str; 11] = [
 /// support.
 const FORMATS: [&str; 3] = ["date-time", "int32", "int64"];
 
-/// The keyword with which an API server keeps unknown fields:
+/// The keyword that tells an API server to keep unknown fields:
 /// <https://kubernetes.io/docs/tasks/extend-kubernetes/custom-resources/custom-resource-definitions/#controlling-pruning>
 const OPEN: &str = "x-kubernetes-preserve-unknown-fields";
 

@@ -265,9 +265,9 @@ fn status_shows_the_progress_and_whether_an_operator_is_needed() {
     assert_eq!(conditions(&back)[2..4], ["Succeeded False RolledBack", "Degraded True RolledBack"]);
 }
 
-/// Returns sample `UpgradePlan` objects. Each status that a coordinator can write has two objects:
-/// one as written, and one that was edited afterwards. One more object is new, and no coordinator
-/// has seen it.
+/// Returns sample `UpgradePlan` objects. For each status that a coordinator can write, there are
+/// two objects: one with that status, and a copy whose spec was edited afterwards. One more sample
+/// is a new object that no coordinator has seen.
 fn told() -> BTreeMap<String, Value> {
     let refused = Acceptance::Refused { rule: "downgrade".to_owned(), why: "downgrade: no".to_owned() };
     let waiting = Acceptance::Waiting("until another rollout has ended".to_owned());
@@ -355,7 +355,7 @@ async fn no_upgrade_starts_for_an_object_that_is_being_deleted() {
     assert!(matches!(&acceptance, Acceptance::Waiting(why) if why.contains("deleted")), "{acceptance:?}");
 }
 
-/// The object's status must not report success during this time.
+/// While the new spec waits, the object's status must not report success.
 #[test]
 fn new_spec_waits_while_the_previous_rollout_is_running() {
     let waiting = Acceptance::Waiting("the rollout of plan p-0123456789ab has not ended yet".to_owned());
@@ -368,7 +368,7 @@ fn new_spec_waits_while_the_previous_rollout_is_running() {
 }
 
 // Invariant: PLAN-3
-/// If the status changes, each unchanged condition keeps its timestamp.
+/// Also checks that a condition keeps its timestamp when only other parts of the status change.
 #[test]
 fn unchanged_status_is_not_written_again() {
     let of = |phase, before: &Before, now_ms| {
@@ -472,8 +472,8 @@ async fn upgrade_that_another_coordinator_has_started_does_not_start_again() {
             "Stalled False Unknown"
         ]
     );
-    // The coordinator tries an object whose spec has changed, and an object that was never
-    // accepted.
+    // The coordinator does try to start the upgrade if the object's spec has changed, or if the
+    // object was never accepted.
     let edited = Object { generation: 4, ..told.clone() };
     let tried =
         |acceptance| matches!(acceptance, Acceptance::Refused { rule, .. } if rule == "no-control-plane");

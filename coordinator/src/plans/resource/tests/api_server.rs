@@ -33,7 +33,7 @@ pub(super) struct ApiServer {
     _folder: tempfile::TempDir,
 }
 
-/// A refusal in the format of Kubernetes.
+/// Makes an HTTP error response whose body is a Kubernetes `Status` object.
 pub(super) fn refusal(status: &str, headers: &str, message: &str) -> String {
     answer(status, headers, &json!({"kind": "Status", "status": "Failure", "message": message}))
 }

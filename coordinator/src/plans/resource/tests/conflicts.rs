@@ -98,7 +98,7 @@ async fn outdated_list_of_objects_does_not_cause_repeated_writes() {
 
 // Invariant: PLAN-7
 #[tokio::test]
-async fn status_from_another_active_coordinator_is_overwritten_only_once() {
+async fn status_written_by_another_coordinator_is_overwritten_only_once() {
     let server = ApiServer::start(vec![autumn()]).await;
     server.state().write("autumn", |object| object["status"] = running());
     let mut stale = follower(&server);

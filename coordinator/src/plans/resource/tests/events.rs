@@ -24,7 +24,7 @@ async fn each_change_of_an_objects_state_creates_one_event() {
     );
     assert_eq!(event["message"], server.state().objects[0]["status"]["conditions"][0]["message"]);
     assert_eq!(event["metadata"]["namespace"], "default");
-    // The state is the same, although the status is new.
+    // A new generation changes the status but not the object's state, so no event is created.
     server.state().write("autumn", |object| object["metadata"]["generation"] = json!(4));
     follower.look().await;
     let state = server.state();
