@@ -24,7 +24,8 @@ pub trait Reporter: Send + Sync {
     fn remark(&self, step: &str, text: &str) {
         self.line(step, text);
     }
-    /// Like [`Self::remark`], but for a warning that operators should see during the rollout.
+    /// Reports a warning that operators should see during the rollout. The warning also appears in
+    /// the rollout's history.
     fn warn(&self, step: &str, text: &str) {
         self.remark(step, text);
     }
@@ -46,8 +47,8 @@ pub enum TimeSpent {
 
 /// The state of the node that each step captured before it ran, by step name. A step that was
 /// already complete, and so never ran, has no entry. If a failed node gets another lease for the
-/// same plan, the new lease uses the states that the first lease captured, because the node may be
-/// half changed by then.
+/// same plan, the new lease reuses the states that the first lease captured. The node may be half
+/// changed by then, so a new capture would not show its original state.
 pub type Captured = BTreeMap<String, PreState>;
 
 /// The data that the engine passes to a step, such as the host and the lease.
@@ -99,8 +100,8 @@ impl Context {
         self.timed(TimeSpent::Child, self.host.commands.run(&permit, &unit, argv, bounds, self)).await
     }
 
-    /// Whether an earlier agent process started the command `what` and no agent has read its result
-    /// yet.
+    /// Whether an earlier agent process started the command with the short name `what`, and no
+    /// agent has read its result yet.
     pub async fn is_running(&self, what: &str) -> HostResult<bool> {
         Ok(self.running(what).await?.is_some())
     }
@@ -116,15 +117,15 @@ impl Context {
     }
 }
 
-/// The data that the engine passes to a preparation. A preparation has no lease, so it cannot call
-/// a method that takes a [`Permit`].
+/// The data that the engine passes to a preparation: a step that runs before any lease, such as a
+/// download. Without a lease, a preparation cannot call a method that takes a [`Permit`].
 #[derive(Clone)]
 pub struct PrepareContext {
     /// The machine on which the step runs.
     pub host: Host,
     /// This node's name.
     pub node: NodeName,
-    /// The plan that is being prepared.
+    /// The plan for which this node is being prepared.
     pub plan: PlanId,
     /// The step's name, for reports and unit names.
     pub step: &'static str,

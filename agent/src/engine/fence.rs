@@ -34,7 +34,8 @@ pub enum FenceError {
     /// The token is 0, which is not the number of any lease.
     #[error("the coordinator sent a lease with the number 0, which is invalid: the agent started nothing")]
     NoToken,
-    /// The file is damaged, and the node has no journals, so the highest token is unknown.
+    /// The file with the highest fencing token is damaged. The node also has no journal from which
+    /// the agent could recover that token.
     #[error(
         "the file {0} with the number of this node's newest lease is damaged, and this node has no journal that shows \
          the number, so the agent does not start. If the coordinator was restored from a backup, make sure first that \
@@ -68,9 +69,10 @@ impl Fence {
         Ok(Self { disk, path, highest })
     }
 
-    /// Replaces a damaged fencing token file. The new file contains `newest`, the token of this
-    /// node's newest journal. No later lease can have changed the node, because the agent writes
-    /// the journal of a lease before it changes anything.
+    /// Rewrites the file that stores the highest fencing token, after the file was damaged. The new
+    /// file contains `newest`, the token of this node's newest journal. This is safe: the agent
+    /// writes the journal of a lease before it changes anything, so no later lease can have changed
+    /// the node.
     pub fn restore(disk: Arc<dyn Disk>, path: Utf8PathBuf, newest: FencingToken) -> Result<Self, FenceError> {
         tracing::warn!(
             %path, lease = %newest,
@@ -105,7 +107,7 @@ impl Fence {
     }
 }
 
-/// The content of the file for this token: `17 8f2d…`, the number and its checksum. Without the
+/// Encodes a fencing token for its file, as the number and its checksum: `17 8f2d…`. Without the
 /// checksum, the agent could read a smaller number from a damaged file, and accept an old lease.
 pub(crate) fn encode(token: FencingToken) -> String {
     let number = token.to_string();
@@ -145,7 +147,7 @@ mod tests {
     // The command must not remove the file. Without the file, the import of saved files treats the
     // system as new, and fails if the store contains only files of other nodes.
     #[test]
-    fn error_shows_how_to_replace_a_damaged_fencing_token_file() {
+    fn error_explains_how_to_replace_a_damaged_fencing_token_file() {
         let error = FenceError::Damaged(PATH.into()).to_string();
         let command = format!("`echo '{}' > {PATH}`", encode(FencingToken(0)).trim_end());
         assert!(error.contains(&command), "{error}");

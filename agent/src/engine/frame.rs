@@ -12,7 +12,8 @@ const HEAD: usize = 12;
 /// that one append can use.
 pub(crate) const MAX_PAYLOAD: usize = 4 << 20;
 
-/// The error for bytes that are neither a complete frame nor the beginning of one.
+/// The error for a damaged journal: the bytes are neither a complete record nor the beginning of a
+/// record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Damage {
     /// The offset of the frame from the start of the file, in bytes.
@@ -30,7 +31,8 @@ pub(crate) enum Next<'a> {
     Tail,
 }
 
-/// Encodes a payload as the frame for this offset.
+/// Encodes a journal record as a frame: a header with the length and checksums, and then `payload`.
+/// The frame is valid only at `offset` in the file.
 pub(crate) fn encode(offset: usize, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).unwrap_or(u32::MAX).to_le_bytes();
     let mut frame = Vec::with_capacity(HEAD + payload.len());

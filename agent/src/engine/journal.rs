@@ -44,8 +44,8 @@ pub struct Header {
     pub step_list: u32,
     /// The lease's steps, in order.
     pub steps: Vec<Step>,
-    /// The state of this node before each step that ran under an earlier lease of this plan, as the
-    /// step captured it. A step that was rolled back has no entry.
+    /// The states that steps captured under earlier leases of this plan. Each describes this node
+    /// before the step ran. A step that was rolled back has no entry.
     pub inherited: Captured,
     /// The time at which the agent received the lease, in milliseconds since the Unix epoch.
     pub granted_at_ms: u64,
@@ -137,7 +137,8 @@ pub enum JournalError {
         /// Why the record is invalid.
         why: String,
     },
-    /// The plan cannot be rolled back, because a journal that says what it changed is missing.
+    /// The plan cannot be rolled back, because a journal with the plan's changes to this node is
+    /// missing.
     #[error(
         "{folder} does not have all journals of plan {plan}, so it is unknown what the plan changed on this node, and \
          nothing is rolled back: restore the journals and roll back again, or repair the node by hand from the plan's \
@@ -206,8 +207,8 @@ impl Journal {
         Ok(Self { path, header, state, file, length, usable: true })
     }
 
-    /// Writes an event to the disk. If this fails, the event does not count, and the journal must
-    /// be opened again before it accepts another event.
+    /// Writes an event to the disk. If this fails, the journal's state stays unchanged, and the
+    /// journal must be opened again before it accepts another event.
     pub fn append(&mut self, at_ms: u64, event: &Event) -> Result<(), JournalError> {
         if !self.usable {
             return Err(JournalError::Unusable(self.path.clone()));

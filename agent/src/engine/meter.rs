@@ -100,7 +100,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn time_in_which_waits_overlap_is_counted_once(
+        fn overlapping_waits_are_counted_only_once(
             spans in prop::collection::vec((0..60u64, 0..20u64), 0..20)
         ) {
             let mut moments = Moments::default();

@@ -34,7 +34,8 @@ pub struct Journals {
 pub enum Begun {
     /// Run the lease, starting where its journal ends.
     Run(Box<Journal>),
-    /// The lease has ended already, and the coordinator does not know it yet.
+    /// The lease has already ended on this node, but the coordinator has not recorded the end yet.
+    /// The agent must report the end again.
     Ended(End),
 }
 
@@ -101,7 +102,8 @@ impl Journals {
         Ok(self.entries()?.iter().any(|entry| entry.plan == *plan && entry.token == token))
     }
 
-    /// Whether this machine has got a lease of this plan to join the cluster.
+    /// Whether this machine has received a lease of this plan that contains the step
+    /// `kubeadm-join`.
     pub(crate) fn joined_under(&self, plan: &PlanId) -> Result<bool, JournalError> {
         for entry in self.entries()?.iter().filter(|entry| entry.plan == *plan) {
             if self.read(entry)?.header.steps.iter().any(|step| matches!(step, Step::KubeadmJoin { .. })) {
@@ -269,10 +271,9 @@ impl Journals {
     }
 }
 
-/// Whether the journal of the plan's first lease is lost. The argument is the plan's newest
-/// journal. The first journal is lost if a lease found an existing backup of the node, but no
-/// journal records the step that made this backup. The lost journal may contain more steps that a
-/// rollback must undo.
+/// Whether the journal of a plan's first lease is lost. The argument is the plan's newest journal.
+/// The loss shows if the step `back-up-node` found an existing backup, but no journal records that
+/// this step ever ran. The lost journal may list more steps that a rollback must undo.
 fn lacks_first_lease(Reading { header, state, .. }: &Reading) -> bool {
     header.steps.iter().enumerate().any(|(index, step)| {
         matches!(step, Step::BackUpNode { .. })

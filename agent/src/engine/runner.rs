@@ -101,8 +101,8 @@ pub(crate) struct Engine {
     journal: Box<Journal>,
     gear: Gear,
     meter: Arc<Meter>,
-    /// The time on the monotonic clock at which this engine was created, and the age of the lease
-    /// at that moment.
+    /// Two values from the moment when this engine was created: the time on the monotonic clock,
+    /// and the age of the lease.
     began: (Duration, Duration),
 }
 

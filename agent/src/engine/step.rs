@@ -121,6 +121,7 @@ pub trait StepRunner: Send + Sync {
 /// at any time, and returns at once if its work is done.
 #[async_trait]
 pub trait Preparation: Send + Sync {
-    /// Prepares the node for its lease, or reports what would fail later.
+    /// Prepares the node for its lease. Returns an error if it finds a problem that would make the
+    /// upgrade fail later.
     async fn run(&self, cx: &PrepareContext) -> Result<(), StepFailure>;
 }

@@ -300,8 +300,8 @@ impl State {
         self.purpose
     }
 
-    /// For each step, the state of the node that the step captured before it ran. This includes the
-    /// steps of earlier leases of the same plan. A step that was undone has no entry.
+    /// The state that each step captured before it changed the node. This includes the steps of
+    /// earlier leases of the same plan. A step that was undone has no entry.
     pub fn captured(&self) -> &Captured {
         &self.captured
     }
@@ -316,8 +316,8 @@ impl State {
         self.end.as_ref()
     }
 
-    /// The state of a step, if the step may run now. It may run if the lease upgrades the node and
-    /// all earlier steps are done.
+    /// Returns the state of the step at `index`, or an error if this step must not run now. A step
+    /// may run only if the lease upgrades the node and all earlier steps are done.
     fn going_forward(&self, index: usize) -> Result<StepState, Illegal> {
         let state = self.step(index)?.state;
         if self.purpose == Purpose::RollBack {

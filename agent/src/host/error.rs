@@ -81,12 +81,12 @@ pub enum HostError {
         /// What the agent saw last while it waited.
         seen: String,
     },
-    /// A file, an answer or a setting has an unexpected form.
+    /// A file, an API response or a setting is malformed.
     #[error("{what}: {why}")]
     Malformed {
-        /// The file, the answer or the setting that has the unexpected form.
+        /// The file, API response or setting that is malformed.
         what: String,
-        /// What is wrong with the file, the answer or the setting.
+        /// What is wrong with the malformed file, API response or setting.
         why: String,
     },
 }
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn command_error_includes_only_nonempty_output() {
+    fn error_of_a_command_mentions_output_only_if_there_is_any() {
         let message = |output: &str| {
             let (argv, output) = (vec!["kubeadm".to_owned()], output.to_owned());
             let limit = Duration::from_secs(9);

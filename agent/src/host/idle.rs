@@ -10,8 +10,8 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 #[derive(Debug, Clone, Default)]
 pub struct Turn(Arc<Mutex<()>>);
 
-/// A guard for the lock [`Turn`], which keeps housekeeping from running during a lease. The engine
-/// keeps the guard until it stops.
+/// The guard that the engine holds on the lock [`Turn`] until it stops. So housekeeping, such as
+/// the removal of old backups, cannot run during a lease.
 #[derive(Debug)]
 pub struct Busy(#[expect(dead_code, reason = "dropping the guard releases the lock")] OwnedMutexGuard<()>);
 

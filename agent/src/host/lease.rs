@@ -62,15 +62,16 @@ impl Lease {
         Self { token, state: Arc::new(Mutex::new(State::Held { deadline })), known: Vec::new() }
     }
 
-    /// Stores in the lease what this node reported earlier about the files that kubeadm overwrites.
-    /// The coordinator sends this report back to the agent with the lease.
+    /// Attaches to the lease a description of the files that kubeadm will overwrite. The agent
+    /// reported this description earlier, and the coordinator sent it back with the lease.
     #[must_use]
     pub fn knowing(self, known: Vec<RewrittenFile>) -> Self {
         Self { known, ..self }
     }
 
-    /// What this node reported before the lease about the files that kubeadm overwrites. The
-    /// coordinator sends this report with the lease. Empty if it sent no report.
+    /// The files that kubeadm will overwrite, in the state that the agent reported before the
+    /// lease. The coordinator sends this list back with the lease. Empty if the coordinator sent no
+    /// list.
     pub fn known(&self) -> &[RewrittenFile] {
         &self.known
     }

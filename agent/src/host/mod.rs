@@ -96,8 +96,8 @@ pub struct Shortcuts {
     /// Whether the agent may delete the mirror pods of the old controller-manager and the old
     /// scheduler after these two have stopped.
     pub delete_outdated_mirror_pods: bool,
-    /// Whether the agent may set the phase `Running` in the mirror pod of a new static pod that
-    /// runs.
+    /// Whether the agent may set the phase `Running` in a mirror pod as soon as all containers of
+    /// the new static pod run.
     pub report_running_static_pods: bool,
 }
 
@@ -218,15 +218,15 @@ pub trait Files: Send + Sync {
     /// The sorted paths of the regular files below `path`, relative to `path`. Empty if `path` does
     /// not exist. Crosses no mount and follows no link.
     async fn files_below(&self, path: &Utf8Path) -> HostResult<Vec<Utf8PathBuf>>;
-    /// Passes a file to `inspect` on a thread where it blocks no other task. False if the file does
-    /// not exist.
+    /// Calls `inspect` with the open file. The call runs on a separate thread, so it may block.
+    /// Returns false if the file does not exist.
     async fn inspect(&self, path: &Utf8Path, inspect: Inspection) -> HostResult<bool>;
     /// Creates a file (0600) that is written piece by piece. The file appears at `path` only when
     /// [`NewFile::finish`] is called.
     async fn create(&self, permit: &Permit, path: &Utf8Path) -> HostResult<Box<dyn NewFile>>;
 }
 
-/// A function that reads any part of a file. See [`inspected`].
+/// A callback that gets an open file and may read it at any offset. See [`inspected`].
 pub type Inspection = Box<dyn FnOnce(&mut dyn RandomAccess) + Send>;
 
 /// A file that can be read at any offset. Calls block.
@@ -304,8 +304,8 @@ pub trait Commands: Send + Sync {
         bounds: &Bounds,
         lines: &dyn Lines,
     ) -> HostResult<()>;
-    /// Like `run`, but without a lease. Only for commands that do not disturb the node, such as
-    /// downloads.
+    /// Runs a command as the transient unit `unit`, without a lease, and waits for its end. Use
+    /// this only for commands that do not disturb the node, such as downloads.
     async fn run_undisturbing(
         &self,
         unit: &str,
@@ -359,9 +359,9 @@ impl From<Limits> for Bounds {
 pub trait Lines: Send + Sync {
     /// Receives one line, without the newline.
     fn line(&self, line: &str);
-    /// The step that runs the command. If this is `None`, the output is not stored on the node. An
-    /// implementation that forwards lines to another `Lines` must return the origin of that
-    /// `Lines`.
+    /// The step that runs the command whose output this receiver gets. If this is `None`, the
+    /// output is not stored on the node. An implementation that wraps another `Lines` must return
+    /// the inner value's `origin()`.
     fn origin(&self) -> Option<Origin>;
 }
 
@@ -436,7 +436,8 @@ pub trait Packages: Send + Sync {
     ) -> HostResult<()>;
     /// The file of a package that [`Self::download`] has fetched.
     async fn downloaded(&self, package: &str, version: KubernetesVersion) -> HostResult<Utf8PathBuf>;
-    /// Like [`Self::install`], but installs exactly the files of [`Self::downloaded`].
+    /// Installs `packages` from exactly the files that [`Self::downloaded`] returns. Then puts the
+    /// packages in `held` back on hold.
     async fn install_downloaded(
         &self,
         permit: &Permit,
@@ -516,7 +517,7 @@ pub trait Kube: Send + Sync {
     async fn wait_for_leader(&self, component: &str, limit: Duration) -> HostResult<()>;
     /// Waits until every node runs a kube-proxy pod with the current template of the `DaemonSet`.
     /// Returns whether this happened within the time limit. Returns true at once if the `DaemonSet`
-    /// does not exist, or if its number of nodes exceeds the argument `few`. Needs admin.conf.
+    /// does not exist, or if it runs on more than `few` nodes. Needs admin.conf.
     async fn wait_for_kube_proxies(&self, few: u32, limit: Duration) -> HostResult<bool>;
     /// Waits until this node no longer has the taint of a cordon. Returns false if the limit passes
     /// first. The node controller removes the taint some time after the node was uncordoned
@@ -614,8 +615,8 @@ pub struct Replicas {
 pub struct OwnApiServer {
     /// The server's own address: `https://172.30.0.11:6443`.
     pub address: String,
-    /// The server's answer if it is not "ok", or why the server does not answer. Empty if the
-    /// server is ready.
+    /// Why the API server is not ready: its answer to the readiness check, or the reason why it did
+    /// not answer. Empty if the server is ready.
     pub unready: String,
 }
 
@@ -686,9 +687,10 @@ pub struct PodState {
 pub struct MirrorPod {
     /// The pod's name: `kube-apiserver-cp1`.
     pub name: String,
-    /// The version of the object that was read.
+    /// The `resourceVersion` of the mirror pod when the agent read it.
     pub resource_version: String,
-    /// The uid of the static pod, which its containers have as [`RunningContainer::pod_uid`].
+    /// The uid of the static pod that this mirror pod represents. The static pod's containers have
+    /// the same value in [`RunningContainer::pod_uid`].
     pub static_uid: String,
     /// The names of the pod's containers, without init containers.
     pub containers: Vec<String>,
@@ -794,7 +796,7 @@ pub trait ContainerRuntime: Send + Sync {
     async fn has_image(&self, image: &str) -> HostResult<bool>;
     /// Pulls an image.
     async fn pull(&self, image: &str) -> HostResult<()>;
-    /// The folder of the images, and the size of each one.
+    /// The folder in which the runtime stores images, and the size of each image.
     async fn image_store(&self) -> HostResult<ImageStore>;
 }
 

@@ -1,5 +1,6 @@
-//! Reads the output of the commands that a plan's steps ran, for operators. Each command has a text
-//! file and a record in `output/` in the agent's state folder. [`crate::host::real`] writes both.
+//! Reads the stored output of commands, so that operators can see what the steps of a plan did.
+//! Each command has two files in `output/` in the agent's state folder: its output, and a record
+//! that describes the command. [`crate::host::real`] writes both.
 
 use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_proto::name::{FencingToken, PlanId};
@@ -8,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::host::{Files, HostError, HostResult, Layout, inspected};
 
-/// The file extension of a command's record, which describes a command that a step ran. The
-/// command's output is in a file with the same name and the extension `.log`.
+/// The extension of a record: the file that describes one command of a step. The command's output
+/// is in a file with the same name and the extension `.log`.
 const RECORD: &str = ".json";
 
 /// The largest number of bytes of a command's output that the agent sends in one message. The
@@ -72,7 +73,8 @@ pub struct End {
 }
 
 impl Record {
-    /// The file name, without extension, that the command's record and its output file share.
+    /// The file name without its extension. The command's record and its output file both have this
+    /// name.
     pub fn name(&self) -> String {
         format!("{}.{}.{}", self.plan, self.step, self.number)
     }
@@ -97,8 +99,7 @@ pub fn folder(layout: &Layout) -> Utf8PathBuf {
     layout.state_dir.join("output")
 }
 
-/// Selects the records of commands among these file names, and returns their names without the
-/// extension.
+/// Returns the names in `files` that belong to records of commands, without their extension.
 pub fn names(files: &[String]) -> impl Iterator<Item = &str> {
     files.iter().filter_map(|file| file.strip_suffix(RECORD))
 }
@@ -133,8 +134,8 @@ pub async fn list(files: &dyn Files, layout: &Layout, step: &str) -> HostResult<
     Ok(records.split_off(records.len().saturating_sub(LISTED)))
 }
 
-/// Reads the output of a command from an offset on: as many whole lines as fit into one answer.
-/// `None` if the output no longer exists.
+/// Reads the output of a command from an offset on: as many whole lines as fit into one message to
+/// the coordinator. `None` if the output no longer exists.
 pub async fn page(
     files: &dyn Files,
     layout: &Layout,

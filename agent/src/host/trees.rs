@@ -34,8 +34,8 @@ pub trait Trees: Send + Sync {
         entry: &Entry,
         content: Content,
     ) -> HostResult<()>;
-    /// Creates a hard link at `place` that points to the file `of`. Both paths are relative to the
-    /// same surveyed folder. The link appears in one durable rename.
+    /// Creates a hard link at `place` to the existing file whose path is in the argument `of`. Both
+    /// paths are relative to the same surveyed folder. The link appears in one durable rename.
     async fn link(&self, by: &dyn Clearance, place: &Place, of: &Name) -> HostResult<()>;
     /// Moves the file or folder at `place` to `to`, and creates the folder of `to` (0700). Succeeds
     /// if nothing exists at `place`. A folder can only be moved within its file system.
@@ -54,9 +54,9 @@ pub enum Content {
     Part {
         /// The file that contains the part.
         file: Utf8PathBuf,
-        /// The key to which that file is encrypted; `None` if it is not encrypted.
+        /// The key that decrypts `file`. `None` if `file` is not encrypted.
         key: Option<SecretKey>,
-        /// The position of the part's first byte in the plain content of that file.
+        /// The offset in `file` at which the part starts, counted in decrypted bytes.
         offset: u64,
         /// The length of the part in bytes.
         length: u64,
@@ -120,11 +120,11 @@ impl Place {
     }
 }
 
-/// The name of the temporary file that a restore writes. It is in the same folder as the file that
-/// is being restored.
+/// The name of the temporary file that the agent writes when it restores a file. Both files are in
+/// the same folder.
 pub const PART: &str = ".liftlock-part";
 
-/// A folder with everything in it, at one moment.
+/// A description of a folder and everything in it, as one survey found it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Tree {
@@ -431,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn path_is_within_only_itself_and_its_ancestors() {
+    fn path_counts_as_inside_itself_and_its_ancestors_only() {
         let path = Name::from("pki/etcd/ca.crt");
         for above in ["", "pki", "pki/etcd", "pki/etcd/ca.crt"] {
             assert!(path.is_within(&above.into()), "{above}");

@@ -19,11 +19,13 @@ use crate::engine::recovery::Journals;
 use crate::host::HostError;
 use crate::session::duties::Workplace;
 
-/// The file in the state folder that contains the [`Last`] signed lease.
+/// The file in the state folder that stores the last signed lease that this node has accepted. See
+/// [`Last`].
 const LAST: &str = "signed-lease.json";
 
-/// The file in the state folder with the CA of the cluster that this machine has left or is
-/// joining. The machine joins no other cluster.
+/// The file in the state folder that stores the CA of this machine's cluster. The agent writes the
+/// file before the machine leaves or joins a cluster. The machine then joins only a cluster with
+/// this CA.
 pub const PINNED_CA: &str = "cluster-ca.json";
 
 /// Why this node does not carry out an order.
@@ -62,29 +64,33 @@ pub(crate) enum Refused {
     Journal(#[from] JournalError),
 }
 
-/// What the steps of an admitted lease must respect.
+/// The restrictions that apply to the steps of a lease after this node has accepted the lease.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Admitted {
-    /// The SHA-256 of each package that may be installed. Empty allows all.
+    /// The SHA-256 of each package that may be installed. If the list is empty, any package is
+    /// allowed.
     pub(crate) package_digests: Vec<String>,
     /// The CA of the cluster that this machine may join. Empty if any cluster is allowed.
     pub(crate) cluster_ca: Vec<String>,
-    /// The node has already completed these steps of this signed plan, and does not run them again.
+    /// Whether this node has already completed the lease's steps under the same signed plan. If so,
+    /// it does not run them again.
     pub(crate) is_done: bool,
 }
 
-/// The last signed lease that this node has admitted.
+/// The last signed lease that this node has accepted.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Last {
     token: FencingToken,
     share: Share,
     is_rollback: bool,
-    /// The node has completed the plan's steps, and no rollback has completed since then.
+    /// True if the node has completed the plan's steps and has not been rolled back since.
     is_done: bool,
 }
 
-/// Checks preparations. Returns the SHA-256 of each package that may be used; empty allows all.
+/// Checks that a signed plan allows these preparation steps, if this node requires signatures.
+/// Returns the SHA-256 of each package that may be used. If the list is empty, any package is
+/// allowed.
 pub(crate) async fn preparations(
     place: &Workplace,
     plan: &PlanId,
@@ -99,7 +105,8 @@ pub(crate) async fn preparations(
     Ok(share.package_digests)
 }
 
-/// Checks a lease before its first step, and stores what later checks need.
+/// Checks whether this node may run a lease, before the first step starts. Stores the signed lease
+/// and the cluster's CA, so that later orders can be checked against them.
 pub(crate) async fn lease(
     place: &Workplace,
     journals: &Journals,
@@ -147,8 +154,9 @@ pub(crate) fn succeeded(place: &Workplace, token: FencingToken) -> Result<(), Re
     }
 }
 
-/// Checks whether this control plane may invite a machine into the cluster. Returns the key to which
-/// the invitation must be encrypted. `offered_key` counts only if plans need no signature.
+/// Checks whether this control plane may invite a machine into the cluster. Returns the key to
+/// which the invitation must be encrypted. This key comes from the signed plan, or from
+/// `offered_key` if this node requires no signatures.
 pub(crate) async fn invitation(
     place: &Workplace,
     joining: &NodeName,
@@ -192,8 +200,9 @@ async fn signed_lease(
     Ok(Last { token: lease.token, share, is_rollback, is_done })
 }
 
-/// Reads the share in an approval. Fails unless it is for this node and this cluster, and at least
-/// as new as the last signed lease. The caller must check the signatures.
+/// Parses `approval`, and returns the signatures and the part of the signed plan that applies to
+/// one node. Fails if this part is for a node other than `node`, is for another cluster, or is
+/// older than the last signed lease. The caller must check the signatures.
 async fn open(
     place: &Workplace,
     node: &NodeName,
@@ -216,8 +225,9 @@ fn same<T: PartialEq + ?Sized>(what: &str, signed: &T, ordered: &T) -> Result<()
     if signed == ordered { Ok(()) } else { Err(Refused::Differs(format!("{what} is another one"))) }
 }
 
-/// Refuses `kubeadm reset` unless this node is drained first and, if it runs etcd, checks the
-/// quorum first.
+/// Refuses a lease that runs `kubeadm reset` without a drain right before it. If this node runs
+/// etcd, the lease must also check etcd's quorum before the reset, unless the machine joined under
+/// the same plan.
 async fn refuse_bare_reset(place: &Workplace, journals: &Journals, lease: &Header) -> Result<(), Refused> {
     let Some(reset) = lease.steps.iter().position(|step| matches!(step, Step::KubeadmReset { .. })) else {
         return Ok(());
@@ -237,7 +247,8 @@ async fn refuse_bare_reset(place: &Workplace, journals: &Journals, lease: &Heade
     Err(Refused::BareReset("a check of etcd's quorum"))
 }
 
-/// The CA of the cluster that this machine may belong to. Empty if it is unknown.
+/// The hashes of the CA of this machine's cluster. They come from the agent's configuration, or
+/// else from the node's files, or else from [`PINNED_CA`]. Empty if the CA is unknown.
 async fn own_cluster(place: &Workplace) -> Result<Vec<String>, Refused> {
     let configured = &place.resources.signing.cluster_ca;
     let own = if configured.is_empty() { cluster_ca::own(&place.host).await? } else { configured.clone() };

@@ -1,4 +1,5 @@
-//! Asks the coordinator, under a lease, for the data with which this machine joins the cluster.
+//! Asks the coordinator for the credentials that this machine needs to join the cluster. The agent
+//! asks only while it has a lease.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -17,17 +18,18 @@ use crate::host::{Clock, HostError, HostResult};
 use crate::invitation::{Invitation, Invitations};
 use crate::session::outbox::Outbox;
 
-/// How long the agent waits for the data with which this machine joins the cluster. After this time
-/// it asks again, because the stream to the coordinator may have broken.
+/// How long the agent waits for the credentials that this machine needs to join the cluster. After
+/// this time it asks again, because the stream to the coordinator may have broken.
 const ANSWER: Duration = Duration::from_secs(30);
 
 /// How long to wait after a refusal before asking again.
 const PAUSE: Duration = Duration::from_secs(5);
 
-/// How long the agent keeps asking for the data with which this machine joins the cluster.
+/// How long the agent keeps asking for the credentials that this machine needs to join the cluster.
 const LIMIT: Duration = Duration::from_mins(3);
 
-/// Stores the coordinator's last answer until the waiting step takes it.
+/// Stores the coordinator's last answer to a request for join credentials, until the step
+/// `kubeadm-join` reads it.
 #[derive(Default)]
 pub(crate) struct Mailbox {
     answer: Mutex<Option<JoinAnswer>>,
@@ -54,12 +56,12 @@ impl Mailbox {
     }
 }
 
-/// Asks the coordinator for the data with which this machine joins the cluster.
+/// Asks the coordinator for the credentials that this machine needs to join the cluster.
 pub(crate) struct Asking {
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) clock: Arc<dyn Clock>,
-    /// The key to which the data is encrypted.
+    /// The key that decrypts the credentials for joining the cluster.
     pub(crate) key: Option<SecretKey>,
     /// The CA of the cluster that this machine may join. Empty if any cluster is allowed.
     pub(crate) cluster_ca: Vec<String>,

@@ -65,8 +65,8 @@ enum Next<'a> {
     NoWelcome,
 }
 
-/// The kinds of messages that may be due for sending to the coordinator. The most urgent kind comes
-/// first.
+/// The kinds of messages that the agent may have to send to the coordinator next. The most urgent
+/// kind comes first.
 enum Due {
     Renewal,
     CertificateRequest,
@@ -76,8 +76,8 @@ enum Due {
 /// The state of one stream.
 struct Talk {
     welcomed: bool,
-    /// The requests to renew a lease that the coordinator has not answered yet, oldest first. Each
-    /// entry has the lease's token and the time at which the request was sent.
+    /// The unanswered requests to renew a lease, oldest first. Each entry has the lease's token and
+    /// the time at which the request was sent.
     renewals: VecDeque<(FencingToken, Duration)>,
     renew_at: Duration,
     certificate_at: Duration,
@@ -286,7 +286,7 @@ impl Agent {
     }
 }
 
-/// Waits until a moment on the monotonic clock, or forever if there is none.
+/// Waits until `moment` on the monotonic clock. Waits forever if `moment` is `None`.
 async fn until(clock: &dyn Clock, moment: Option<Duration>) {
     match moment {
         Some(moment) => clock.sleep(moment.saturating_sub(clock.monotonic())).await,

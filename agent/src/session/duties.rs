@@ -67,7 +67,8 @@ pub struct Workplace {
     pub retention: Retention,
 }
 
-/// The pause before the next attempt to find out whether commands of a revoked lease still run.
+/// After a lease is revoked, the agent checks whether its commands still run. If this check fails,
+/// the agent repeats it after this pause.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 /// All work in progress.
@@ -125,8 +126,8 @@ struct Granted {
     ttl: Duration,
     /// The time at which the lease expires, on the monotonic clock.
     deadline: Duration,
-    /// The files that kubeadm will overwrite. This is their state as the agent reported it before
-    /// the lease was granted.
+    /// The files that kubeadm will overwrite, in the state that the agent reported before the lease
+    /// was granted.
     known: Vec<v1::RewrittenFile>,
     approval: Option<v1::Approval>,
 }
@@ -134,7 +135,7 @@ struct Granted {
 /// The result of a background task that has ended. The agent has not processed this result yet.
 pub(crate) enum Finished {
     Engine(Result<Outcome, TaskFailed>),
-    /// A task has produced a message for the coordinator, which is waiting for it.
+    /// A task has produced a message that the agent must send to the coordinator.
     Report(Box<Message>),
 }
 
@@ -160,8 +161,8 @@ pub(crate) enum Done {
     LeaseLapsed,
 }
 
-/// A bug in the agent. The journal is in the same state as after a crash. So the agent can continue
-/// the lease after a restart.
+/// The error for a bug in the agent that stopped the engine. The journal is in the same state as
+/// after a crash, so the agent can continue the lease after a restart.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the agent failed while it ran the steps of a lease ({0}); it stops now and continues from its journal \
@@ -170,8 +171,8 @@ pub(crate) enum Done {
 pub(crate) struct EngineFailed(String);
 
 impl Duties {
-    /// Opens the file with the highest fencing token and the journals, and finds the lease that an
-    /// earlier run of the agent was working on.
+    /// Opens the journals, and the file that stores the highest fencing token. Finds the lease that
+    /// an earlier agent process was working on.
     pub(crate) fn open(place: Workplace, outbox: Arc<Outbox>) -> Result<Self, StartError> {
         let state_dir = place.host.layout.state_dir.clone();
         let folder = state_dir.join("journal");
@@ -273,9 +274,9 @@ impl Duties {
         }
     }
 
-    /// Starts a new session with the coordinator. Facts that were requested in the previous session
-    /// no longer count as an answer to any request. The agent also sends its step reports again,
-    /// because the coordinator may have missed them.
+    /// Starts a new session with the coordinator. If the previous session requested the node's
+    /// facts, these facts do not answer any request of the new session. The agent also sends its
+    /// step reports again, because the coordinator may have missed them.
     pub(crate) fn of_another_session(&mut self) {
         self.inquiry.of_another_session();
         self.outbox.forget_what_facts_answer();
@@ -407,7 +408,8 @@ impl Duties {
         Finished::Report(Box::new(message))
     }
 
-    /// Processes the result of some work and puts reports in the outbox.
+    /// Processes the result of a background task, and queues the reports about it for the
+    /// coordinator.
     pub(crate) async fn take(&mut self, finished: Finished) -> Result<Done, EngineFailed> {
         match finished {
             Finished::Engine(Ok(outcome)) => self.stopped(outcome).await,
@@ -524,8 +526,8 @@ impl Duties {
 
 impl Stage {
     /// Waits until all commands that an earlier process of the agent started have ended. If the
-    /// agent cannot find out whether they still run, it keeps waiting. Nothing stops a command that
-    /// hangs, so the agent reports which command it waits for.
+    /// agent cannot find out whether they still run, it keeps waiting. This wait has no time limit,
+    /// so the agent reports the command that it waits for, in case the command hangs.
     fn awaiting_commands(place: &Workplace, outbox: &Arc<Outbox>) -> Self {
         let (host, outbox) = (place.host.clone(), Arc::clone(outbox));
         let commands = async move {
@@ -561,7 +563,8 @@ impl Held {
     }
 }
 
-/// Returns a proof that no lease runs on this node, or else the reason why the node may be busy.
+/// Returns `Ok` with an `Idle` guard if no lease runs on this node. Otherwise the error says why
+/// the node may be busy.
 fn idle(turn: &Turn, held: Option<&Held>, unreadable: Option<&str>) -> Idleness {
     match (held, unreadable) {
         (Some(held), _) => {

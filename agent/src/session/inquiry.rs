@@ -1,4 +1,5 @@
-//! Reads the node's facts when the coordinator asks for them, one reading at a time.
+//! Collects the node's facts when the coordinator asks for them. Only one collection runs at a
+//! time.
 
 use std::time::Duration;
 
@@ -14,8 +15,8 @@ use crate::session::tasks::Task;
 /// The task that is collecting the node's facts, and the coordinator's next request for facts.
 #[derive(Default)]
 pub(crate) struct Inquiry {
-    /// The task that is reading the node's facts now, with the number of the coordinator's request
-    /// that it answers.
+    /// The number of the coordinator's current request for facts, and the task that is collecting
+    /// these facts.
     under_way: Option<(u64, Task<NodeFacts>)>,
     /// A request for facts that arrived while the agent was already reading them. The agent must
     /// read the facts again for this request, because the current reading started before it.
@@ -79,8 +80,8 @@ async fn read(host: Host, resources: Resources, asked: FactsRequest) -> NodeFact
     facts
 }
 
-/// Writes the output of a command to the debug log, with a message that says what the command does.
-/// The output matters only if the command fails.
+/// Writes the output of a command to the debug log, because the output matters only if the command
+/// fails. The field is the log message, which says what the command does.
 pub(crate) struct ToLog(pub(crate) &'static str);
 
 impl Lines for ToLog {

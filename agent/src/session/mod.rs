@@ -74,7 +74,8 @@ pub struct Agent {
     /// The error of the last attempt to connect. If the next attempt fails with the same error, the
     /// agent logs no second warning.
     last_failure: String,
-    /// The same as `last_failure`, for attempts to replace an expired certificate.
+    /// The error of the last attempt to replace an expired certificate. If the next attempt fails
+    /// with the same error, the agent logs no second warning.
     last_refusal: String,
     contact: Arc<Contact>,
 }

@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn lease_grant_is_converted_to_a_journal_header() {
+    fn granted_lease_is_converted_to_a_journal_header() {
         let (lease, ttl) = lease(grant(), &"cp1".parse().unwrap()).unwrap();
         assert_eq!((lease.node.as_str(), lease.token, ttl.as_secs()), ("cp1", FencingToken(7), 30));
         assert_eq!(lease.steps, [Step::RestoreSchedulability {}]);

@@ -65,9 +65,9 @@ impl Outbox {
         self.more.notify_one();
     }
 
-    /// Removes the request number from each queued message that reports the node's facts. The
-    /// coordinator requested these facts in the previous session. The messages are still sent, but
-    /// must not count as an answer to a request of the new session.
+    /// Clears the request number in all queued messages with the node's facts. These messages
+    /// answer requests of the previous session. They are still sent, but the coordinator must not
+    /// mistake them for answers to new requests.
     pub(crate) fn forget_what_facts_answer(&self) {
         for message in &mut self.lock().messages {
             if let Message::Facts(facts) = message {

@@ -40,8 +40,8 @@ use crate::session::tasks::{Task, TaskFailed};
 /// may have to read a whole disk.
 const AT_ONCE: usize = 4;
 
-/// The largest description of workloads, in bytes. The coordinator accepts messages of up to 1 MiB
-/// from agents.
+/// The size limit for the message that describes the cluster's workloads, in bytes. The coordinator
+/// accepts messages of up to 1 MiB from agents.
 const LARGEST_DESCRIPTION: usize = 1000 * 1024;
 
 /// The tasks that are computing answers to operators' questions, each with the number of its
@@ -49,7 +49,7 @@ const LARGEST_DESCRIPTION: usize = 1000 * 1024;
 #[derive(Default)]
 pub(crate) struct Questions(Vec<(u64, Task<Result<ReplyKind, NoReply>>)>);
 
-/// Why there is no answer.
+/// Why the agent cannot answer an operator's question.
 #[derive(Debug, thiserror::Error)]
 enum NoReply {
     /// The agent refused to answer and changed nothing. The text says why.
@@ -63,7 +63,8 @@ enum NoReply {
     Task(#[from] TaskFailed),
 }
 
-/// A proof that no lease runs on this node now, or the reason why the node may be busy.
+/// `Ok` with an [`Idle`] guard if no lease runs on this node. Otherwise the error says why the node
+/// may be busy.
 pub(crate) type Idleness = Result<Idle, String>;
 
 impl Questions {
@@ -182,8 +183,8 @@ async fn reply(
     }
 }
 
-/// Lists the commands that the agent has run and whose output is stored, optionally only those of
-/// one step.
+/// Lists the commands whose output is stored on this node. The request may limit the list to one
+/// step.
 async fn commands(
     host: &Host,
     node: &NodeName,
@@ -238,7 +239,7 @@ async fn previewed(host: &Host, addons: &Addons, wanted: &v1::PreviewAddons) -> 
     Ok(ReplyKind::Addons(preview))
 }
 
-/// Creates the data with which another machine joins the cluster.
+/// Creates the credentials that another machine needs to join the cluster.
 async fn invitation(place: &Workplace, idle: &Idle, wanted: v1::Invite) -> Result<ReplyKind, NoReply> {
     let role = Role::try_from(wanted.role).map_err(|error| refused(&error))?;
     let joining: NodeName = wanted.node.parse().map_err(|error: NameError| refused(&error))?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::session::Agent;
 
-/// The words with which rustls reports that the other side has refused the connection.
+/// The text in an error of rustls that shows that the peer has refused the TLS connection.
 const TLS_ALERT: &str = "received fatal alert";
 
 impl Agent {
@@ -31,8 +31,8 @@ impl Agent {
         }
     }
 
-    /// Stores the CAs that the coordinator names. Returns whether the agent needs a certificate from
-    /// a new CA now.
+    /// Stores the CA certificates that the coordinator has sent. Returns true if the newest CA did
+    /// not issue the agent's certificate, so that the agent must request a new certificate now.
     pub(super) fn take_authorities(&mut self, ca_pem: String) -> bool {
         if ca_pem.is_empty() {
             return false;
@@ -50,8 +50,9 @@ impl Agent {
     }
 
     /// Asks for a new certificate if the present one has expired, for example because this node or
-    /// the coordinator was off for days. The coordinator's refusal of the last connection is a reason
-    /// too, because this machine's clock may be wrong.
+    /// the coordinator was off for days. Also asks if the coordinator refused the last TLS
+    /// connection: if this machine's clock is wrong, the certificate may have expired although it
+    /// looks valid here.
     pub(super) async fn replace_expired_certificate(&mut self) {
         if self.place.host.clock.unix_ms() < self.enrolled.ends_at_ms
             && !self.last_failure.contains(TLS_ALERT)

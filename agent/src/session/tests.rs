@@ -50,7 +50,7 @@ struct FakeLine(mpsc::Sender<Stream>);
 struct Stream {
     said: mpsc::Receiver<AgentMessage>,
     tell: mpsc::Sender<Result<CoordinatorMessage, Status>>,
-    /// Messages that arrived while the test waited for another one.
+    /// Messages that arrived while the test was waiting for a different message.
     passed: VecDeque<Said>,
 }
 
@@ -139,8 +139,8 @@ impl Stream {
         hear!(self, Said::Facts(facts) => facts.errors.clone())
     }
 
-    /// Receives messages with facts until one answers the request with the number `last`. Returns
-    /// the request number of each received message.
+    /// Receives the agent's reports of facts, up to the report that answers request number `last`.
+    /// Returns the request number of each report.
     async fn answered(&mut self, last: u64) -> Vec<u64> {
         let mut answered = Vec::new();
         while answered.last() != Some(&last) {
@@ -211,7 +211,7 @@ struct Bench {
 #[derive(Clone, Default)]
 struct Node {
     done: Arc<AtomicBool>,
-    /// A run of the step waits until the test releases this lock.
+    /// While the test holds this lock, the fake step cannot finish.
     hold: Arc<tokio::sync::Mutex<()>>,
     permitted: Arc<Mutex<Vec<bool>>>,
     /// This lock simulates a command that the agent started before it was restarted. The command
@@ -409,8 +409,8 @@ async fn connected() -> (Bench, Running, Stream) {
     (bench, agent, stream)
 }
 
-/// Starts an agent and grants it lease 7. The lease's step waits until the returned guard is
-/// dropped.
+/// Starts an agent and grants it a lease with the token 7. The lease's step waits until the
+/// returned guard is dropped.
 async fn leased() -> (Bench, Running, Stream, OwnedMutexGuard<()>) {
     let (bench, agent, mut stream) = connected().await;
     let held = bench.hold().await;
@@ -418,8 +418,8 @@ async fn leased() -> (Bench, Running, Stream, OwnedMutexGuard<()>) {
     (bench, agent, stream, held)
 }
 
-/// Starts an agent, grants it lease 7, and restarts it. The result includes the `Hello` that the
-/// agent sends after the restart.
+/// Starts an agent, grants it a lease with the token 7, and restarts the agent. The result includes
+/// the `Hello` that the agent sends after the restart.
 async fn restarted() -> (Bench, Running, Stream, v1::Hello, OwnedMutexGuard<()>) {
     let (mut bench, agent, _stream, held) = leased().await;
     agent.stop().await;
@@ -620,7 +620,7 @@ async fn newer_lease_waits_for_the_running_command_of_the_older_lease() {
 }
 
 #[tokio::test]
-async fn step_report_contains_the_event_time_and_the_send_time() {
+async fn step_report_says_when_its_event_happened_and_when_it_was_sent() {
     let (_bench, agent, mut stream) = connected().await;
     let before = RealClock.unix_ms();
     stream.tell(long_grant(7)).await;
@@ -744,7 +744,7 @@ fn facts_request(number: u64, pause_ms: u32) -> Told {
 
 // Invariant: PATH-1
 #[tokio::test]
-async fn request_during_a_collection_of_facts_triggers_another_collection() {
+async fn facts_are_collected_again_if_a_request_arrives_during_collection() {
     let (_bench, agent, mut stream) = connected().await;
     for (number, pause_ms) in [(1, 50), (2, 0), (3, 0)] {
         stream.tell(facts_request(number, pause_ms)).await;

@@ -24,8 +24,8 @@ pub(super) async fn is_unchanged(host: &Host, journals: &Journals, lease: &Heade
 }
 
 /// Returns true if the node has no backup from this plan, and its kubeadm and kubelet are older
-/// than the versions that the plan installs. Returns false if the plan installs neither program. In
-/// that case their versions do not show whether the plan has changed the node.
+/// than the versions that the plan installs. Returns false if the plan installs neither program,
+/// because the installed versions then prove nothing.
 async fn is_as_before(host: &Host, lease: &Header) -> HostResult<bool> {
     // The name of a backup contains the plan's ID, even if the removal of the backup has started.
     let names = host.files.list(&host.layout.backups()).await?;
@@ -125,8 +125,8 @@ mod tests {
         }
     }
 
-    /// A node counts as changed if it has a journal. If the lease installs no programs, the agent
-    /// cannot prove that the node is unchanged, so the node counts as changed too.
+    /// The test also covers a lease that installs neither kubeadm nor the kubelet. The agent then
+    /// cannot prove that the node is unchanged, so the node counts as changed.
     // Invariant: BACK-2
     #[test]
     fn node_with_a_journal_counts_as_changed() {

@@ -87,8 +87,8 @@ impl StepRunner for ApplyAddons {
     }
 
     /// Restores the objects as they were before this step, and deletes the objects that did not
-    /// exist then. The earlier objects are stored in the node's backup instead of the journal,
-    /// because they may be large. The backup is also available to a retry under another lease.
+    /// exist then. The earlier objects are stored in the node's backup instead of the journal, for
+    /// two reasons: they may be large, and a retry under another lease can read the backup too.
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         let backup = Backup::original(cx).await?;
         let Some(earlier) = Earlier::read(cx, &backup).await? else { return Ok(()) };
@@ -238,8 +238,8 @@ async fn wait_for(cx: &Context, name: &ObjectName) -> Result<(), StepFailure> {
     cx.timed(TimeSpent::Wait, waiting).await
 }
 
-/// Deletes an object that Liftlock has applied, unless its uid is in `but`, the list of objects to
-/// keep. Never deletes objects of some kinds, such as Namespaces, because deleting a Namespace
+/// Deletes an object that Liftlock has applied. The argument `but` lists the uids of objects that
+/// must stay. Never deletes objects of some kinds, such as Namespaces, because deleting a Namespace
 /// would also delete objects that others have created.
 async fn delete(cx: &Context, name: &ObjectName, but: &[String]) -> Result<(), StepFailure> {
     let Some(resource) = resource(cx, name).await? else { return Ok(()) };

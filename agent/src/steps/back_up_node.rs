@@ -47,7 +47,8 @@ pub(super) async fn choose_folder(cx: &Context) -> Result<PreState, StepFailure>
     Ok(serde_json::to_value(Chosen { folder: Folder::choose(cx).await? })?)
 }
 
-/// Finds the backup folder whose name the step captured before it ran.
+/// Returns the backup folder that is named in `pre`, the state that the step captured before it
+/// ran.
 pub(super) fn chosen_folder(cx: &Context, pre: &PreState) -> Result<Folder, StepFailure> {
     let Chosen { folder } = serde_json::from_value(pre.clone())?;
     Ok(Folder::named(cx, &folder)?)
@@ -119,8 +120,9 @@ impl BackUpNode {
     }
 }
 
-/// Writes patches that keep the operator's changes to files that kubeadm is about to rewrite.
-/// Reports all changes, also those that no patch can keep. Returns the patches and the changes.
+/// Finds the operator's edits in the files that kubeadm is about to rewrite, and writes kubeadm
+/// patches that preserve these edits. Reports every edit, even if no patch can preserve it. Returns
+/// the patches and the edited files.
 async fn keep_edits(cx: &Context, role: Role, folder: &Folder) -> HostResult<(Vec<Entry>, Vec<EditedFile>)> {
     let host = &cx.host;
     // A machine that is about to join does not have this file, and may not have kubeadm.

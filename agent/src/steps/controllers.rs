@@ -27,9 +27,9 @@ const LIMIT: Duration = Duration::from_mins(6);
 
 /// Waits until kube-controller-manager and kube-scheduler have leaders. Without them, Services
 /// still point at evicted pods, and no new pods start in their place. On a worker this returns at
-/// once, because a worker is not allowed to read which instance is the leader. That is safe: only
-/// the upgrade of a control plane can stop a leader, and the lease of that control plane ends only
-/// after there is a leader again.
+/// once, because a worker is not allowed to read which instance is the leader. A worker does not
+/// need the wait. Only the upgrade of a control plane can stop a leader, and that upgrade does not
+/// end until there is a leader again.
 pub(super) async fn wait_until_led(cx: &Context) -> HostResult<()> {
     if are_led(cx).await {
         return Ok(());
@@ -58,19 +58,19 @@ async fn led_within(cx: &Context, limit: Duration) -> HostResult<()> {
     cx.timed(TimeSpent::Wait, try_join_all(leaders)).await.map(drop)
 }
 
-/// A limit for drains that evict only pods of kube-system, as most drains of control planes do.
-/// Such a drain waits for the new kube-proxy pods only if the cluster has at most this many nodes.
-/// For all other drains, the higher limit [`FEW_NODES`] applies. The wait matters less for pods of
-/// kube-system: the important ones have a second replica, and clients of the cluster's DNS retry.
+/// A drain that evicts only pods of kube-system waits for the new kube-proxy pods only in clusters
+/// with at most this many nodes. Most drains of control planes are of this kind. Other drains use
+/// the higher limit [`FEW_NODES`]. The wait matters less for pods of kube-system: the important
+/// ones have a second replica, and DNS clients retry.
 const FEW_NODES_WITHOUT_APPS: u32 = 3;
 
 /// How long the new kube-proxy of one node may take to start. A 1.20 kubelet may delay the start by
 /// a minute, because it deletes the old pod only at its next garbage collection of sandboxes.
 const KUBE_PROXY: Duration = Duration::from_mins(1);
 
-/// Returns two limits for a drain that evicts these pods. The first is a number of nodes: in a
-/// larger cluster, the drain does not wait for the new kube-proxy pods. The second is the longest
-/// time that the drain waits for them.
+/// Decides how long a drain that evicts the pods in `going` waits for the new kube-proxy pods.
+/// Returns the largest cluster size, in nodes, at which the drain waits at all, and the time limit
+/// of the wait.
 fn patience(going: &[PodState]) -> (u32, Duration) {
     let apps = going.iter().any(|pod| pod.namespace != "kube-system");
     let few = if apps { FEW_NODES } else { FEW_NODES_WITHOUT_APPS };

@@ -101,8 +101,8 @@ impl Drain {
 
     /// Refuses to drain if no other node accepts pods, because everything on this node would stop.
     /// From 1.32 on, a worker's kubelet is not allowed to list Nodes (KEP-4601). On such a worker,
-    /// the drain relies on the coordinator, which checked the other nodes with facts from a control
-    /// plane when it made the plan.
+    /// the drain skips this check. The coordinator has already checked the other nodes when it made
+    /// the plan, with facts from a control plane.
     async fn require_another_node(&self, cx: &Context) -> Result<(), StepFailure> {
         if self.allow_only_schedulable_node {
             return Ok(());
@@ -220,8 +220,8 @@ struct Blocked {
 }
 
 /// The pods that still run on this node. A terminating pod counts as ended once it has no sandbox.
-/// Its Pod object may exist for another minute, because a kubelet of 1.20 deletes the object only
-/// at the next garbage collection of sandboxes.
+/// The drain does not wait until the Pod object is deleted, because that can take another minute: a
+/// 1.20 kubelet deletes the object only at its next garbage collection of sandboxes.
 async fn unfinished(cx: &Context, mut pods: Vec<PodState>) -> HostResult<Vec<PodState>> {
     if pods.iter().any(|pod| pod.terminating) {
         let present = patiently(cx, || cx.host.runtime.pods_with_sandboxes()).await?;
@@ -295,8 +295,8 @@ impl Waiting {
         pause
     }
 
-    /// Logs the pods that the drain still waits for. It logs at once if there is a new reason that
-    /// blocks the drain, and otherwise at intervals of [`SAY_EVERY`].
+    /// Logs the pods that the drain still waits for, once every [`SAY_EVERY`]. Logs at once if an
+    /// eviction is blocked for a new reason.
     fn say(&mut self, cx: &Context, now: Duration, left: &[String], blocked: &[Blocked]) {
         let what: Vec<String> = blocked.iter().map(|blocked| blocked.why.clone()).collect();
         if let Some((at, said)) = &self.said

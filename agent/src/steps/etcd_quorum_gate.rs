@@ -115,7 +115,7 @@ fn name(member: &EtcdMember) -> String {
     if member.name.is_empty() { format!("{:x}", member.id) } else { member.name.clone() }
 }
 
-/// Whether a member works, or why it does not.
+/// Returns `Ok` if the etcd member is healthy. Otherwise the error says what is wrong.
 pub(super) fn healthy(member: &EtcdMember) -> Result<(), String> {
     match &member.status {
         Err(why) => Err(why.clone()),
@@ -221,7 +221,7 @@ pub(super) mod tests {
 
     // Invariant: ETCD-1
     #[test]
-    fn unhealthy_etcd_member_closes_the_quorum_gate_and_is_named_in_the_error() {
+    fn closed_quorum_gate_names_the_unhealthy_etcd_member() {
         let breaks: [fn(&mut EtcdMember); 3] = [
             |member| member.status = Err("connection refused".to_owned()),
             |member| member.status.as_mut().unwrap().leader = 0,

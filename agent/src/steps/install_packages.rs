@@ -32,8 +32,8 @@ pub(super) struct InstallPackages {
 #[async_trait]
 impl StepRunner for InstallPackages {
     /// The step is done if all packages have the target version, the installed program reports this
-    /// version, and the same packages are on hold as before. Otherwise this method logs what
-    /// differs, because its result tells the engine only that the step is not complete.
+    /// version, and the same packages are on hold as before. If one of these conditions fails, this
+    /// method logs which one, because the return value cannot carry a reason.
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         let version = self.version;
         let now = cx.timed(TimeSpent::Child, PackageState::now(&cx.host)).await?;
@@ -131,15 +131,15 @@ impl InstallPackages {
         })
     }
 
-    /// Selects those packages of this step that were installed before the upgrade. The step does
-    /// not install the others.
+    /// Returns this step's packages, without those that the node did not have before the upgrade.
+    /// The step only upgrades packages, and adds none.
     fn present(&self, before: &PackageState) -> Vec<&'static str> {
         self.names.iter().copied().filter(|name| before.installed.contains_key(*name)).collect()
     }
 }
 
-/// Reinstalls the earlier packages during a rollback. Does so even if they look unchanged, because
-/// a package manager that an earlier agent process started may be about to change them. The
+/// Reinstalls the earlier packages during a rollback. Does so even if they look unchanged: an
+/// earlier agent process may have started a package manager that is about to change them. The
 /// installation waits until that package manager has released its lock.
 pub(super) async fn put_back(cx: &Context, before: &PackageState, names: &[&str]) -> Result<(), StepFailure> {
     let (installed, held) = (before.installed_of(names), before.held_of(names));

@@ -25,8 +25,8 @@ const LIMITS: Limits = Limits { time: Duration::from_mins(30), silence: Duration
 /// itself waits until the node has recovered from the failed one.
 pub(super) const RETRY: StepPolicy = StepPolicy { attempts: 2, pause: Duration::from_secs(1) };
 
-/// The disk space that kubeadm needs in addition to its copy of etcd's data, in bytes. It is for
-/// the manifests, and for the data that etcd writes during the copy.
+/// The disk space in bytes that kubeadm needs in addition to its copy of etcd's data. This space
+/// holds the manifests, and the data that etcd writes while kubeadm copies.
 const MARGIN: u64 = 64 << 20;
 
 /// A kubeadm command and its systemd unit. Each command has its own unit, so a restarted agent
@@ -39,8 +39,8 @@ pub(super) struct Command {
     pub(super) argv: Argv,
 }
 
-/// The kubeadm commands that replace manifests. Each entry has the name of the step, and the suffix
-/// of the name of the command's systemd unit.
+/// The kubeadm commands that replace manifests. Each entry has the step's name and the command's
+/// short name. The short name is the last part of the name of the systemd unit.
 const REPLACE_MANIFESTS: [(&str, &str); 5] = [
     ("kubeadm-upgrade-apply", "kubeadm-apply"),
     ("kubeadm-upgrade-apply", "kubeadm-apply-again"),
@@ -49,8 +49,8 @@ const REPLACE_MANIFESTS: [(&str, &str); 5] = [
     ("upgrade-etcd", "kubeadm-etcd"),
 ];
 
-/// Whether kubeadm is replacing manifests now. An earlier agent process may have started it for
-/// this plan.
+/// Whether a kubeadm command of this plan is replacing manifests now. An earlier agent process may
+/// have started such a command.
 pub(super) async fn replaces_manifests(cx: &Context) -> HostResult<bool> {
     for (step, unit) in REPLACE_MANIFESTS {
         let unit = Context { step, ..cx.clone() }.unit(unit);
@@ -116,7 +116,7 @@ async fn make_durable(cx: &Context) -> HostResult<()> {
     try_join_all(synced).await.map(drop)
 }
 
-/// Finds what kubeadm was probably waiting for when it printed nothing.
+/// Returns the probable reason why kubeadm hung without printing anything.
 async fn diagnosis(cx: &Context) -> String {
     let kube = &cx.host.kube;
     let mut waits = Vec::new();

@@ -41,7 +41,8 @@ pub(super) async fn keep(cx: &Context, folder: &Folder) -> HostResult<Vec<Entry>
     Ok(entries)
 }
 
-/// Whether the cluster does not have this add-on, because another program does its work.
+/// Returns true if the cluster lacks this add-on. This is the case if another program does the
+/// add-on's work.
 pub(super) async fn is_absent(cx: &Context, addon: &Addon) -> HostResult<bool> {
     Ok(patiently(cx, || addon.read(&cx.host)).await?.is_none())
 }

@@ -1,10 +1,10 @@
 //! Runs `kubeadm join` on a machine that belongs to no cluster.
 //!
-//! The agent asks for the credentials immediately before the join. They are in a file of the agent
-//! only while kubeadm runs, and never in the plan, the journal or the command line. An interrupted
-//! join cannot continue, because kubeadm's preflight checks refuse a machine with traces of an
-//! earlier join (cmd/kubeadm/app/preflight/checks.go, `RunJoinNodeChecks`). So the step resets the
-//! machine and starts a new join.
+//! The agent asks for the credentials immediately before the join. The agent keeps them in a file
+//! only while kubeadm runs. They never appear in the plan, the journal or the command line. An
+//! interrupted join cannot continue, because kubeadm's preflight checks refuse a machine with
+//! traces of an earlier join (cmd/kubeadm/app/preflight/checks.go, `RunJoinNodeChecks`). So the
+//! step resets the machine and starts a new join.
 
 use std::sync::Arc;
 
@@ -52,9 +52,9 @@ async fn has_etcd_data(cx: &Context) -> HostResult<bool> {
     Ok(!cx.host.files.list(&cx.host.layout.at("/var/lib/etcd")).await?.is_empty())
 }
 
-/// Whether this machine has files that a Kubernetes cluster has left on it. On a control plane,
-/// etcd's data folder counts too. On a worker it does not count: kubeadm installs no etcd there, so
-/// somebody else must have installed that etcd.
+/// Whether this machine has leftover files from a Kubernetes cluster. On a control plane, etcd's
+/// data folder counts as such a leftover. On a worker it does not: kubeadm installs no etcd on
+/// workers, so the folder belongs to somebody else's etcd.
 pub(super) async fn has_traces(cx: &Context, role: Role) -> HostResult<bool> {
     Ok(has_cluster_files(cx).await? || (role.is_control_plane() && has_etcd_data(cx).await?))
 }

@@ -62,8 +62,8 @@ const NONE: KubernetesVersion = KubernetesVersion::new(1, 0, 0);
 #[async_trait]
 impl StepRunner for KubeadmReset {
     /// The step is done if the cluster's files are gone and the step's [`Mark`] exists. The mark
-    /// records that `kubeadm reset` has finished. The missing files do not prove this, because
-    /// kubeadm removes them before it removes the data of etcd and the kubelet.
+    /// records that `kubeadm reset` has finished. The mark is needed because kubeadm removes the
+    /// cluster's files first, and the data of etcd and the kubelet only later.
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         let ended = Mark::read(cx).await?.is_some();
         Ok(match (has_traces(cx, self.role).await?, ended) {

@@ -61,7 +61,8 @@ impl StepRunner for ControlPlane {
         control_plane::observe(cx, self.0.version).await
     }
 
-    /// Captures no files, because the backup contains everything that kubeadm changes.
+    /// Captures only which speed-ups of kubeadm the agent's configuration allows. A rollback needs
+    /// no captured files, because the node's backup contains everything that kubeadm changes.
     async fn capture(&self, cx: &Context) -> Result<PreState, StepFailure> {
         shortcuts::capture(cx)
     }
@@ -94,9 +95,10 @@ impl StepRunner for ControlPlane {
 }
 
 /// The step `kubeadm-upgrade-node` on a worker, where kubeadm rewrites only the kubelet's files.
-/// Their content may stay the same, so the step records kubeadm's success in a [`Mark`]. The mark
-/// is valid as long as the files do not change. Without a valid mark kubeadm runs again, which
-/// takes less than a second and writes the same files.
+/// Their content may stay the same, so the files do not show whether kubeadm has run. The step
+/// therefore records kubeadm's success in a [`Mark`]. The mark is valid as long as the files do not
+/// change. Without a valid mark kubeadm runs again, which takes less than a second and writes the
+/// same files.
 struct Worker(UpgradeNode);
 
 impl Worker {

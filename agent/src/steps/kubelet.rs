@@ -60,8 +60,8 @@ pub(super) async fn wait_until_ready(cx: &Context, version: Option<KubernetesVer
     cx.timed(TimeSpent::Wait, ready).await.map(drop)
 }
 
-/// The socket of the container runtime, copied from this node's Node object into a backup. kubeadm
-/// may remove the socket from the Node.
+/// The part of this node's Node object that a backup stores: the socket of the container runtime. A
+/// rollback needs this copy, because kubeadm may remove the socket from the Node.
 #[derive(Serialize, Deserialize)]
 struct KeptNode {
     cri_socket: Option<String>,

@@ -67,8 +67,8 @@ pub(super) async fn patches(cx: &Context, backup: &Backup) -> Result<Option<Utf8
 }
 
 /// Fails if kubeadm would overwrite a setting that an operator has changed since the coordinator
-/// granted the lease. If the operator then runs `liftlock retry`, the change is older than the new
-/// lease, so kubeadm may overwrite it.
+/// granted the lease. `liftlock retry` gets past this check: it grants a new lease, and changes
+/// from before that lease may be overwritten.
 pub(super) async fn refuse_new_losses(cx: &Context, edited: &[EditedFile]) -> Result<(), StepFailure> {
     let known = cx.lease.known();
     if known.is_empty() {

@@ -21,7 +21,8 @@ const KUBEADMS_COPIES_OF_ETCD: u64 = 2;
 /// The number of copies of etcd's data that Liftlock makes. One is the snapshot. The other comes
 /// from a trial restore of this snapshot.
 const OUR_COPIES_OF_ETCD: u64 = 2;
-/// The space for the write-ahead log that a trial restore of the snapshot creates, in bytes.
+/// The space in bytes for the write-ahead log that etcd creates during a trial restore of the
+/// snapshot.
 const REHEARSAL: u64 = 64 * MIB;
 /// The space for the manifests, certificates and `ConfigMap`s in a backup, in bytes.
 const BACKUP: u64 = 32 * MIB;
@@ -91,7 +92,8 @@ pub(crate) async fn missing_space(host: &Host, role: Role) -> HostResult<Vec<Str
 }
 
 /// The disk space that is needed to download the packages before a lease. Empty if the packages
-/// come from a local folder. In that case the agent notices a full disk while it copies them.
+/// come from a local folder. That case needs no check in advance, because copying the packages
+/// fails if the disk is full.
 pub(super) async fn room_for_downloads(cx: &PrepareContext) -> HostResult<Vec<Need>> {
     let PackageSource { manager, directory, .. } = cx.host.packages.source().await?;
     let into = match (manager, directory) {

@@ -1,4 +1,4 @@
-//! Restores the manifests of static pods that an interrupted kubeadm has left missing.
+//! Restores manifests of static pods that are missing because kubeadm was interrupted.
 //!
 //! kubeadm moves the old manifest into its backup folder and then the new one into place. After a
 //! crash between these two moves, the node has no `kube-apiserver.yaml`, for example. `kubeadm
@@ -54,9 +54,9 @@ pub(super) async fn find(cx: &Context, backup: Option<&Backup>) -> HostResult<Ve
 /// Waits until the kubelet has stopped the static pods whose manifests are missing or invalid. Does
 /// not wait if the kubelet does not run, because a kubelet reads the manifests when it starts.
 ///
-/// The kubelet stops such a pod even if the same manifest is there again a moment later. The old
-/// containers may run for another 30 s, and nothing shows that they will stop. If the manifest were
-/// restored earlier, kubeadm would start while the API server still answers, and then fail.
+/// The kubelet stops such a pod even if its manifest returns a moment later. The old containers may
+/// run for another 30 s, and nothing shows that they will stop. Without this wait, kubeadm would
+/// start while the old API server still answers, and would fail when that server stops.
 ///
 /// Some pods are never stopped. For example, a kubelet that has not reached an API server since its
 /// start stops no pods. So after two minutes this returns `Ok`, and the manifests can be restored.

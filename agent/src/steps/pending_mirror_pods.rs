@@ -10,8 +10,9 @@
 //! The kubelet would report the same phase for such a pod, and the agent uses the kubelet's
 //! credentials and API server. The kubelet fills in the rest of the status later.
 //!
-//! kubeadm's wait then no longer proves that the kubelet can watch its pods. If the watch stays
-//! broken, kubeadm succeeds, and the node fails later because its pods do not end in the drain.
+//! This has a cost: kubeadm no longer notices if the kubelet cannot watch its pods. If the watch
+//! stays broken, kubeadm succeeds, and the node fails later because its pods do not end in the
+//! drain.
 //!
 //! If `report-running-static-pods = false` is in the agent's configuration, the agent leaves the
 //! phase to the kubelet.
@@ -31,8 +32,8 @@ const COMPONENTS: [&str; 4] = ["etcd", "kube-apiserver", "kube-controller-manage
 /// that waits for the start of a container.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
-/// Sets the phase `Running` in each pending mirror pod whose static pod runs. Never ends, except
-/// with an error.
+/// Sets the phase `Running` in each pending mirror pod as soon as its static pod runs. Loops
+/// forever, and returns only on an error.
 pub(super) async fn report_each(cx: &Context) -> Result<(), StepFailure> {
     // The uids of the static pods whose mirror pods are no longer pending.
     let mut reported = BTreeSet::new();
@@ -87,7 +88,7 @@ mod tests {
 
     // Invariant: NODE-9
     #[test]
-    fn static_pod_runs_only_if_all_its_own_containers_run() {
+    fn static_pod_counts_as_running_only_if_all_its_containers_run() {
         let mirror = MirrorPod {
             name: "kube-apiserver-cp1".to_owned(),
             resource_version: "7".to_owned(),

@@ -39,13 +39,13 @@ const UNIT: &str = "replace";
 /// The programs that the new system must contain.
 const PROGRAMS: [&str; 2] = ["kubeadm", "kubelet"];
 
-/// The time for which the old operating system may keep running after the command that replaces it
-/// has succeeded. The agent waits this long, because the machine may be about to reboot.
+/// How long the agent waits for a reboot after the command that replaces the operating system has
+/// succeeded. If the old system still runs after this time, the step fails.
 const LEAVES_WITHIN: Duration = Duration::from_mins(10);
 
-/// The keys of the values in the step's [`Mark`]. `LEASE` and `BOOT` identify the lease and the
-/// boot in which the agent started the command that replaces the system. `ENDED` records whether
-/// this command succeeded.
+/// The keys under which the step's [`Mark`] describes the command that replaces the system. `LEASE`
+/// and `BOOT` say under which lease and in which boot the agent started the command. `ENDED` says
+/// whether the command succeeded.
 const LEASE: &str = "lease";
 const BOOT: &str = "boot";
 const ENDED: &str = "ended";

@@ -1,5 +1,5 @@
-//! Compares downloaded packages with the digests in a signed plan. So a repository cannot deliver
-//! other packages than the operator has checked.
+//! Compares downloaded packages with the digests in a signed plan. So a repository cannot
+//! substitute other packages for those that the operator has checked.
 
 use liftlock_proto::argv::KUBERNETES_PACKAGES;
 use liftlock_proto::step::Step;
@@ -10,8 +10,8 @@ use crate::engine::step::StepFailure;
 use crate::host::{Host, HostResult};
 use crate::packages::checksum::sha256_of;
 
-/// Selects those of these packages that the node does not have at this version. The package manager
-/// downloads only those.
+/// Returns the packages in `names` that are not installed at `version`. The package manager
+/// downloads only these packages.
 pub(super) async fn missing<'a>(
     host: &Host,
     names: &[&'a str],
@@ -43,8 +43,9 @@ pub(super) async fn check(
     Ok(())
 }
 
-/// Checks the packages that a preparation has downloaded, before any program in them runs. Does
-/// nothing after other preparations, or if `digests` is empty. `all` are the preparations of the plan.
+/// Checks the downloaded packages against `digests`, before any program from them runs. `step` is
+/// the preparation that has just ended, and `all` lists every preparation of the plan. Does nothing
+/// if `step` is not `fetch-packages`, or if `digests` is empty.
 pub(crate) async fn after_preparation(
     host: &Host,
     step: &Step,

@@ -54,7 +54,7 @@ pub(super) enum Earlier {
 /// The parts of a static pod's manifest that the steps need.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Manifest {
-    /// The image of the container with the same name as the pod.
+    /// The image of the static pod's main container, which has the same name as the pod.
     pub(super) image: String,
     /// Whether the component elects a leader. Operators can turn this off if there is only one
     /// instance (`--leader-elect=false`).
@@ -167,10 +167,10 @@ fn config_map_says_local_etcd(yaml: &str) -> bool {
     cluster.pointer("/etcd/local").is_some_and(|local| !local.is_null())
 }
 
-/// Waits until the static pods run as their manifests say, the kubelet is not about to restart
-/// them, and this node's own API server answers. If kubeadm was interrupted or failed, the static
-/// pods may be in the middle of a restart. The next run of kubeadm would then find etcd unhealthy.
-/// A kubelet of another minor also restarts the static pods.
+/// Waits until three conditions hold: the static pods run as their manifests say, the kubelet is
+/// not about to restart them, and this node's own API server answers. The static pods may be
+/// restarting after an interrupted or failed run of kubeadm, or after the kubelet has changed its
+/// minor version. Without this wait, the next run of kubeadm could find etcd unhealthy.
 pub(super) async fn settle(cx: &Context, backup: Option<&Backup>) -> Result<(), StepFailure> {
     let expected = expected(cx, backup).await?;
     wait_until_like_manifests(cx, &expected, None, Earlier::Gone).await?;
@@ -282,8 +282,9 @@ pub(super) fn name_of(cx: &Context, component: &str) -> String {
     format!("{component}-{}", cx.node)
 }
 
-/// Whether `tag`, a full name from the runtime, and `named`, the name in a manifest, mean the same
-/// image. A digest in the manifest is ignored, because the runtime's tags do not contain it.
+/// Whether `tag` and `named` refer to the same image. `tag` is the full name that the runtime
+/// reports, and `named` is the name in a manifest. A digest in `named` is ignored, because the
+/// runtime's tags contain no digest.
 pub(super) fn same_image(tag: &str, named: &str) -> bool {
     let named = named.split('@').next().unwrap_or(named);
     tag == named || tag.strip_suffix(named).is_some_and(|registry| registry.ends_with('/'))
@@ -374,8 +375,8 @@ pub(super) async fn wait_for_own_api_server(cx: &Context) -> Result<(), StepFail
     Ok(())
 }
 
-/// Fails if etcd's manifest in the backup names a minor version of etcd that differs from the
-/// current one. Liftlock never downgrades etcd's data.
+/// Fails if restoring etcd's manifest from the backup would change the minor version of etcd.
+/// Liftlock never downgrades etcd's data.
 pub(super) async fn refuse_etcd_downgrade(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     let (Some(now), Some(before)) =
         (Manifest::read(cx, ETCD).await?, Manifest::in_backup(cx, backup, ETCD).await?)
@@ -420,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn manifest_that_is_invalid_or_of_another_component_is_refused() {
+    fn parser_refuses_an_invalid_manifest_or_the_wrong_component() {
         let yaml = include_bytes!("../../../tests/fixtures/real/files/manifest-kube-apiserver/stdout");
         let manifest = Manifest::parse("kube-apiserver", yaml).unwrap();
         assert_eq!(manifest.version(), Some(KubernetesVersion::new(1, 19, 7)));

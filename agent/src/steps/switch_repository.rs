@@ -33,8 +33,8 @@ struct Before {
 
 #[async_trait]
 impl StepRunner for SwitchRepository {
-    /// The step is done if the node's package sources name the version's minor and the package
-    /// manager has refreshed its lists.
+    /// The step is done if the node's package sources point to the repository of the target minor
+    /// version, and the package manager has refreshed its lists.
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         let found = split(cx).await?;
         Ok(match (led_to(&found, self.version.minor).is_empty(), leads_to(cx, self.version).await?) {

@@ -75,8 +75,9 @@ impl StepRunner for UpgradeEtcd {
         })
     }
 
-    /// Saves no files for a rollback, because none are needed. The manifests are in the node's
-    /// backup, and the earlier tag of etcd's image is in kubeadm-config.
+    /// Captures only which speed-ups of kubeadm the agent's configuration allows. A rollback needs
+    /// no captured files: the manifests are in the node's backup, and the earlier tag of etcd's
+    /// image is in kubeadm-config.
     async fn capture(&self, cx: &Context) -> Result<PreState, StepFailure> {
         shortcuts::capture(cx)
     }

@@ -33,8 +33,9 @@ const ETCD: &str = "etcd";
 /// requests would fail.
 const GRACE: Duration = Duration::from_secs(3);
 
-/// How long the kubelet may take to notice a new manifest (inotify). If the old API server stopped
-/// before that, the kubelet would start the old one again.
+/// How long the kubelet may take to notice a new manifest (inotify). The agent waits this long
+/// before it stops the old API server. Otherwise the kubelet would restart the server from the old
+/// manifest.
 const NOTICED: Duration = Duration::from_secs(3);
 
 /// The kubelet checks repeatedly whether an old static pod has stopped. These are the shortest and
@@ -80,8 +81,9 @@ fn useless<'a>(
     useless.then_some((why, api_server))
 }
 
-/// Stops this node's API server whenever it can no longer serve any client. Stops it at most once
-/// for each variant of `Useless`.
+/// Stops this node's API server when it can no longer serve any client. This happens at most twice:
+/// once after kubeadm has replaced etcd's manifest, and once after it has replaced the API server's
+/// manifest.
 pub(super) async fn end_each_time(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     let before = Before::read(cx, backup).await?;
     let clock = &cx.host.clock;
@@ -113,9 +115,9 @@ pub(super) async fn end_each_time(cx: &Context, backup: &Backup) -> Result<(), S
     }
 }
 
-/// The latest time at which the kubelet asks the API server to delete the old etcd's mirror pod.
-/// The kubelet checks from time to time whether the old etcd has stopped, and sends the request as
-/// soon as it has.
+/// Returns the time by which the kubelet has certainly asked the API server to delete the old
+/// etcd's mirror pod. The kubelet checks at intervals whether the old etcd has stopped. It sends
+/// the request at the first check after the stop.
 fn asked_by(etcd_replaced: Duration, etcd_gone: Duration) -> Duration {
     let (earliest, latest) = LOOKS_AGAIN;
     let from = if etcd_gone < etcd_replaced + earliest { etcd_replaced } else { etcd_gone };
@@ -185,7 +187,8 @@ mod tests {
         useless(etcd_replaced, new_image, running).map(|(why, _)| why)
     }
 
-    /// The agent must not stop the API server before the kubelet has requested this deletion.
+    /// The agent must not stop the API server before the kubelet has asked it to delete the mirror
+    /// pod of the old etcd.
     #[test]
     fn kubelet_deletes_the_etcd_mirror_pod_within_one_check_interval() {
         let at = Duration::from_secs;

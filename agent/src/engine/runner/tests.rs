@@ -171,7 +171,7 @@ fn header(token: u64) -> Header {
     Header::new(node, plan, "0123456789ab".to_owned(), FencingToken(token), Purpose::Raise, steps)
 }
 
-/// A lease that rolls back what lease 7 has done.
+/// A lease that rolls back the changes of the earlier test lease, which has the fencing token 7.
 fn rollback() -> Header {
     Header { purpose: Purpose::RollBack, ..header(8) }
 }
@@ -226,9 +226,9 @@ impl Bench {
         self.run(lease).done().expect("the engine is stuck").expect("the lease has ended")
     }
 
-    /// Runs the lease, and makes the journal write with the number `at` fail. Checks that the steps
-    /// have made exactly `effects` changes by then. Then continues the lease, and returns how it
-    /// ended.
+    /// Runs the lease, and injects `fault` into append number `at` to the journal. Checks that the
+    /// steps have made exactly `effects` changes by then. Then continues the lease, and returns how
+    /// it ended.
     fn ended_after_a_crash(&self, lease: &Header, at: usize, fault: AppendFault, effects: usize) -> End {
         let mut engine = self.engine(lease.clone());
         self.disk.fail_append(at, fault);
@@ -263,7 +263,7 @@ fn all(counter: u32) -> AtomicU32 {
 }
 
 #[test]
-fn lease_runs_each_step_once_and_reports_the_total_duration() {
+fn lease_runs_each_step_exactly_once() {
     let bench = Bench::new(Behaviour::default());
     let end = bench.ended(header(7));
     assert_eq!(end.failure, None);
@@ -330,7 +330,7 @@ fn step_is_retried_as_often_as_its_policy_allows() {
 
 /// If the step's command is killed a second time, the engine pauses before the next attempt.
 #[test]
-fn killed_step_is_retried_immediately_only_the_first_time() {
+fn step_is_retried_without_a_pause_only_after_its_first_kill() {
     for (killed, pauses) in [(1, 0), (2, 1)] {
         let bench = Bench::new(Behaviour { killed: all(killed), attempts: all(3), ..Behaviour::default() });
         let end = bench.ended(header(7));
@@ -391,7 +391,7 @@ fn second_lease_uses_the_node_state_that_the_first_lease_captured() {
     assert_eq!(bench.effects(), 6);
 }
 
-/// A node on which lease 7 has run two of its three steps.
+/// A test node on which a lease with the fencing token 7 has run two of its three steps.
 fn half_upgraded() -> Bench {
     let bench = Bench::new(Behaviour::default());
     let mut engine = bench.engine(header(7));

@@ -85,8 +85,8 @@ pub(super) fn apply(file: impl AsFd, entry: &Entry) -> Result<()> {
     fs::futimens(&file, &times(entry))
 }
 
-/// The timestamps for a restored file or folder. They set its modification time, and leave its
-/// access time unchanged.
+/// Returns the timestamps to set on a restored file or folder: the modification time from `entry`,
+/// and a value that leaves the access time unchanged.
 pub(super) fn times(entry: &Entry) -> Timestamps {
     let Moment(seconds, nanoseconds) = entry.stamp.modified;
     Timestamps {

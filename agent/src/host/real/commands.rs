@@ -48,9 +48,9 @@ impl RealCommands {
         Self { programs, units, state_dir: layout.state_dir.clone() }
     }
 
-    /// Cleans up after an earlier agent process. Stops its systemd units that run without a lease,
-    /// and removes the files of units that no longer exist. Call this only before the agent runs
-    /// its first command.
+    /// Cleans up after an earlier agent process. Stops the systemd units that the earlier process
+    /// started without a lease, and removes the files of units that no longer exist. Call this only
+    /// before the agent runs its first command.
     pub async fn forget_lost_units(&self) -> HostResult<()> {
         self.units.forget_lost().await
     }
@@ -127,7 +127,7 @@ impl Commands for RealCommands {
     }
 }
 
-/// Removes kubeadm's certificate keys from the command output that an error contains.
+/// Removes kubeadm's certificate keys from the output of the failed command in `error`.
 fn without_keys(mut error: HostError) -> HostError {
     if let HostError::Command { output, .. }
     | HostError::CommandKilled { output, .. }

@@ -59,8 +59,8 @@ impl RealFiles {
         on_a_thread(move || work(&path)).await
     }
 
-    /// Checks the path like `admit`, and also that it is in the state folder. The files in this
-    /// folder belong to the agent and may be changed without a lease.
+    /// Checks that the path is absolute, contains no `..`, and is in the agent's state folder. The
+    /// files in this folder belong to the agent and may be changed without a lease.
     fn admit_own(&self, path: &Utf8Path) -> HostResult<Utf8PathBuf> {
         if path.starts_with(&self.layout.state_dir) && path != self.layout.state_dir {
             return self.admit(path);
@@ -443,7 +443,7 @@ pub(super) async fn send(
     }
 }
 
-/// Runs blocking file operations on a thread where they block no other task.
+/// Runs blocking file operations on a separate thread, so that other tasks keep running.
 pub(super) async fn on_a_thread<T: Send + 'static>(
     work: impl FnOnce() -> HostResult<T> + Send + 'static,
 ) -> HostResult<T> {

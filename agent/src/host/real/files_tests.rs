@@ -38,7 +38,7 @@ impl ChunkSink for Sink {
 }
 
 #[tokio::test]
-async fn write_sets_content_and_mode_and_leaves_no_temporary_file() {
+async fn written_file_has_the_requested_content_and_mode() {
     let place = NodeFolder::new();
     let path = place.put("etc/file", "old", 0o644);
     // A crash in the middle of an earlier attempt leaves this file.
@@ -50,7 +50,7 @@ async fn write_sets_content_and_mode_and_leaves_no_temporary_file() {
 }
 
 #[tokio::test]
-async fn missing_file_is_read_as_none_and_missing_folder_as_empty() {
+async fn reading_a_missing_file_or_folder_is_not_an_error() {
     let place = NodeFolder::new();
     let path = place.at("no/such");
     assert_eq!(place.files.read(&path).await.unwrap(), None);

@@ -62,9 +62,10 @@ mod tests {
     }
 
     proptest! {
-        /// The kernel writes a space in a path as `\040`, so no field contains one.
+        /// The generated fields contain no spaces, because the kernel writes a space in a path as
+        /// `\040`.
         #[test]
-        fn every_mount_of_a_table_is_found(
+        fn every_mount_in_mountinfo_is_found_by_its_id(
             mounts in prop::collection::vec(("/[!-~]{0,9}", "/[!-~]{0,9}", "( shared:[0-9])*", "[a-z.]{1,9}", "[!-~]{0,9}"), 1..12),
         ) {
             let line = |(id, (root, point, optional, kind, source)): (usize, &(String, String, String, String, String))| {

@@ -18,8 +18,8 @@ use super::{plain, tree};
 use crate::host::outputs::{self, End, Origin, Record};
 use crate::host::{Clock as _, HostResult};
 
-/// The number of bytes that are kept from the beginning of a command's long output. `ENDING` is the
-/// number of bytes kept from its end.
+/// If a command's output is too long, only its first `BEGINNING` bytes and its last `ENDING` bytes
+/// are stored.
 const BEGINNING: usize = 768 * 1024;
 const ENDING: usize = 256 * 1024;
 
@@ -63,7 +63,7 @@ impl Outputs {
         self.keep(Record { end: None, ..record }, log)
     }
 
-    /// The records of commands whose end is not recorded.
+    /// Returns the records of the commands that have no result yet.
     pub(super) fn open(&self) -> HostResult<Vec<Record>> {
         Ok(self.records()?.into_iter().filter(|record| record.end.is_none()).collect())
     }
@@ -176,16 +176,17 @@ pub(super) struct Kept {
     /// The file with the stored output. `None` after a failed write, because the text would have a
     /// gap.
     text: Option<File>,
-    /// The number of bytes that are stored from the beginning of the command's output. The next
-    /// field, `full`, becomes true when this number reaches its limit.
+    /// How many bytes from the start of the command's output are stored so far. When this number
+    /// exceeds [`BEGINNING`], the field `full` becomes true.
     beginning: usize,
     full: bool,
-    /// The last lines of the command's output. They are collected only after the stored beginning
-    /// of the output has reached its size limit.
+    /// The last lines of a long output. Lines are collected here only after the first [`BEGINNING`]
+    /// bytes of the output were stored.
     ending: VecDeque<String>,
     ending_bytes: usize,
     left_out: usize,
-    /// Whether the next bytes are the rest of a line whose beginning was skipped.
+    /// Whether the reader has skipped into the middle of a line. The next bytes are then the rest
+    /// of that line.
     cut: bool,
 }
 

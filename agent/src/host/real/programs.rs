@@ -13,7 +13,7 @@ use super::plain;
 use super::units::signal_name;
 use crate::host::{HostError, HostResult, Layout};
 
-/// How many of the last output lines are in the error of a failed command.
+/// The error of a failed command contains this many lines from the end of the command's output.
 pub(super) const LAST_LINES: usize = 10;
 
 #[derive(Debug, Clone)]
@@ -39,8 +39,8 @@ impl Programs {
         Self { path, environment }
     }
 
-    /// The whole environment of a child process. It contains no `KUBECONFIG`, no proxy and no
-    /// locale of the agent.
+    /// The whole environment of a child process. The child does not inherit the agent's
+    /// `KUBECONFIG`, proxy settings or locale.
     pub(super) fn environment(&self) -> &[(&'static str, String)] {
         &self.environment
     }
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn last_lines_of_an_output_leave_out_blank_lines() {
+    fn excerpt_of_command_output_omits_blank_lines() {
         let numbers: Vec<String> = (0..20).map(|n| n.to_string()).collect();
         assert_eq!(last_lines(&numbers.join("\n\n")), numbers[10..].join("\n"));
         assert_eq!(last_lines(""), "");

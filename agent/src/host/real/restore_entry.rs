@@ -154,7 +154,8 @@ fn special(folder: &OwnedFd, name: &[u8], entry: &Entry, kind: FileType, number:
     in_place(folder, name)
 }
 
-/// An error that does not come from the system means that the data cannot be decrypted.
+/// Converts an error from reading a stored copy of a file. An error without an OS error code means
+/// that the copy cannot be decrypted, and becomes `EBADMSG`. Other errors stay unchanged.
 fn damage(error: std::io::Error) -> std::io::Error {
     if error.raw_os_error().is_some() { error } else { Errno::BADMSG.into() }
 }

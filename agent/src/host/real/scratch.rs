@@ -17,13 +17,13 @@ use crate::host::{HostResult, Layout};
 pub(crate) struct Scratch(Folder);
 
 /// A folder with mode 0700. Dropping this value does not remove the folder. Its content stays until
-/// the folder is removed or renewed explicitly.
+/// a caller removes or recreates the folder.
 #[derive(Debug, Clone)]
 pub(crate) struct Folder(Utf8PathBuf);
 
 impl Scratch {
-    /// The folder for a kubeadm that is extracted but not installed. Only one caller may use it at
-    /// a time.
+    /// Creates the temporary folder into which the agent extracts kubeadm without installing it.
+    /// Only one caller may use this folder at a time.
     pub(crate) fn for_kubeadm(layout: &Layout) -> HostResult<Self> {
         Self::new(layout.state_dir.join("scratch"))
     }
@@ -61,7 +61,7 @@ impl Drop for Scratch {
 }
 
 impl Folder {
-    /// Refers to the folder at this path, which may be missing.
+    /// Returns a handle for the folder at `path`. The folder does not have to exist.
     pub(crate) fn at(path: Utf8PathBuf) -> Self {
         Self(path)
     }

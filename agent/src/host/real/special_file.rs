@@ -50,8 +50,9 @@ impl SpecialFile {
         fs::chmodat(CWD, self.path(), Mode::from_raw_mode(mode), AtFlags::empty())
     }
 
-    /// The path of the descriptor, for calls that older kernels refuse on a descriptor with
-    /// `O_PATH`. It leads to the open file itself, even if that file is a symbolic link.
+    /// A path that leads to the open file itself, even if that file is a symbolic link. Some system
+    /// calls need this path, because older kernels refuse them on a descriptor that was opened with
+    /// `O_PATH`.
     fn path(&self) -> String {
         format!("/proc/self/fd/{}", self.0.as_raw_fd())
     }

@@ -24,9 +24,9 @@ use super::tree;
 use crate::host::trees::{Depth, Entry, Kind, Listing, Moment, Name, Place, Survey, Tree};
 use crate::host::{HostError, HostResult};
 
-/// The largest number of threads of a survey, so that a large node keeps cores for its pods. A
-/// survey uses one thread for each core. More threads are slower: with a cold cache on a machine
-/// with two cores, two threads took 3.2 s and 16 threads took 4.8 s.
+/// The largest number of threads that scan a folder. The limit leaves cores for the pods of a large
+/// node. Below the limit, a scan uses one thread for each core, because more threads are slower.
+/// With a cold cache and two cores, two threads took 3.2 s and 16 threads took 4.8 s.
 const MOST_THREADS: usize = 16;
 
 /// How many files a thread takes at once. Small batches let several threads read one large folder.
@@ -35,7 +35,8 @@ const BATCH: usize = 16;
 /// The size of each thread's read buffer in bytes. BLAKE3 is fast only with more than a few KiB.
 const CHUNK: usize = 128 << 10;
 
-/// The coarsest time resolution of a file system that nodes may use, in seconds (ext3, FAT).
+/// The coarsest resolution of timestamps among the file systems that nodes may use (ext3, FAT), in
+/// seconds.
 const COARSEST: i64 = 2;
 
 const FILE: OFlags = OFlags::RDONLY.union(OFlags::NONBLOCK).union(OFlags::NOCTTY);
@@ -117,7 +118,8 @@ enum Found {
     /// A preliminary list of a folder's entries, made without reading any file or subfolder. Later
     /// jobs add the missing entries, and replace the entries that have changed.
     Listing(Name, Arc<Listing>),
-    /// Entries of the folder. `None` if an entry was removed after the folder was listed.
+    /// Some entries of a folder, by name. An entry is `None` if it was removed after the folder was
+    /// listed.
     Entries(Name, Vec<(Name, Option<Entry>)>),
 }
 

@@ -66,7 +66,8 @@ pub(super) fn copy_entry(from: Spot<'_>, to: Spot<'_>) -> HostResult<Vec<CopiedF
     Ok(copy.files)
 }
 
-/// The size of the regular files at and below a path in bytes; 0 if the path does not exist.
+/// The total size in bytes of the file at `path`, or of all regular files in the folder at `path`.
+/// 0 if the path does not exist.
 pub(super) fn size(path: &Utf8Path) -> HostResult<u64> {
     let mut sum = 0;
     walk(path, Mounts::Crossed, &mut |entry| {
@@ -78,8 +79,8 @@ pub(super) fn size(path: &Utf8Path) -> HostResult<u64> {
     Ok(sum)
 }
 
-/// Syncs the regular files and folders at and below a path, and the path's parent. Does nothing if
-/// the path does not exist.
+/// Syncs the file or folder at `path`, all regular files and folders below it, and its parent
+/// folder. Does nothing if the path does not exist.
 pub(super) fn sync(path: &Utf8Path) -> HostResult<()> {
     if !there(path)? {
         return Ok(());
@@ -133,7 +134,7 @@ pub(super) fn remove_all(path: &Utf8Path) -> HostResult<()> {
     fs::fsync(&folder).map_err(failed("cannot sync the folder of", path))
 }
 
-/// The name of a folder while it is being removed.
+/// The temporary name that a folder gets before it is removed.
 fn doomed(name: &str) -> String {
     format!(".{name}{HALF_REMOVED}")
 }
@@ -222,8 +223,8 @@ fn there(path: &Utf8Path) -> HostResult<bool> {
 
 struct Copy {
     device: u64,
-    /// The first copy of each file that has several hard links. The key is the device and the inode
-    /// of the original file.
+    /// For each file with several hard links, the copy that was made first. The key is the device
+    /// and the inode of the original file.
     links: HashMap<(u64, u64), (CopiedFile, Utf8PathBuf)>,
     files: Vec<CopiedFile>,
 }
@@ -351,7 +352,8 @@ pub(super) fn remove(folder: impl AsFd, name: &str) -> rustix::io::Result<()> {
     }
 }
 
-/// The names in a folder, as [`names`] returns them; none if the folder does not exist.
+/// The sorted names in the folder at `path`, without `.` and `..`. Empty if the folder does not
+/// exist.
 pub(super) fn names_in(path: &Utf8Path) -> HostResult<Vec<String>> {
     let folder = found(fs::open(path.as_str(), OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()));
     let folder = folder.map_err(failed("cannot list", path))?;

@@ -332,8 +332,9 @@ async fn entry_is_not_restored_through_a_symbolic_link() {
     assert_eq!(fs::read_to_string(bench.root.join("elsewhere/file")).unwrap(), "content");
 }
 
-/// Restores a pipe and a link again and again. Meanwhile a thread replaces their temporary file with
-/// links to a file outside of the tree, at least `swaps` times.
+/// Restores a pipe and a link repeatedly. Each restore writes a temporary file first. Meanwhile
+/// another thread replaces this temporary file with a link to a file outside the tree, at least
+/// `swaps` times.
 async fn restore_during_swaps(swaps: u64) {
     let bench = Bench::new();
     mknodat(CWD, bench.at("d/pipe").as_str(), FileType::Fifo, Mode::RUSR, 0).unwrap();
@@ -383,12 +384,12 @@ async fn restore_during_swaps(swaps: u64) {
 
 // Invariant: PROTECT-3
 #[tokio::test]
-async fn swapped_link_cannot_redirect_a_restore() {
+async fn restore_does_not_follow_a_link_that_replaces_its_temporary_file() {
     restore_during_swaps(20_000).await;
 }
 
 #[tokio::test]
 #[ignore = "takes minutes"]
-async fn ten_million_swapped_links_cannot_redirect_a_restore() {
+async fn restore_follows_no_link_in_ten_million_races() {
     restore_during_swaps(10_000_000).await;
 }

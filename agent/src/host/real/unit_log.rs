@@ -26,13 +26,14 @@ const LONGEST_LINE: usize = 4096;
 const AT_ONCE: u64 = 1024 * 1024;
 
 /// The largest number of non-empty lines that one read passes on. Earlier lines are skipped.
-/// [`AT_ONCE`] bytes may be half a million lines, which would delay the renewal of the lease.
+/// Without this limit, one read of [`AT_ONCE`] bytes could yield half a million lines, and
+/// processing them would delay the renewal of the lease.
 const LINES_AT_ONCE: usize = 10_000;
 
 /// The largest log in bytes. A command that writes more is stopped, because it could fill the disk.
 const LARGEST: u64 = 64 * 1024 * 1024;
 
-/// How often a log without an inotify watch is checked.
+/// How often the agent polls a log if it cannot watch the log with inotify.
 const LOOK: Duration = Duration::from_millis(250);
 
 /// Reads the new part of a log.
@@ -48,8 +49,8 @@ pub(super) struct UnitLog {
     /// The beginning of a line that is not complete yet.
     rest: Vec<u8>,
     last: VecDeque<String>,
-    /// Stores the whole output on the node. `None` if the output is not stored, or cannot be
-    /// stored.
+    /// The writer that stores the command's whole output on the node. `None` if storing was not
+    /// requested or has failed.
     kept: Option<Kept>,
 }
 
@@ -118,7 +119,7 @@ impl UnitLog {
         }
     }
 
-    /// Whether the log is larger than the output of any normal command.
+    /// Whether the log has exceeded the size limit [`LARGEST`].
     pub(super) fn is_too_long(&self) -> HostResult<bool> {
         Ok(self.written()? > LARGEST)
     }
@@ -276,7 +277,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn reader_passes_on_only_the_last_lines_of_a_flood() {
+    async fn reader_keeps_only_the_last_lines_if_too_many_arrive_at_once() {
         let (_file, mut log, lines) = log(&b"y\n".repeat(LINES_AT_ONCE + 3));
         log.read(&lines).unwrap();
         let passed_on = lines.take();

@@ -163,9 +163,9 @@ impl Units {
         })
     }
 
-    /// Makes systemd forget the unit that upgraded the agent's package. The upgrade restarted the
-    /// agent, so the agent could not read the unit's result. Does nothing while the unit's command
-    /// runs.
+    /// Makes systemd forget the unit that upgraded the agent's package. The agent could not read
+    /// the result and release this unit as usual, because the upgrade restarted the agent. Does
+    /// nothing while the unit's command runs.
     pub(super) async fn forget_ended(&self, name: &str) -> HostResult<()> {
         let unit = format!("{name}.service");
         let shown = self.show(&unit).await?;
@@ -251,9 +251,9 @@ impl Units {
         }
     }
 
-    /// Starts to store the output of a step's command on the node. The argument `there` is the
-    /// state in which the agent first found the command's systemd unit. If the output cannot be
-    /// stored, the command still runs.
+    /// Starts to store the output of a step's command on the node. `there` describes the command's
+    /// systemd unit as it was when the agent first looked for it. If the output cannot be stored,
+    /// the command still runs.
     async fn keep_output(
         &self,
         log: &mut UnitLog,
@@ -461,7 +461,7 @@ enum Followed {
         what: &'static str,
         limit: Duration,
     },
-    /// The unit has written more output than any normal command writes.
+    /// The unit's log has exceeded its size limit.
     TooLong,
 }
 
@@ -524,9 +524,9 @@ impl Shown {
     }
 }
 
-/// The properties that make paths read-only in the unit's own mount namespace (systemd.exec(5)). A
-/// `-` before a path skips it if it does not exist. Each path is quoted, because the value is a
-/// list of words.
+/// Returns the systemd properties that make paths read-only in the unit's own mount namespace
+/// (systemd.exec(5)). The prefix `-` tells systemd to skip a path that does not exist. Each path is
+/// quoted, because systemd splits the value at spaces.
 fn mounts(bounds: &Bounds) -> Vec<String> {
     let property = |name: &str, path: &camino::Utf8PathBuf| {
         let path = path.as_str().replace('\\', r"\\").replace('"', r#"\""#);

@@ -125,13 +125,15 @@ fn ended_after_restart(step: &Step, workers: usize, has_kube_proxy: bool) -> Dur
     leased.since(restarted)
 }
 
-/// The two steps that delay evictions after a restart of the API server. One is the drain of a
-/// control plane. The other is `verify-node`, because the next node may be drained after it.
+/// The two steps that wait after a restart of the API server, so that no pod is evicted too early:
+/// `drain` on a control plane, and `verify-node`. `verify-node` waits because the drain of the next
+/// node may follow it.
 fn steps_before_evictions() -> [Step; 2] {
     [drain_step(), Step::VerifyNode { version: FROM }]
 }
 
-/// The program that replaces kube-proxy may wait twice for a minute before it knows the pods again.
+/// Another program does the work of kube-proxy in this cluster. After a restart of the API server,
+/// that program may need two minutes to reconnect and see the current pods.
 // Invariant: DRAIN-4
 #[test]
 fn api_server_restart_delays_evictions_in_a_cluster_without_kube_proxy() {
@@ -224,7 +226,7 @@ fn forced_drain_deletes_blocked_pods_after_the_time_limit() {
 
 // Invariant: DRAIN-1
 #[test]
-fn unavailable_api_does_not_cause_forced_deletions() {
+fn forced_drain_deletes_no_pods_while_the_api_server_is_unavailable() {
     let mut leased = worker(&[("app", |_| {})]);
     leased.twin.world().api_is_away_until = Duration::MAX;
     assert!(matches!(leased.carry(&drain_with(OnBlocked::Force)), End::Failed(_)));

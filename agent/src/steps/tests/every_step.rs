@@ -119,9 +119,9 @@ fn undo_of_every_step_can_run_twice() {
     }
 }
 
-/// For each change that a step makes to the node, injects each of the `faults` right before that
-/// change. After each fault, calls the closure `then` with the interrupted node, the step's index
-/// and a description of the fault.
+/// Interrupts the steps at every possible point: injects each of the `faults` right before each
+/// change to the node. After each fault, calls the closure `then` with the interrupted node, the
+/// step's index and a description of the fault.
 pub(super) fn struck_everywhere(
     leased: &Leased,
     faults: &[(Fault, Meanwhile)],

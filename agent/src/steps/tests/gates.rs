@@ -18,7 +18,7 @@ fn first_of(control_planes: usize) -> Leased {
 /// etcd is too small if it has one or two members.
 // Invariant: ETCD-1
 #[test]
-fn quorum_gate_requires_accepting_an_outage_if_etcd_is_too_small() {
+fn quorum_gate_opens_for_a_small_etcd_only_if_an_outage_is_accepted() {
     for (members, needed) in [(1, true), (2, true), (3, false), (5, false)] {
         let mut leased = first_of(members);
         match leased.carry(&Step::EtcdQuorumGate { allow_api_outage: false }) {
@@ -200,7 +200,7 @@ fn error_about_missing_packages_names_the_command_to_run_next() {
 
 // Invariant: PKG-10
 #[test]
-fn upgrade_puts_only_previously_held_packages_on_hold() {
+fn upgrade_puts_a_package_on_hold_only_if_it_was_on_hold_before() {
     let (_, mut leased) = one_of_each().remove(2);
     leased.meddle(|machine| machine.packages.get_mut("kubelet").unwrap().held = false);
     leased.carry_all();

@@ -81,7 +81,7 @@ pub(super) fn says(message: &str, parts: &[&str]) {
 pub(super) enum End {
     Done,
     Failed(String),
-    /// A fault ended the agent.
+    /// An injected fault killed the agent.
     Died,
 }
 
@@ -209,7 +209,7 @@ impl Leased {
         self.twin.world().changes(self.node).map(str::to_owned).collect()
     }
 
-    /// Counts the changes that were made on the node and have `part` in their name.
+    /// Counts the recorded changes to the node whose description contains `part`.
     pub(super) fn count(&self, part: &str) -> usize {
         self.changes().iter().filter(|change| change.contains(part)).count()
     }
@@ -416,8 +416,8 @@ impl Leased {
         }
     }
 
-    /// Returns true if the host's operating system was replaced and the files that were saved from
-    /// the old system are not restored yet.
+    /// Returns true if the host has a new operating system, and the files saved from the old system
+    /// are not restored yet.
     pub(super) fn is_bare(&self) -> bool {
         self.twin.world().redeploy.is_some() && self.meddle(|machine| !machine.disk.exists(FENCE.into()))
     }

@@ -30,7 +30,7 @@ fn leaving(role: Role) -> Vec<Step> {
     gate.into_iter().chain([drain_step(), Step::KubeadmReset { role }]).collect()
 }
 
-/// The steps with which another control plane removes a node that has left.
+/// The steps that a control plane runs to remove `node` from the cluster, after that node has left.
 fn ending(node: &str) -> Vec<Step> {
     let node = || node.parse().unwrap();
     vec![Step::RemoveEtcdMember { node: node() }, Step::DeleteNode { node: node(), also: vec![] }]
@@ -103,7 +103,7 @@ fn new_machine_can_replace_an_old_node() {
 }
 
 #[test]
-fn node_is_not_verified_until_its_node_object_exists() {
+fn joined_machine_passes_verification_only_after_its_node_exists() {
     let mut new = lease(&with_machine(), "n1", joining(Role::Worker));
     new.carry_until("verify-node");
     let node = new.twin.world().cluster.nodes.remove("n1").unwrap();
@@ -156,7 +156,7 @@ fn join_credentials_are_neither_logged_nor_kept() {
 }
 
 // Invariant: REPLACE-8
-/// The refused join does not reset the node.
+/// The step refuses to join, and does not run `kubeadm reset` on the node.
 #[test]
 fn existing_node_cannot_join_a_cluster_again() {
     let twin = with_machine();

@@ -1,4 +1,4 @@
-//! Tests what happens to an operator's changes that are made while the node's lease runs.
+//! Tests what happens if an operator edits a node's files during the node's lease.
 
 use std::sync::Arc;
 use std::time::Duration;

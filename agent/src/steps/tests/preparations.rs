@@ -18,7 +18,7 @@ fn pull(role: Role) -> Step {
 }
 
 #[test]
-fn only_missing_images_that_the_node_needs_are_pulled() {
+fn image_is_pulled_only_if_the_node_needs_it_and_lacks_it() {
     let leased = control_plane();
     leased.prepare(&pull(Role::Worker)).unwrap();
     // The image of pause has not changed since the earlier version, and a worker does not need the
@@ -45,7 +45,7 @@ fn error_names_every_image_that_could_not_be_pulled() {
 
 // Invariant: PKG-6
 #[test]
-fn full_disk_is_reported_with_the_needed_and_free_space() {
+fn error_for_a_full_disk_says_how_much_space_is_needed_and_free() {
     let leased = control_plane();
     let step = Step::MeasureSpace { role: Role::ControlPlane };
     leased.prepare(&step).unwrap();

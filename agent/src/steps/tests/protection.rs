@@ -51,7 +51,7 @@ fn remove(leased: &Leased, path: &str) {
 }
 
 // Invariant: PROTECT-1
-/// The changed content is not lost: it is saved in the node's backup.
+/// Before the file is restored, its changed content is saved in the node's backup.
 #[test]
 fn changed_protected_file_is_restored() {
     let mut leased = sealed();
@@ -177,7 +177,7 @@ fn missing_or_damaged_record_of_protected_paths_is_reported() {
     says(&leased.fail("verify-protected-paths"), &[manifest.as_str()]);
 }
 
-/// The copies have mode 0600, and the backup's index.json lists them.
+/// The copies of the protected files have mode 0600, and the backup's index.json lists them.
 #[test]
 fn backup_of_protected_files_is_private_and_indexed() {
     let leased = sealed();

@@ -402,7 +402,7 @@ fn unchanged_node_is_rolled_back_even_if_its_backup_is_missing() {
 
 // Invariant: BACK-2
 #[test]
-fn rollback_refuses_a_backup_of_an_already_changed_node() {
+fn rollback_refuses_a_backup_that_was_made_after_the_node_changed() {
     let (_, mut leased) = one_of_each().remove(2);
     leased.carry_until("drain");
     lose_backup(&leased);
@@ -413,7 +413,7 @@ fn rollback_refuses_a_backup_of_an_already_changed_node() {
 }
 
 #[test]
-fn kubeadm_is_not_skipped_if_the_kubelet_configuration_is_current() {
+fn kubeadm_runs_even_if_the_kubelet_configuration_is_up_to_date() {
     let (_, mut leased) = one_of_each().remove(2);
     let unchanged = "kind: KubeletConfiguration\n# written by kubeadm v1.31.2\n";
     leased.meddle(|machine| machine.disk.put("/var/lib/kubelet/config.yaml", unchanged, 0o644));

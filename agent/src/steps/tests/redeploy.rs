@@ -1,4 +1,4 @@
-//! Tests hosts that are replaced as a whole.
+//! Tests the step `redeploy`, which replaces a host's whole operating system.
 
 use std::sync::Arc;
 
@@ -160,10 +160,10 @@ fn node_still_works_after_a_failed_redeploy() {
     leased.carry_all();
 }
 
-/// The command succeeds, but the old system still runs. Only `liftlock retry` runs the command
-/// again.
+/// The command that should replace the operating system succeeds, but the old system still runs.
+/// Only `liftlock retry` runs the command again.
 #[test]
-fn ineffective_redeploy_command_is_not_repeated_automatically() {
+fn redeploy_command_that_had_no_effect_is_not_repeated_automatically() {
     let mut leased = worker();
     leased.twin.world().replacing = Replacing::DoesNothing;
     let why = fails(&mut leased);
@@ -241,7 +241,7 @@ fn redeploy_is_refused_without_disk_space_for_the_exported_files() {
 
 /// The agent's configuration lists the paths that must survive the replacement of the system.
 #[test]
-fn no_files_are_restored_if_a_redeploy_lost_a_persistent_path() {
+fn no_files_are_restored_if_a_path_did_not_survive_the_redeploy() {
     let mut leased = worker();
     configure(&leased, |replacement| replacement.keeps.push("/srv/shop/settings".into()));
     leased.carry_until("redeploy");
@@ -295,7 +295,8 @@ fn files_are_restored_only_once_after_a_redeploy() {
 }
 
 // Invariant: HOST-3
-/// The agent's journals show whether the system has been used since its replacement.
+/// After a redeploy, the agent restores its exported files only if the new system has not been used
+/// yet. Existing journals show that the system has been used.
 #[test]
 fn exported_files_are_restored_only_onto_a_fresh_system() {
     let leased = bare();

@@ -1,4 +1,4 @@
-//! Tests how the steps and their undo handle differences between releases of kubeadm and the
+//! Tests that upgrades and rollbacks cope with the differences between releases of kubeadm and the
 //! kubelet.
 
 use std::time::Duration;
@@ -129,7 +129,7 @@ fn upgrade_does_not_add_kube_proxy_to_a_cluster_without_it() {
 }
 
 #[test]
-fn agent_crash_during_kubeadm_is_harmless_in_a_cluster_without_kube_proxy() {
+fn cluster_without_kube_proxy_survives_an_agent_crash_during_kubeadm() {
     let twin = cluster(minor(32), minor(33));
     assert!(twin.world().cluster.stored.remove("/apis/apps/v1/namespaces/kube-system/daemonsets/kube-proxy"));
     let mut leased = leased(&twin, "cp1", Role::FirstControlPlane, minor(33));
@@ -186,7 +186,7 @@ fn node_without_a_cri_socket_annotation_is_upgraded() {
 }
 
 #[test]
-fn worker_rolled_back_from_1_34_can_be_upgraded_again() {
+fn worker_can_be_upgraded_again_after_a_rollback_from_1_34() {
     let twin = cluster(minor(33), minor(34));
     leased(&twin, "cp1", Role::FirstControlPlane, minor(34)).carry_all();
     let mut worker = leased(&twin, "w1", Role::Worker, minor(34));

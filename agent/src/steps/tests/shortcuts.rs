@@ -39,7 +39,7 @@ fn mirror_pod_is_deleted_after_kubeadm_has_replaced_its_manifest() {
 }
 
 #[test]
-fn mirror_pod_is_not_deleted_while_the_kubelet_does_not_watch() {
+fn mirror_pod_is_deleted_only_if_the_kubelet_is_watching_its_pods() {
     let leased = Leased::new(&Twin::new(shape(1, 1)), "cp1", Role::FirstControlPlane);
     let much_later = leased.twin.world().now() + Duration::from_mins(10);
     leased.meddle(|machine| machine.watches_pods_from = much_later);
