@@ -52,8 +52,8 @@ fn main() -> Result<()> {
         hashed = hashed.min(best(|| hash_all(&paths, threads))?);
         first = first.min(best(|| look(None))?);
     }
-    // The files are so new that the next survey would read them again. This later start time
-    // prevents that.
+    // The files are so new that the next check for changes would read them again. A later start
+    // time in the manifest prevents that.
     let known = Arc::new(Tree { began: Moment(i64::MAX, 0), ..manifest });
     let (mut unchanged, mut walked) = (Duration::MAX, Duration::MAX);
     for _ in 0..3 {

@@ -1,6 +1,6 @@
 //! The certificates that kubeadm creates on a control plane: when they expire, and whether kubeadm
-//! can renew them. kubeadm can renew a certificate only if the key of its CA is next to the CA. If
-//! the key is elsewhere, kubeadm skips the certificate without an error.
+//! can renew them. kubeadm can renew a certificate only if the CA's key is in the same folder as
+//! the CA's certificate. If the key is elsewhere, kubeadm skips the certificate without an error.
 
 use camino::{Utf8Path, Utf8PathBuf};
 use x509_parser::pem::Pem;
@@ -10,8 +10,8 @@ use crate::host::{Host, HostResult};
 use crate::kubeconfig::{ClientCertificate, client_certificate};
 use crate::places;
 
-/// The CAs of a control plane, each with the certificates that kubeadm issues with it. Each entry
-/// is a file name without its extension.
+/// The CAs of a control plane. Each entry has a CA and the certificates that this CA signs. All
+/// names are file names without the extension.
 const AUTHORITIES: [(&str, &[&str]); 3] = [
     ("ca", &["apiserver", "apiserver-kubelet-client"]),
     ("etcd/ca", &["apiserver-etcd-client", "etcd/server", "etcd/peer", "etcd/healthcheck-client"]),
@@ -33,7 +33,7 @@ pub struct Certificate {
     pub path: Utf8PathBuf,
     /// The time at which the certificate expires.
     pub ends: ASN1Time,
-    /// The path where the key of the certificate's CA should be, if that key is missing. `None` if
+    /// The expected path of the CA's key, if the key of this certificate's CA is missing. `None` if
     /// the key exists.
     pub missing_key: Option<Utf8PathBuf>,
 }
@@ -42,8 +42,8 @@ pub struct Certificate {
 pub async fn leaves(host: &Host) -> HostResult<Vec<Certificate>> {
     let folder = places::certificates(host.files.as_ref(), &host.layout).await?;
     let kubernetes = Utf8Path::new("/etc/kubernetes");
-    // Check this file and not admin.conf, because operators copy admin.conf to other machines and
-    // forget it there.
+    // Recognize a control plane by this file and not by admin.conf, because operators copy
+    // admin.conf to other machines and forget it there.
     let control_plane = host.files.exists(&host.layout.at("/etc/kubernetes/controller-manager.conf")).await?;
     let mut found = Vec::new();
     for (authority, made) in AUTHORITIES {

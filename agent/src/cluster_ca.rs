@@ -1,5 +1,6 @@
-//! Identifies a Kubernetes cluster by its CA. A CA is written as kubeadm writes it for a join:
-//! `sha256:` and the SHA-256 of the public key (SPKI) of each of its certificates.
+//! Identifies a Kubernetes cluster by the hashes of its CA. Each certificate of the CA has one
+//! hash, in the format that `kubeadm join` uses: `sha256:` followed by the SHA-256 of the public
+//! key (SPKI).
 
 use camino::Utf8Path;
 use sha2::{Digest, Sha256};
@@ -8,8 +9,8 @@ use x509_parser::pem::Pem;
 use crate::host::{Host, HostError, HostResult};
 use crate::{kubeconfig, places};
 
-/// The hashes of the CA in a folder of certificates. The path does not include the root folder of a
-/// simulated node.
+/// Returns the hashes of the cluster's CA, from `ca.crt` in the folder `certificates`. This path
+/// does not include the root folder of a simulated node.
 pub(crate) async fn in_folder(host: &Host, certificates: &Utf8Path) -> HostResult<Vec<String>> {
     let path = host.layout.at(certificates.join("ca.crt").as_str());
     let malformed = |why: String| HostError::Malformed { what: format!("the cluster's CA {path}"), why };
@@ -17,19 +18,21 @@ pub(crate) async fn in_folder(host: &Host, certificates: &Utf8Path) -> HostResul
     hashes(&pem).map_err(malformed)
 }
 
-/// The hashes of the CA of the cluster that this machine belongs to. Empty if it belongs to none.
+/// Returns the CA hashes of this machine's cluster. Empty if the machine belongs to no cluster.
 pub async fn own(host: &Host) -> HostResult<Vec<String>> {
     let Some(kubelet) = host.files.read(&host.layout.kubelet_kubeconfig()).await? else {
         return Ok(Vec::new());
     };
-    // On a worker, only the kubeconfig shows the CA if the certificates are in an unusual folder.
+    // Try the kubeconfig first. If a worker keeps its certificates in an unusual folder, the agent
+    // can find the CA only in the kubeconfig.
     match kubeconfig::authority(&kubelet).and_then(|pem| hashes(&pem).ok()) {
         Some(hashes) => Ok(hashes),
         None => in_folder(host, &places::certificates(host.files.as_ref(), &host.layout).await?).await,
     }
 }
 
-/// The hashes in `offered` that are also in `known`. If no hash is known, all of `offered`.
+/// Returns the CA hashes in `offered` that are also in `known`. If `known` is empty, returns all
+/// hashes in `offered`.
 pub(crate) fn among(offered: &[String], known: &[String]) -> Vec<String> {
     offered.iter().filter(|hash| known.is_empty() || known.contains(hash)).cloned().collect()
 }

@@ -36,8 +36,8 @@ const TOKEN_FILE: &str = "/etc/liftlock/join-token";
 /// The default folder for the agent's state. The path is below the node's root folder.
 const STATE_DIR: &str = "/var/lib/liftlock";
 
-/// The default limits for the backups that are kept. They leave room for the backups of several
-/// minor upgrades within half a year.
+/// The default limits for keeping backups. They allow the backups of several minor upgrades within
+/// half a year.
 const KEEP: Retention =
     Retention { keep: Some(3), age: Some(Age(Duration::from_hours(180 * 24))), size: Some(Size(10 << 30)) };
 

@@ -26,21 +26,22 @@ const COORDINATOR: &str = "coordinator";
 /// The file with the agent's certificate. The agent writes this file last, because it ignores the
 /// other files of its identity while the certificate is missing.
 const CERTIFICATE: &str = "cert.pem";
-/// The key of an enrolment that has not finished.
+/// The file with the new key during an enrolment that has not finished yet.
 const NEXT_KEY: &str = "next-key.pem";
 
-/// The key of a renewal that has not finished. It becomes [`KEY`] after the certificate for it is
-/// stored, so the certificate always belongs to one of the two keys.
+/// The file with the new key during a certificate renewal. The agent renames it to [`KEY`] after it
+/// has stored the new certificate. So the stored certificate always matches the key in one of the
+/// two files.
 const RENEWED_KEY: &str = "renewed-key.pem";
 
-/// The longest time for which the agent uses one key, in milliseconds: 12 hours. Older coordinators
-/// issue certificates for 30 days.
+/// The longest time for which the agent uses one key, in milliseconds: 12 hours. This limit is
+/// needed because older coordinators issue certificates that are valid for 30 days.
 const LONGEST_USE_MS: u64 = 12 * 3600 * 1000;
 
 /// Asks the coordinator for a certificate, on a connection without a client certificate.
 #[async_trait]
 pub trait Issuer: Send + Sync {
-    /// Does the same as [`enrollment::request_certificate`].
+    /// Requests a certificate from the coordinator, as [`enrollment::request_certificate`] does.
     async fn request_certificate(
         &self,
         coordinator: &CoordinatorUrl,
@@ -73,7 +74,8 @@ pub struct Enrolled {
 }
 
 impl Enrolled {
-    /// Whether the certificate is from the CA that signs new certificates: the last trusted one.
+    /// Whether the newest CA has issued the agent's certificate. The newest CA is the last one in
+    /// the list of trusted CAs, and it signs all new certificates.
     pub fn is_from_newest_ca(&self) -> bool {
         let own = CertificateDer::from_pem_slice(self.identity.certificate_pem.as_bytes()).ok();
         let newest = CertificateDer::pem_slice_iter(self.identity.ca_pem.as_bytes()).flatten().last();
@@ -119,7 +121,8 @@ impl IdentityStore {
         self.with_its_key(identity, &coordinator)?.map(Some).map_err(|why| self.unusable(why))
     }
 
-    /// Validates an identity. If its certificate is not for its key, tries the key of the renewal.
+    /// Validates the agent's identity. If the certificate does not match the identity's key, tries
+    /// the new key from an unfinished renewal instead.
     fn with_its_key(
         &self,
         identity: Identity,
@@ -154,9 +157,9 @@ impl IdentityStore {
         Ok(enrolled)
     }
 
-    /// Returns the key for an enrolment or a renewal, which is in the file `name`. If an earlier
-    /// attempt did not finish, returns the key of that attempt. Otherwise creates a key, and stores it
-    /// before the coordinator is asked.
+    /// Returns the new key for an enrolment or a renewal. `name` is the key's file. If an earlier
+    /// attempt did not finish, returns the key of that attempt. Otherwise creates a key, and stores
+    /// it before the coordinator is asked.
     fn next_key(&self, name: &str) -> Result<String, IdentityError> {
         if let Some(key_pem) = self.read(name)?
             && KeyPair::from_pem(&key_pem).is_ok()
@@ -192,7 +195,7 @@ impl IdentityStore {
         Ok(enrolled)
     }
 
-    /// A request, in DER, for a certificate for a new key.
+    /// Creates a certificate signing request (DER) for a renewal. The request is for a new key.
     pub fn renewal(&self, enrolled: &Enrolled) -> Result<Vec<u8>, IdentityError> {
         self.finish_renewal(enrolled)?;
         self.request(&self.next_key(RENEWED_KEY)?, &enrolled.node)
@@ -202,7 +205,7 @@ impl IdentityStore {
         Ok(CertificateRequest::for_key(key_pem, node.as_str()).map_err(|error| self.unusable(error))?.csr_der)
     }
 
-    /// Replaces the certificate with a renewed one, and the key with the one in the certificate.
+    /// Stores a renewed certificate, and switches to the private key that matches this certificate.
     pub fn renew(&self, old: &Enrolled, certificate_pem: String) -> Result<Enrolled, IdentityError> {
         let identity = Identity { certificate_pem, ..old.identity.clone() };
         let new = self.with_its_key(identity, &old.coordinator)?.map_err(IdentityError::Renewal)?;
@@ -217,7 +220,8 @@ impl IdentityStore {
         Ok(new)
     }
 
-    /// If the stored certificate is for the key of a renewal, makes this key the present one.
+    /// Completes a renewal: if the stored certificate matches the new key in [`RENEWED_KEY`],
+    /// renames this file to [`KEY`].
     fn finish_renewal(&self, enrolled: &Enrolled) -> Result<(), IdentityError> {
         if self.read(RENEWED_KEY)?.as_ref() != Some(&enrolled.identity.key_pem) {
             return Ok(());
@@ -226,7 +230,8 @@ impl IdentityStore {
         self.disk.rename(&renewed, &key).map_err(io_error("write", &key))
     }
 
-    /// Stores the CAs that the agent trusts, unless they are unchanged.
+    /// Stores `ca_pem` as the CAs that the agent trusts. Writes nothing if the CAs have not
+    /// changed.
     pub fn trust(&self, old: &Enrolled, ca_pem: String) -> Result<Enrolled, IdentityError> {
         if ca_pem != old.identity.ca_pem {
             if CertificateDer::from_pem_slice(ca_pem.as_bytes()).is_err() {
@@ -237,9 +242,10 @@ impl IdentityStore {
         Ok(Enrolled { identity: Identity { ca_pem, ..old.identity.clone() }, ..old.clone() })
     }
 
-    /// Gets a certificate although the present one is no longer accepted. The coordinator issues it
-    /// only for the newest key that it has certified. This can be the key of a renewal whose answer
-    /// was lost.
+    /// Gets a new certificate after the agent's certificate has expired. The coordinator accepts
+    /// the request only for the key that it has certified most recently. So this function tries the
+    /// current key first. Then it tries the key of an unfinished renewal, because the coordinator's
+    /// answer to that renewal may have been lost.
     pub async fn replace_expired(
         &self,
         issuer: &dyn Issuer,
@@ -263,7 +269,8 @@ impl IdentityStore {
             (response, _) => response,
         }?;
         let new = self.renew(&self.trust(old, response.ca_pem)?, response.certificate_pem)?;
-        // The key is old, so it is replaced as soon as the agent is connected.
+        // The new certificate is for the old key. So renew it with a new key as soon as the agent
+        // is connected.
         Ok(Enrolled { renew_at_ms: 0, ..new })
     }
 
@@ -391,7 +398,7 @@ mod tests {
 
     // Invariant: ACCESS-10
     #[test]
-    fn renewed_certificate_is_validated_and_replaces_the_key() {
+    fn only_a_valid_renewed_certificate_makes_the_agent_use_its_new_key() {
         let (disk, store, _, old) = stored();
         store.renewal(&old).unwrap();
         let key = renewed_key(&disk);
@@ -406,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn power_cut_between_the_new_certificate_and_its_key_loses_nothing() {
+    fn agent_identity_survives_a_power_cut_during_a_certificate_renewal() {
         let (disk, store, _, old) = stored();
         store.renewal(&old).unwrap();
         let key = renewed_key(&disk);

@@ -45,8 +45,8 @@ pub struct Invitation {
     pub api_server: String,
     /// Hashes of the cluster's CA, such as `sha256:…`. The API server's CA must match one of them.
     pub ca_cert_hashes: Vec<String>,
-    /// The key for the certificates that kubeadm stores encrypted in the cluster for two hours.
-    /// `None` for a worker.
+    /// The key that decrypts the control plane's certificates. kubeadm stores these certificates in
+    /// the cluster for two hours. `None` for a worker.
     pub certificate_key: Option<SecretString>,
     /// The folder of the cluster's certificates; `None` if it is kubeadm's default. The kubelet
     /// reads the CA from this folder, so `kubeadm join` must write the CA there and not to the
@@ -141,7 +141,8 @@ impl TryFrom<v1::Invitation> for Invitation {
 }
 
 impl Invitation {
-    /// The message for the joining machine. It is encrypted unless the machine has no key.
+    /// Converts the join credentials to a message for the joining machine. The message is encrypted
+    /// to `key`, the machine's public key. If `key` is `None`, the message is not encrypted.
     pub fn for_key(self, key: Option<Recipient>) -> HostResult<v1::Invitation> {
         let plain = v1::Invitation::from(self);
         let Some(key) = key else { return Ok(plain) };
@@ -152,8 +153,9 @@ impl Invitation {
         Ok(v1::Invitation { encrypted, ..v1::Invitation::default() })
     }
 
-    /// Reads the message of a control plane. `key` is this machine's key. If `cluster_ca` has hashes,
-    /// the invitation must be for the cluster with this CA.
+    /// Reads the join credentials in a message from a control plane. `key` is this machine's key,
+    /// which decrypts the message. If `cluster_ca` contains hashes, the credentials must be for the
+    /// cluster with this CA.
     pub fn open(message: v1::Invitation, key: Option<&SecretKey>, cluster_ca: &[String]) -> HostResult<Self> {
         let refused = |why: String| HostError::Malformed {
             what: "this machine refuses the credentials for its join".to_owned(),
@@ -167,7 +169,7 @@ impl Invitation {
                 .map_err(|error| refused(format!("cannot decrypt the message, because {error}")))?,
         };
         let invitation = Self::try_from(message)?;
-        // kubeadm trusts every listed hash, so the unknown ones must go.
+        // kubeadm trusts every listed hash, so remove the hashes that are not in `cluster_ca`.
         let ca_cert_hashes = cluster_ca::among(&invitation.ca_cert_hashes, cluster_ca);
         if ca_cert_hashes.is_empty() {
             return Err(refused(format!(
@@ -181,8 +183,8 @@ impl Invitation {
     }
 }
 
-/// Returns the key to which invitations for this machine are encrypted. Creates the key in the
-/// agent's state folder if it is missing or damaged.
+/// Returns this machine's key for decrypting join credentials. Creates the key in the agent's state
+/// folder if it is missing or damaged.
 pub fn own_key(disk: &dyn Disk, state_dir: &Utf8Path) -> io::Result<SecretKey> {
     let path = state_dir.join("invitation-key");
     if let Some(key) = disk.read(&path)?.and_then(|text| str::from_utf8(&text).ok()?.parse().ok()) {

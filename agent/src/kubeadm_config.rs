@@ -132,7 +132,7 @@ impl ClusterConfiguration {
     }
 }
 
-/// Writes a flag's name with `-` instead of `_`, so that names can be compared. Kubernetes'
+/// Returns a flag's name with `-` instead of `_`, so that names can be compared. Kubernetes'
 /// components accept `--log_dir` for `--log-dir` (k8s.io/component-base, cli/flag/flags.go:
 /// `WordSepNormalizeFunc`).
 pub(crate) fn spelled(name: &str) -> String {

@@ -86,7 +86,7 @@ struct Start {
 
 impl Start {
     /// Makes sure that no other agent works on this node until the lock is dropped. Two agents with
-    /// the same certificate would end each other's connection again and again.
+    /// the same certificate would disconnect each other again and again.
     async fn alone(&self) -> Result<InstanceLock> {
         let folder = self.config.layout().state_dir;
         if !folder.exists() {
@@ -125,7 +125,8 @@ impl Start {
         let node = self.config.node_name(self.disk.as_ref())?;
         let enrolled =
             enrolling::enroll(line, &self.store, &coordinator, &node, &self.token_file, clock).await?;
-        // After a new enrolment, the machine may join another cluster than the one that it has left.
+        // Forget the stored CA of the machine's earlier cluster. After a new enrolment, the machine
+        // may join a different cluster.
         let pinned = self.config.layout().state_dir.join(PINNED_CA);
         self.disk.remove(&pinned).with_context(|| format!("cannot remove {pinned}"))?;
         Ok(enrolled)
@@ -375,7 +376,8 @@ async fn import(store: Option<Utf8PathBuf>, key_file: Option<Utf8PathBuf>, args:
         }
         Imported::Back { plan, token, entries } => {
             tracing::info!(%plan, %token, entries, "restored the files that were saved before this node's operating system was replaced");
-            // The restored files include the machine-id, under which journald names its files.
+            // Restart journald, because the restore has changed the machine-id, and journald uses
+            // this id in the paths of its files.
             if let Err(error) = RealCommands::new(&config.layout, config.path.clone()).restart_journal().await
             {
                 tracing::warn!(%error, "cannot restart journald: until the next reboot, `journalctl` shows new entries only with --merge");

@@ -13,10 +13,10 @@ pub const CERTIFICATES: &str = "/etc/kubernetes/pki";
 /// kubeadm's default folder for etcd's data.
 const ETCD_DATA: &str = "/var/lib/etcd";
 
-/// The two static pods from whose flags the agent finds kubeadm's certificate folder. Each entry
-/// has the pod's name, a flag that contains the path of a certificate, and this certificate's file
-/// name. kubeadm replaces the manifests one after the other, so at least one of the two manifests
-/// always exists.
+/// The two static pods whose flags show where kubeadm's certificate folder is. Each entry has the
+/// pod's name, a flag that contains the path of a certificate, and this certificate's file name.
+/// kubeadm replaces the manifests one after the other, so at least one of the two manifests always
+/// exists.
 const WITNESSES: [(&str, &str, &str); 2] = [
     ("kube-apiserver", "kubelet-client-certificate", "apiserver-kubelet-client.crt"),
     ("kube-controller-manager", "root-ca-file", "ca.crt"),
@@ -25,9 +25,9 @@ const WITNESSES: [(&str, &str, &str); 2] = [
 /// The folder of this node's certificates. The path is absolute and does not include the root
 /// folder of a simulated node.
 ///
-/// On a worker this is always kubeadm's default folder, even if the kubelet's CA is in another
-/// folder. The reason is that `kubeadm reset` empties the returned folder, and that other folder
-/// may contain files that must stay.
+/// On a worker, the result is always kubeadm's default folder, even if the kubelet's CA is
+/// elsewhere. `kubeadm reset` empties the returned folder, and the CA's folder may contain files
+/// that must stay.
 pub async fn certificates(files: &dyn Files, layout: &Layout) -> HostResult<Utf8PathBuf> {
     for (pod, flag, name) in WITNESSES {
         let pod = manifest(files, layout, pod).await?;

@@ -22,11 +22,14 @@ pub struct Resources {
     pub hooks: Arc<Hooks>,
     /// The source from which a new machine gets the credentials to join the cluster.
     pub invitations: Arc<dyn Invitations>,
-    /// The key to which these credentials are encrypted. `None` if the agent could not store one.
+    /// This machine's key for decrypting the credentials with which it joins the cluster. `None` if
+    /// the agent could not store a key.
     pub invitation_key: Option<SecretKey>,
-    /// What this node requires of a plan.
+    /// The settings under `[signing]`: who must sign a plan, and to which cluster this machine may
+    /// belong.
     pub signing: Arc<Signing>,
-    /// The SHA-256 of each package that the present plan may install. Empty allows all.
+    /// The SHA-256 of each package that the current plan may install. An empty list allows all
+    /// packages.
     pub package_digests: Vec<String>,
 }
 

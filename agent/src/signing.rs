@@ -9,7 +9,8 @@ use liftlock_proto::lists::list_setting;
 use serde::Deserialize;
 use ssh_key::PublicKey;
 
-/// What this node requires of a plan. By default it requires nothing.
+/// The settings under `[signing]`: who must sign a plan, and to which cluster this machine may
+/// belong. By default, the node accepts unsigned plans.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "Words")]
 pub struct Signing {
@@ -35,7 +36,7 @@ impl TryFrom<Words> for Signing {
 
     fn try_from(Words { keys, required, cluster_ca }: Words) -> Result<Self, String> {
         let read = |(number, line): (usize, &String)| {
-            // A second key would count as the comment of the first one.
+            // The parser would read a second key on the line as the comment of the first key.
             if line.matches(" AAAA").count() > 1 {
                 return Err(format!("key {number} in `keys` has several keys: give each key its own quotes"));
             }
@@ -76,7 +77,7 @@ mod tests {
 
     use super::*;
 
-    /// A mistake must never leave a node that accepts unsigned plans.
+    /// After a mistake in `[signing]`, the node must not fall back to accepting unsigned plans.
     #[test]
     fn invalid_signing_settings_are_refused() {
         let key = PrivateKey::from(Ed25519Keypair::from_seed(&[1; 32])).public_key().to_openssh().unwrap();

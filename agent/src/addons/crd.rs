@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-/// Whether an object is the `CustomResourceDefinition` of this kind.
+/// Whether `object` is the `CustomResourceDefinition` that defines `kind` in `api_version`.
 pub fn defines(object: &Value, api_version: &str, kind: &str) -> bool {
     let text = |pointer: &str| object.pointer(pointer).and_then(Value::as_str);
     let Some((group, version)) = api_version.split_once('/') else { return false };

@@ -7,7 +7,7 @@ use super::set::{Set, names};
 use crate::host::{Host, HostResult};
 
 /// The largest number of add-on sets that the agent reports. Each set is for one Kubernetes
-/// version, and no upgrade passes through more versions than this.
+/// version, and no upgrade passes through so many versions.
 const MOST: usize = 32;
 
 /// The add-on sets on this node; `None` if there are none.

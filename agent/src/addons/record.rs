@@ -13,7 +13,7 @@ const NAMESPACE: &str = "kube-system";
 const NAME: &str = "liftlock-addons";
 const KEY: &str = "applied.json";
 
-/// The most recently applied add-ons.
+/// The record of the add-ons that Liftlock has applied most recently.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Record {
@@ -23,9 +23,10 @@ pub struct Record {
     pub digest: String,
     /// The plan that applied the add-ons.
     pub plan: String,
-    /// Whether all objects are ready. This is set to false before the first object is applied.
+    /// Whether all objects of the add-on set are ready. The agent sets this field to false before
+    /// it applies the first object.
     pub complete: bool,
-    /// All objects that may exist because Liftlock applied them.
+    /// All objects that Liftlock has applied, or may have applied.
     pub objects: Vec<ObjectName>,
 }
 

@@ -118,7 +118,7 @@ impl Set {
         self.manifests.iter().map(|manifest| manifest.name.clone()).collect()
     }
 
-    /// Whether the set contains the definition of this kind.
+    /// Whether the add-on set contains the `CustomResourceDefinition` for `kind` in `api_version`.
     pub fn defines(&self, api_version: &str, kind: &str) -> bool {
         self.manifests.iter().any(|manifest| crd::defines(&manifest.object, api_version, kind))
     }

@@ -30,7 +30,7 @@ const IS_BUCKET: u32 = 0x01;
 /// The largest accepted depth of a B+ tree in the database. No valid tree is this deep: even 2^64
 /// pages with four children each have a depth of only 32.
 const DEEPEST: usize = 40;
-/// The largest accepted size of a page with its overflow pages, in bytes. Valid ones are much
+/// The largest accepted size of a page with its overflow pages, in bytes. Valid pages are much
 /// smaller, because by default a request to etcd has at most 1.5 MiB.
 const LONGEST: u64 = 1 << 30;
 
@@ -85,8 +85,8 @@ impl Store {
             _ => return Err("it contains a revision in an unknown format".to_owned()),
         };
         let main = u64::from_be_bytes(array(key, 0)?);
-        // `snapshot restore --bump-revision` writes an entry without a change. etcd continues from
-        // the revision of this entry.
+        // `snapshot restore --bump-revision` writes an entry that changes no key. etcd continues
+        // from the revision of this entry.
         if value.is_empty() && !deleted {
             self.last = self.last.max(main);
             return Ok(());
@@ -420,7 +420,8 @@ mod tests {
     #[test]
     fn etcd_database_with_a_page_referenced_twice_is_refused() {
         let mut bytes = bolt::database(5, &[("a".to_owned(), vec![1])]);
-        // The bucket `key` now refers to the page that contains the bucket.
+        // Make the bucket `key` point to the page that lists the buckets, so this page is
+        // referenced twice.
         let at = bytes.windows(3).position(|window| window == b"key").unwrap() + 3;
         let root = bolt::ROOT;
         bytes[at..at + 8].copy_from_slice(&root.to_le_bytes());

@@ -34,8 +34,8 @@ pub struct Index {
     pub taken_at_ms: u64,
     /// The Kubernetes version in kubeadm-config; only on control planes.
     pub cluster_version: Option<KubernetesVersion>,
-    /// The names of the folders with kubeadm's own backups of manifests from earlier upgrades. The
-    /// folders are in /etc/kubernetes/tmp.
+    /// The names of the folders in /etc/kubernetes/tmp in which kubeadm has backed up manifests
+    /// during earlier upgrades.
     pub earlier_kubeadm_backups: Vec<String>,
     /// The size and the SHA-256 of the etcd snapshot. The SHA-256 covers everything except the
     /// digest that etcd appends. `None` if the node has no local etcd.

@@ -39,7 +39,7 @@ pub struct Stored {
     pub index: Result<Index, String>,
     /// Whether the backup contains a snapshot of etcd.
     pub snapshot: bool,
-    /// Whether the node was rolled back with this backup. Later leases do not use it any more.
+    /// Whether the node was rolled back with this backup. Later leases do not use such a backup.
     pub closed: bool,
 }
 

@@ -125,7 +125,7 @@ impl Folder {
         }
     }
 
-    /// The folder with a name from [`Folder::choose`].
+    /// The backup folder with a name that [`Folder::choose`] has returned.
     pub fn named(cx: &Context, name: &str) -> HostResult<Self> {
         if is_name_of(cx, name) {
             Ok(Self { path: cx.host.layout.backups().join(name) })
@@ -173,7 +173,8 @@ impl Folder {
         Ok(json)
     }
 
-    /// Marks the folder as closed. It is kept, but later leases of this plan make a new backup.
+    /// Marks the backup folder as closed after a rollback. The folder is kept, but later leases of
+    /// this plan make a new backup.
     pub async fn close(&self, cx: &Context) -> HostResult<()> {
         if cx.host.files.exists(&self.path).await? {
             let closed = self.path.join(CLOSED);
@@ -196,8 +197,8 @@ impl Backup {
     /// The newest backup for this plan; `None` if it is unfinished or does not exist. Backups that
     /// a rollback has closed are ignored.
     ///
-    /// A damaged index causes an error. If it gave `None`, the agent would make a new backup of a
-    /// node that has already changed.
+    /// A damaged index causes an error. If the result were `None` instead, the agent would make a
+    /// new backup of a node that has already changed.
     pub async fn find(cx: &Context) -> HostResult<Option<Self>> {
         let Some(folder) = Folder::newest(cx).await? else {
             return Ok(None);
@@ -302,7 +303,7 @@ fn malformed(path: &Utf8Path, why: String) -> HostError {
     HostError::Malformed { what: format!("the backup {path}"), why }
 }
 
-/// Whether a folder with this name belongs to this node and this plan.
+/// Whether the backup folder with this name belongs to this node and this plan.
 fn is_name_of(cx: &Context, name: &str) -> bool {
     name.parse::<BackupName>().is_ok_and(|name| (&name.plan, &name.node) == (&cx.plan, &cx.node))
 }

@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn unfinished_backups_never_displace_a_complete_backup() {
+    fn pruning_never_removes_a_complete_backup_to_keep_an_unfinished_one() {
         assert_eq!(left(&[(9, true), (5, false), (1, false)], limits(Some(1), Some(2), Some(0)), false), [9]);
         assert_eq!(left(&[(9, false), (5, true), (1, true)], limits(Some(2), None, None), false), [5, 1]);
         assert_eq!(left(&[(9, false), (5, false)], limits(Some(1), Some(2), Some(0)), false), [9, 5]);

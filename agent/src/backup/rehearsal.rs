@@ -39,8 +39,8 @@ pub struct Rehearsal {
 
 /// Restores the etcd snapshot in a backup folder as a trial. `etcd` is the version of the member
 /// that sent the snapshot, if it is known; tools older than this version are not used. `unit` is
-/// the name of the tool's systemd unit. `clear` returns the [`Clearance`] that is needed to remove
-/// the temporary folder of the trial.
+/// the name of the tool's systemd unit. `clear` returns the permission ([`Clearance`]) to remove
+/// the trial's temporary folder.
 pub async fn rehearse<C: Clearance>(
     host: &Host,
     folder: &Folder,
@@ -89,8 +89,8 @@ pub async fn rehearse<C: Clearance>(
 }
 
 /// Looks for a program on this node that can restore snapshots of the etcd version `etcd`. Returns
-/// the program's name and version. Returns `None` if there is no such program or no etcdctl,
-/// because a real restore needs both.
+/// the program's name and version. Returns `None` if there is no such program. Also returns `None`
+/// if etcdctl is missing, because a real restore needs etcdctl too.
 pub async fn tool(host: &Host, etcd: Option<&str>) -> Option<String> {
     host.commands.read(&argv::etcd_tool_version("etcdctl"), VERSION).await.ok()?;
     Tool::find(host, etcd).await.map(|tool| tool.name())

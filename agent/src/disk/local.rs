@@ -29,7 +29,7 @@ impl Disk for LocalDisk {
         };
         let mut names = Vec::new();
         for entry in entries {
-            // The agent creates only UTF-8 names, so others are ignored.
+            // The agent creates only files with UTF-8 names, so other files are ignored.
             if let Ok(name) = entry?.file_name().into_string() {
                 names.push(name);
             }

@@ -33,8 +33,9 @@ fn made() -> Value {
     })
 }
 
-/// Compares the Deployment with the one that kubeadm of this minor writes. If this kubeadm cannot
-/// patch the Deployment, an upgrade loses the operator's changes.
+/// Compares the Deployment of `CoreDNS` with the Deployment that kubeadm writes. `kubeadm` is
+/// kubeadm's minor version. If this version cannot patch the Deployment, an upgrade loses the
+/// operator's changes.
 pub(super) fn compare(deployment: &Value, kubeadm: u16) -> Compared {
     let pods = deployment.pointer("/spec/template/spec").unwrap_or(&Value::Null);
     let mut containers = pods.get("containers").and_then(Value::as_array).into_iter().flatten();

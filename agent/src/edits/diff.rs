@@ -42,8 +42,8 @@ pub fn unseen(kubeadm: KubernetesVersion, running: KubernetesVersion) -> Option<
     })
 }
 
-/// Finds the manifests of this control plane that kubeadm would write differently for the running
-/// version. The installed kubeadm must have the same minor.
+/// Finds the manifests of this control plane that differ from what kubeadm would write for the
+/// version `running`. The installed kubeadm must have the same minor version as `running`.
 ///
 /// `kubeadm upgrade diff` does not include etcd's manifest. If kubeadm is too old for patches, this
 /// function compares that manifest too. Otherwise [`super::Edits::find`] compares it.

@@ -13,7 +13,7 @@ pub(super) const MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
 
 /// The flags that at least one release of kubeadm sets for etcd
 /// (cmd/kubeadm/app/phases/etcd/local.go, `getEtcdCommand`). Each entry is a flag and its value.
-/// The value is `None` unless kubeadm sets the same value on every node.
+/// The value is `Some` only if kubeadm sets the same value on every node.
 const FLAGS: [(&str, Option<&str>); 22] = [
     ("--advertise-client-urls", None),
     ("--cert-file", None),

@@ -17,8 +17,8 @@ pub(super) const TARGET: &str = "kubeletconfiguration";
 const RESOLVED: (&str, &str) = ("resolvConf", "/run/systemd/resolve/resolv.conf");
 
 /// Compares a node's kubelet configuration with the cluster's. If only the node's file has a
-/// setting, a patch keeps it. If the cluster's configuration has the setting too, kubeadm writes
-/// the cluster's value.
+/// setting, a patch keeps this setting. If the cluster's configuration has the setting too, kubeadm
+/// writes the cluster's value.
 pub(super) fn compare(cluster: &Value, node: &Value) -> Compared {
     let mut edits = Vec::new();
     let own = own(cluster, node, "", &mut edits);

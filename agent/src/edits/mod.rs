@@ -138,10 +138,11 @@ impl Edits {
         Ok(Some(edits))
     }
 
-    /// Compares a file with `copy`, an earlier copy of it, to find an operator's changes. `path` is
-    /// one of [`REWRITTEN`]. `kubeadm` is the version of the kubeadm that is about to overwrite the
-    /// file. The result includes patches that keep the changes; [`late_patches`] returns their file
-    /// names. Returns `None` if the file is missing or damaged, for example after a power cut.
+    /// Finds an operator's changes to a file by comparing the file with the earlier copy `copy`.
+    /// `path` is one of [`REWRITTEN`]. `kubeadm` is the version of the kubeadm that is about to
+    /// overwrite the file. The result includes patches that keep the changes; [`late_patches`]
+    /// returns their file names. Returns `None` if the file is missing or damaged, for example
+    /// after a power cut.
     pub async fn since(
         host: &Host,
         kubeadm: KubernetesVersion,
@@ -198,8 +199,8 @@ fn component(path: &str) -> &str {
     Utf8Path::new(path).file_stem().unwrap_or_default()
 }
 
-/// The operator's changed settings in a file that kubeadm will overwrite, each with its current
-/// value: `clusterDomain=a`.
+/// Returns the operator's settings in `file` that no patch keeps when kubeadm overwrites the file.
+/// Each setting comes with its current value, such as `clusterDomain=a`.
 pub fn not_kept(file: &EditedFile) -> impl Iterator<Item = String> {
     let now = |Edit { setting, value, .. }: &Edit| {
         if value.is_empty() { format!("{setting} (removed)") } else { format!("{setting}={value}") }
@@ -273,9 +274,8 @@ async fn pod(host: &Host, component: &str, path: &str) -> HostResult<Option<Valu
     manifest.map(|manifest| parse_pod(component, path, &manifest)).transpose()
 }
 
-/// Parses the manifest of a static pod. An invalid manifest causes the same error text in every
-/// fact that is read from the manifest. So the coordinator does not show several errors for one
-/// cause.
+/// Parses the manifest of a static pod. If the manifest is invalid, all facts that depend on it get
+/// the same error text. The coordinator then shows the error only once.
 fn parse_pod(component: &str, path: &str, manifest: &[u8]) -> HostResult<Value> {
     let found: HostResult<Value> = parse(path, manifest);
     if !found.as_ref().is_ok_and(|found| found.pointer("/spec/containers").is_some()) {
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn both_manifest_parsers_report_the_same_error_for_an_invalid_manifest() {
+    fn invalid_manifest_causes_the_same_error_wherever_it_is_parsed() {
         let path = "/etc/kubernetes/manifests/kube-apiserver.yaml";
         for manifest in ["spec: {containers: [", "kind: Pod\nspec:\ncontainers: []\n", "kind\n"] {
             let found = parse_pod("kube-apiserver", path, manifest.as_bytes()).unwrap_err();

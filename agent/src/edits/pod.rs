@@ -70,8 +70,8 @@ pub(super) fn compare(
     Compared { edits, patches: patches.into_iter().flatten().collect() }
 }
 
-/// The command and the image of the component's container. kubeadm writes both again for every
-/// version.
+/// The command and the image of a control plane component's container. kubeadm rewrites both in
+/// every upgrade.
 #[derive(Default)]
 struct Own {
     command: Vec<String>,

@@ -82,7 +82,7 @@ impl RealEtcd {
                 why: format!("this file is missing; {cure}"),
             })
         };
-        // All members share this CA. kubeadm could only create another one.
+        // All members share this CA. kubeadm cannot recreate it, and would create a different CA.
         let ca = "copy it from another control plane, or from a backup in /etc/kubernetes/tmp";
         let ca = read("ca.crt", ca).await?;
         // kubeadm creates a new certificate only if both files are missing.
@@ -110,7 +110,7 @@ impl RealEtcd {
     async fn refuse_external(&self) -> HostResult<()> {
         let path = self.layout.manifests().join("kube-apiserver.yaml");
         // The manifest is missing if kubeadm was interrupted while it replaced the file. In this
-        // case, a request to the local member shows whether there is one.
+        // case, a request to the local member shows whether this node runs etcd.
         let Some(manifest) = self.files.read(&path).await? else {
             return Ok(());
         };

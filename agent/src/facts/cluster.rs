@@ -15,7 +15,8 @@ use crate::kubeadm_config::ClusterConfiguration;
 /// (<https://etcd.io/docs/v3.5/dev-guide/limit/#storage-size-limit>).
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 
-/// The facts about etcd. `members` are etcd's members, which the caller has read.
+/// Collects the facts about etcd. The caller passes the current list of etcd's members in
+/// `members`.
 pub(crate) async fn etcd(host: &Host, members: &[EtcdMember]) -> EtcdFacts {
     let found = async {
         Ok(EtcdFacts {

@@ -50,9 +50,8 @@ fn cluster(cluster: &ClusterFacts) -> Value {
     })
 }
 
-/// Converts to JSON those facts of a node that the agent reads separately, such as the facts about
-/// the kubelet and swap. For a fact that could not be read, the JSON contains the reason in the
-/// field `unread`.
+/// Converts a node's detailed facts to JSON, such as the facts about the kubelet and swap. If one
+/// of these facts could not be read, its field `unread` contains the reason.
 fn findings(facts: &NodeFacts) -> Value {
     let settings = |all: &[FileSetting]| list(all, |one| json!({"name": one.name, "file": one.file}));
     let cluster = facts.cluster.as_ref();

@@ -23,8 +23,8 @@ const FLAG_FILES: [&str; 3] =
 /// /usr/lib is used.
 const UNIT_FOLDERS: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 
-/// The text that names the cluster-wide kubelet configuration as the source of a setting. The agent
-/// reports this text in place of a file name.
+/// The name that the agent reports as the source of a kubelet setting if the setting comes from the
+/// cluster-wide configuration and not from a file.
 const CLUSTERS: &str = "the ConfigMap kubelet-config";
 
 /// Collects facts about the flags and the configuration of this node's kubelet.
@@ -179,8 +179,8 @@ async fn layers(host: &Host, path: &Utf8Path, folder: Option<&str>) -> HostResul
 
 async fn file(host: &Host, path: Utf8PathBuf) -> HostResult<Option<Layer>> {
     let Some(text) = host.files.read(&host.layout.at(path.as_str())).await? else { return Ok(None) };
-    // The search for edits reads the same file. Both must report the same error, so that the
-    // coordinator does not show it twice.
+    // The module `edits` parses the same file. Both places must report the same error, so that the
+    // coordinator shows it only once.
     let value = yaml::parse(path.as_str(), &text)?;
     layer(path, value).map(Some)
 }

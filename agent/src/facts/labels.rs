@@ -16,8 +16,8 @@ const OF_ALL: usize = 256 * 1024;
 const FRAME: usize = 8;
 
 /// The labels of each Node, or `None` if they are too large for the report. A Node's labels are
-/// reported completely or not at all, because a selector would give wrong results with a part of
-/// them.
+/// reported completely or not at all, because a selector would give wrong results if some labels
+/// were missing.
 pub(crate) fn of_nodes(nodes: &[NodeState]) -> Vec<Option<Vec<Label>>> {
     let mut left = OF_ALL;
     let told = nodes.iter().map(|node| {

@@ -42,8 +42,8 @@ impl Errors {
         })
     }
 
-    /// Like [`Self::note`], records an error and returns the default value in its place. Also
-    /// returns the error's text, which is empty on success.
+    /// Returns the value and an empty text on success. On an error, records the error, and returns
+    /// the default value and the error's text.
     fn told<T: Default, E: Display>(&mut self, result: Result<T, E>) -> (T, String) {
         let unread = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
         (self.note(result), unread)
@@ -107,7 +107,8 @@ pub async fn gather(host: &Host, resources: &Resources) -> NodeFacts {
         (Some(_), ..) => (Vec::new(), "the version of kubeadm or of the API server is unknown".to_owned()),
     };
     let edits = match kubeadm_version.parse() {
-        // Without an API server there is nothing to compare with.
+        // Without an API server, the agent cannot read the cluster's configuration to compare the
+        // node's files with.
         Ok(kubeadm) if !not_joined && (cluster.is_some() || !control_plane) => {
             let manifests = control_plane.then_some(manifests.as_slice());
             edits::facts(Edits::find(host, kubeadm, manifests).await)
@@ -229,7 +230,8 @@ async fn cluster_facts(host: &Host, local_etcd: bool, errors: &mut Errors) -> Op
         etcd_pin: Some(etcd_pin),
         stored: Some(stored),
         admission: Some(admission),
-        // Only signed plans need the CA, and signing is refused without it.
+        // Ignore an error here, because only signed plans need the CA. If the CA is missing,
+        // signing a plan fails.
         ca_cert_hashes: crate::cluster_ca::in_folder(host, &certificates).await.unwrap_or_default(),
         certificates: certificates.into_string(),
     })

@@ -17,8 +17,8 @@ const CONFIGURATIONS: [&str; 2] = [
     "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations",
 ];
 
-/// Finds the webhooks that can block new pods and whose own pods all run on one node. Returns each
-/// webhook with the name of its node.
+/// Finds webhooks that run on only one node and that block new pods while they are unavailable.
+/// Returns each webhook with the name of its node.
 pub(super) async fn lone(host: &Host) -> HostResult<Vec<LoneWebhook>> {
     let mut lone = Vec::new();
     for path in CONFIGURATIONS {

@@ -22,7 +22,8 @@ pub(super) const REQUEST: Duration = Duration::from_secs(15);
 /// The credentials in a kubeconfig, and the API server to which they are sent.
 pub(super) struct Access {
     kubeconfig: Utf8PathBuf,
-    /// The address of this node's own API server, if it is used instead of the kubeconfig's server.
+    /// The address of this node's own API server, if requests go there instead of to the server in
+    /// the kubeconfig.
     server: Option<String>,
     client: Mutex<Option<Client>>,
 }
@@ -46,7 +47,8 @@ impl Access {
         Self { kubeconfig: self.kubeconfig.clone(), server: Some(server), client: Mutex::new(None) }
     }
 
-    /// The server's address, or the kubeconfig that contains it, for error messages.
+    /// Names the API server in error messages: by its address, or by the kubeconfig that contains
+    /// the address.
     pub(super) fn endpoint(&self) -> String {
         match &self.server {
             Some(server) => server.clone(),
@@ -64,8 +66,8 @@ impl Access {
         self.try_json(request).await.map_err(|refusal| self.error(what, &refusal))
     }
 
-    /// Like [`Self::json`], but returns `None` if the API server answers that the path does not
-    /// exist (404).
+    /// Sends a request and parses the answer. Returns `None` if the API server answers that the
+    /// path does not exist (404).
     pub(super) async fn found<T: DeserializeOwned>(
         &self,
         what: &str,

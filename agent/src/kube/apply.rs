@@ -93,7 +93,7 @@ impl Objects for RealKube {
             "apiVersion": "v1",
             "kind": "DeleteOptions",
             "propagationPolicy": "Background",
-            // The uid protects a later object with the same name.
+            // With the uid as a precondition, a newer object with the same name is not deleted.
             "preconditions": {"uid": uid},
         });
         let request = with_body(Method::DELETE, &resource.path(name), "application/json", &options)?;
@@ -113,7 +113,8 @@ impl RealKube {
         let request = with_body(Method::PATCH, &path, "application/apply-patch+yaml", object)?;
         match self.admin.try_json(&request).await {
             Ok(object) => Ok(Applied::Is(object)),
-            // 429 means too many requests. All other codes in this range refuse the object itself.
+            // 429 means too many requests. All other 4xx codes mean that the API server refuses the
+            // object itself.
             Err(Refusal::Status(status)) if (400..500).contains(&status.code) && status.code != 429 => {
                 Ok(Applied::Refused { code: status.code, why: in_words(&status) })
             }

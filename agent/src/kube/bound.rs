@@ -50,7 +50,7 @@ struct Term {
     match_fields: Vec<Requirement>,
 }
 
-/// The nodes on which a pod or a volume may be.
+/// The nodes on which a pod may run, or on which a volume is available.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Bounds {
     /// The names of the allowed nodes; `None` if all nodes are allowed.

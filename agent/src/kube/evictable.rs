@@ -226,7 +226,8 @@ impl PodSpec {
     }
 }
 
-/// The properties that pods must share to be counted as one group in the forecast of drains.
+/// The properties of a group of similar pods. The forecast of drains counts pods as one group if
+/// all these properties are equal.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Alike {
     namespace: String,
@@ -241,8 +242,8 @@ struct Alike {
     apart: bool,
     only_on: Option<BTreeSet<String>>,
     bound_otherwise: bool,
-    /// The names of the pods' `PersistentVolumeClaim`s. The method `bind` empties this list when it
-    /// works out on which nodes the volumes are available.
+    /// The names of the pods' `PersistentVolumeClaim`s. The method `bind` uses them to find the
+    /// nodes on which the volumes are available, and then empties this list.
     claims: Vec<String>,
 }
 

@@ -132,7 +132,7 @@ mod tests {
         let pinned = patched(&map, Some("3.5.32-0"));
         let pin = etcd_pin(&pinned).unwrap();
         assert_eq!((pin.registry.as_str(), pin.image_tag.as_str()), ("mirror:5000/k8s", "3.6.8-0"));
-        // After an interrupted plan another release may replace the first one.
+        // After an interrupted plan, Liftlock may replace its own tag with another tag.
         let again = patched(&pinned, Some("3.5.33-0"));
         assert_eq!(etcd_pin(&again).unwrap().image_tag, "3.6.8-0");
         assert_eq!(configuration(&patched(&again, None)).unwrap(), configuration(&map).unwrap());

@@ -83,10 +83,11 @@ const SYSTEM_WORKLOADS: [(&str, &str); 2] = [
 const BUDGETS: [&str; 2] =
     ["/apis/policy/v1/poddisruptionbudgets", "/apis/policy/v1beta1/poddisruptionbudgets"];
 
-/// How many objects one request returns. The whole list of a large cluster does not fit into the
-/// agent's memory.
+/// The number of objects in each page of a list request. The agent reads lists in pages, because
+/// the whole list of a large cluster does not fit into its memory.
 const PAGE: u32 = 250;
-/// How many pods one request returns. Pods are larger than all other objects that are listed.
+/// The number of pods in each page of a list request. It is lower than for other objects, because
+/// pods are the largest objects that the agent lists.
 const PAGE_OF_PODS: u32 = 100;
 /// The largest number of attempts to change an object. An attempt fails if another client modifies
 /// the object after the agent has read it.
@@ -226,7 +227,8 @@ impl Kube for RealKube {
     async fn report_running(&self, _: &Permit, pod: &MirrorPod) -> HostResult<()> {
         let MirrorPod { name, resource_version, .. } = pod;
         let status = format!("/api/v1/namespaces/kube-system/pods/{name}/status");
-        // The resource version protects a status that the kubelet has written in the meantime.
+        // With the resource version, the patch cannot overwrite a status that the kubelet has
+        // written in the meantime.
         let patch =
             json!({"metadata": {"resourceVersion": resource_version}, "status": {"phase": "Running"}});
         let request = with_body(Method::PATCH, &status, "application/merge-patch+json", &patch)?;
@@ -258,7 +260,7 @@ impl Kube for RealKube {
     async fn delete_pod(&self, _: &Permit, pod: &PodState, grace: Option<Duration>) -> HostResult<()> {
         let PodState { namespace, name, uid, .. } = pod;
         let path = format!("/api/v1/namespaces/{namespace}/pods/{name}");
-        // The uid protects a later pod with the same name.
+        // With the uid as a precondition, a newer pod with the same name is not deleted.
         let options = json!({
             "apiVersion": "v1",
             "kind": "DeleteOptions",
@@ -559,7 +561,7 @@ impl RealKube {
             "apiVersion": api_version,
             "kind": "Eviction",
             "metadata": {"name": name, "namespace": namespace},
-            // The uid protects a later pod with the same name.
+            // With the uid as a precondition, a newer pod with the same name is not evicted.
             "deleteOptions": {"preconditions": {"uid": uid}},
         });
         let path = format!("/api/v1/namespaces/{namespace}/pods/{name}/eviction");

@@ -235,7 +235,7 @@ impl From<Node> for NodeState {
 }
 
 impl Pod {
-    /// Returns `None` if this pod is not a mirror pod.
+    /// Converts this pod to a [`MirrorPod`]. Returns `None` if it is not a mirror pod.
     pub(super) fn into_mirror(mut self) -> Option<MirrorPod> {
         Some(MirrorPod {
             static_uid: self.metadata.annotations.remove(MIRROR_ANNOTATION)?,

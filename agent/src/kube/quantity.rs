@@ -132,7 +132,7 @@ mod tests {
         }
 
         #[test]
-        fn quantity_is_zero_only_if_its_digits_are(number in "[0-9.]{0,35}", suffix in "[numkMGTPE]i?|[eE][-+]?[0-9]{1,11}|") {
+        fn quantity_is_zero_only_if_all_its_digits_are_zero(number in "[0-9.]{0,35}", suffix in "[numkMGTPE]i?|[eE][-+]?[0-9]{1,11}|") {
             if let Some(amount) = thousandths(&format!("{number}{suffix}")) {
                 prop_assert_eq!(amount == 0, number.trim_matches(['0', '.']).is_empty());
             }

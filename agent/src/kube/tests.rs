@@ -195,7 +195,7 @@ async fn pods_that_the_kubelet_runs_are_read_through_the_api_server() {
 }
 
 #[tokio::test]
-async fn mirror_pod_names_its_static_pod_and_containers() {
+async fn mirror_pod_is_parsed_with_its_static_pod_uid_and_its_containers() {
     let pods: Value = serde_json::from_str(recorded!("api/pods-kube-system")).unwrap();
     let pod = |prefix: &str| {
         let is_named = |pod: &&Value| pod["metadata"]["name"].as_str().unwrap().starts_with(prefix);
@@ -218,7 +218,7 @@ async fn mirror_pod_names_its_static_pod_and_containers() {
 
 // Invariant: NODE-9
 #[tokio::test]
-async fn phase_is_not_set_if_the_mirror_pod_has_changed() {
+async fn mirror_pod_is_not_marked_as_running_if_it_changed_in_the_meantime() {
     let pod = MirrorPod {
         name: "etcd-w1".to_owned(),
         resource_version: "7".to_owned(),
@@ -471,8 +471,8 @@ async fn admin_conf_is_used_if_the_node_has_it() {
     assert_eq!(server.tokens(), ["first", "admin", "admin"]);
 }
 
-/// The `DaemonSet` kube-proxy, from these numbers: generation, observed generation, desired,
-/// updated and available pods.
+/// Builds the `DaemonSet` kube-proxy. The numbers are its generation, its observed generation, and
+/// its counts of desired, updated and available pods.
 fn kube_proxies([generation, observed, desired, updated, available]: [i64; 5]) -> Value {
     json!({
         "metadata": {"name": "kube-proxy", "generation": generation},
@@ -756,7 +756,7 @@ async fn resource_requests_and_placement_rules_are_read_from_pod_specs() {
 }
 
 #[tokio::test]
-async fn local_volumes_and_hostnames_bind_pods_to_nodes() {
+async fn local_volumes_and_hostname_selectors_restrict_pods_to_certain_nodes() {
     let node = |name: &str| json!({"metadata": {"name": name, "labels": {"kubernetes.io/hostname": format!("{name}.example")}}});
     let claims = |name: &str| json!({"spec": {"volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": name}}]}});
     let selects = json!({"spec": {"nodeSelector": {"kubernetes.io/hostname": "w2.example", "disk": "ssd"}}});

@@ -108,8 +108,8 @@ where
                 Ok(WatchEvent::Added(object) | WatchEvent::Modified(object)) => decide(Seen::Is(object)),
                 Ok(WatchEvent::Deleted(object)) => decide(Seen::Gone(object)),
                 Ok(WatchEvent::Bookmark(_)) => None,
-                // 410 means that the resource version is too old. A new list solves this and other
-                // errors.
+                // 410 means that the resource version is too old. After this error or any other,
+                // list the objects again.
                 Ok(WatchEvent::Error(_)) | Err(Refusal::Status(_)) => return Ok(None),
                 Err(refusal) => return Err(failed(refusal)),
             };

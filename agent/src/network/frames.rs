@@ -1,5 +1,6 @@
-//! Messages on the socket between the two halves: the length in four bytes, then the protobuf
-//! message. An empty message only shows that its sender is alive.
+//! The format of messages on the socket between the agent's root half and its network half. Each
+//! message has its length in four bytes, followed by the protobuf data. An empty message is a
+//! heartbeat.
 
 use std::io;
 use std::pin::pin;
@@ -11,17 +12,21 @@ use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
-/// The largest message, in bytes. It has room for the largest message of a session.
+/// The size limit for a message between the agent's two halves, in bytes. The largest message to or
+/// from the coordinator fits within this limit.
 const LARGEST: usize = 5 << 20;
 
-/// How long a half sends nothing before it sends an empty message.
+/// If one half of the agent has sent nothing for this long, it sends an empty message as a
+/// heartbeat.
 const HEARTBEAT: Duration = Duration::from_secs(5);
 
-/// After this time without any message, the other half counts as hanging. Without this limit, the
-/// network half would keep the connection of a hanging agent alive.
+/// If one half of the agent receives nothing for this long, it assumes that the other half hangs.
+/// Without this limit, the network half would stay connected to the coordinator while the root half
+/// hangs.
 const SILENCE: Duration = Duration::from_secs(15);
 
-/// Sends these messages, until they end or the other half closes the socket.
+/// Sends `messages` to the agent's other half. Returns when the stream of messages ends or the
+/// other half closes the socket.
 pub(super) async fn send<M: Message>(mut socket: impl AsyncWrite + Unpin, messages: impl Stream<Item = M>) {
     let mut messages = pin!(messages);
     loop {
@@ -37,8 +42,8 @@ pub(super) async fn send<M: Message>(mut socket: impl AsyncWrite + Unpin, messag
     }
 }
 
-/// The messages from the other half. They end if it closes the socket, hangs, or sends something
-/// invalid.
+/// Returns the stream of messages from the agent's other half. The stream ends if that half closes
+/// the socket, hangs, or sends an invalid message.
 pub(super) fn receive<M: Message + Default + 'static>(
     socket: impl AsyncRead + Unpin + Send + 'static,
 ) -> BoxStream<'static, M> {
@@ -78,7 +83,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn idle_half_keeps_its_connection_but_a_hanging_one_loses_it() {
+    async fn heartbeats_keep_an_idle_connection_between_the_agent_processes_open() {
         let (near, far) = duplex(64);
         let late = futures::stream::once(tokio::time::sleep(SILENCE * 10)).map(|()| message());
         let (received, ()) = tokio::join!(receive::<GrpcStatus>(far).collect::<Vec<_>>(), send(near, late));

@@ -52,13 +52,15 @@ async fn answer(to_root: OwnedWriteHalf, answers: impl Stream<Item = Answer>) {
     frames::send(to_root, answers.map(|answer| FromNetwork { kind: Some(answer) })).await;
 }
 
-/// Passes messages in both directions, until the root half or the coordinator ends the session.
+/// Forwards messages between the root half and the coordinator, until one of them ends the session.
 async fn session(open: OpenSession, mut requests: Requests, to_root: OwnedWriteHalf) {
-    // The root half decides which message is the most urgent, so hardly any may wait here.
+    // The channel holds only one message. The other messages wait in the root half, which sends the
+    // most urgent one first.
     let (say, said) = mpsc::channel(1);
     let upward = async {
         while let Some(Request::Message(message)) = requests.next().await {
-            // If the stream has ended, the answers say why.
+            // Ignore the error. If the stream to the coordinator has ended, the stream of answers
+            // reports the reason.
             let _ = say.send(message).await;
         }
     };
@@ -102,8 +104,8 @@ async fn certificate(RequestCertificate { coordinator, trust, request }: Request
     }
 }
 
-/// Serves metrics until the root half closes the socket. The root half writes the text for each
-/// client.
+/// Serves metrics until the root half closes the socket. For each scrape, this function asks the
+/// root half for the text of the metrics.
 async fn metrics(address: SocketAddr, mut requests: Requests, to_root: OwnedWriteHalf) {
     let (ask, asked) = mpsc::channel(1);
     let (wait, mut waiting) = mpsc::unbounded_channel::<oneshot::Sender<String>>();
@@ -114,7 +116,7 @@ async fn metrics(address: SocketAddr, mut requests: Requests, to_root: OwnedWrit
             let _ = ask.send(reply).await;
             match text.await {
                 Ok(text) => text,
-                // An empty answer would look as if the agent had no metrics.
+                // Never answer, because an empty answer would look as if the agent had no metrics.
                 Err(_) => pending().await,
             }
         }

@@ -1,5 +1,5 @@
-//! The agent runs as two processes, so that no process of root reads from the coordinator's
-//! connection or listens on a port.
+//! The agent runs as two processes, so that no root process reads from the coordinator's connection
+//! or listens on a port.
 //!
 //! The network half ([`half`]) has no privileges and no files. It speaks TLS and HTTP, and passes
 //! typed messages over a Unix socket. The root half connects to this socket ([`relay`]), and trusts

@@ -1,4 +1,5 @@
-//! The root half's way to other machines: through the socket of the network half.
+//! Connects the root half to other machines. All traffic goes through the socket of the network
+//! half.
 
 use std::future::ready;
 use std::net::SocketAddr;
@@ -27,7 +28,7 @@ use super::frames;
 use crate::identity::Issuer;
 use crate::session::{Heard, Line, LineError, jitter};
 
-/// The reason for the end of a connection if the network half gives none.
+/// The error message if a connection ends and the network half reports no reason.
 const SILENT: &str =
     "the agent's network half has stopped answering: see `systemctl status liftlock-agent-network`";
 
@@ -39,7 +40,8 @@ const AGAIN: Duration = Duration::from_secs(5);
 pub struct Relay(pub Utf8PathBuf);
 
 impl Relay {
-    /// Opens a connection for the task `first`, and then sends the messages in `rest`.
+    /// Opens a connection to the network half, and returns the stream of its answers. Sends the
+    /// request `first`, which says what the connection is for, and then the requests in `rest`.
     async fn call(
         &self,
         first: Request,
@@ -58,8 +60,8 @@ impl Relay {
         Ok(frames::receive(from_network).filter_map(|message: FromNetwork| ready(message.kind)).boxed())
     }
 
-    /// Lets the network half serve metrics at this address. Calls `metrics` for each client. Never
-    /// returns.
+    /// Asks the network half to serve metrics at this address. Calls `metrics` for each scrape.
+    /// Never returns.
     pub async fn serve_metrics<F: Future<Output = String>>(
         &self,
         address: SocketAddr,

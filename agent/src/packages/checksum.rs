@@ -9,9 +9,9 @@ use sha2::{Digest, Sha256, Sha512};
 
 use crate::host::{ChunkSink, Files, HostResult};
 
-/// The checksum of a package in the repository's list, in lower-case hexadecimal. apt trusts only
-/// these algorithms. It also prints others (SHA1, `MD5Sum`), but refuses to download packages that
-/// have only those.
+/// The checksum of a package in the repository's list, in lower-case hexadecimal. The variants are
+/// the algorithms that apt trusts. apt also prints SHA1 and `MD5Sum` checksums, but refuses to
+/// download a package that has no stronger checksum.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Checksum {
     Sha256(String),

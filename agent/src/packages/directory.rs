@@ -125,7 +125,8 @@ impl Directory {
         self.read(&self.path.join(LIST)).await
     }
 
-    /// The Kubernetes versions for which all three programs are listed, oldest first.
+    /// The Kubernetes versions for which `SHA256SUMS` lists kubeadm, kubelet and kubectl, oldest
+    /// first.
     pub(super) async fn offered(&self) -> HostResult<Vec<KubernetesVersion>> {
         let listed = self.listed().await?;
         let offers: Vec<Offer> = listed.keys().filter_map(|file| offer(self.format, file)).collect();
@@ -250,7 +251,7 @@ impl Directory {
         Ok(files.map(|file| self.path.join(file)).collect())
     }
 
-    /// Copies a file of the folder, and verifies the copy.
+    /// Copies a file from the package folder to the agent's state folder, and verifies the copy.
     pub(super) async fn take_file(&self, path: &Utf8Path) -> HostResult<Utf8PathBuf> {
         let listed = self.listed().await?;
         let file = path.strip_prefix(&self.path).unwrap_or(path).as_str();
@@ -488,7 +489,7 @@ mod tests {
 
     // Invariant: PKG-3
     #[test]
-    fn verified_copy_of_a_package_is_unaffected_by_later_folder_changes() {
+    fn changing_the_package_folder_does_not_affect_a_verified_copy() {
         let (twin, directory) = with_packages();
         let prepared = run(&twin, directory.prepare(&installed().into(), TO, true)).unwrap();
         assert_eq!(prepared.len(), 4, "{prepared:?}");
@@ -499,15 +500,15 @@ mod tests {
         let back = run(&twin, directory.exact(&installed())).unwrap();
         let back: Vec<String> = back.iter().map(|path| content(&twin, path)).collect();
         assert_eq!(back, ["kubeadm 1.30.4", "kubelet 1.30.4"]);
-        // The copy is now damaged, so it is not used. Without the list the agent cannot make
-        // another.
+        // Damage the copy, so that the agent does not use it. Without `SHA256SUMS`, the agent
+        // cannot make a new copy.
         put_at(&twin, forward.as_str(), "broken");
         assert!(why(&twin, directory.package("kubeadm", TO)).contains("SHA256SUMS"));
     }
 
     // Invariant: PKG-6
     #[test]
-    fn full_disk_is_reported_and_a_later_preparation_succeeds() {
+    fn copying_packages_can_be_retried_after_the_disk_was_full() {
         // The list and four packages are copied.
         for nth in 1..=5 {
             let (twin, directory) = with_packages();

@@ -128,7 +128,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn image_tag_stays_a_string(tag in "[A-Za-z0-9_][A-Za-z0-9_.-]{0,12}") {
+        fn every_image_tag_is_written_as_a_yaml_string(tag in "[A-Za-z0-9_][A-Za-z0-9_.-]{0,12}") {
             let configuration = json!({
                 "apiVersion": "kubeadm.k8s.io/v1beta4",
                 "kind": "ClusterConfiguration",

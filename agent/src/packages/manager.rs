@@ -38,8 +38,8 @@ pub(super) const FURTHEST: u16 = 8;
 /// The operations that differ between package managers. A method without a comment does the same as
 /// the method of that name in [`Packages`][crate::host::Packages].
 ///
-/// Programs that belong to no package have no repository. Their implementation keeps the default
-/// methods for repositories, which return an error.
+/// The implementation for programs without a package has no repositories. So it keeps the default
+/// versions of the repository methods, which return an error.
 #[async_trait]
 pub(super) trait Manager: Send + Sync {
     /// The package manager's name in the settings.
@@ -85,7 +85,8 @@ pub(super) trait Manager: Send + Sync {
         Ok(())
     }
     async fn install(&self, cx: &Change<'_>, names: &[&str], version: KubernetesVersion) -> HostResult<()>;
-    /// By default this is the same as [`Self::install`]: apt takes the files from its cache.
+    /// Installs packages that are already downloaded. The default calls [`Self::install`], because
+    /// apt finds the downloaded files in its cache.
     async fn install_downloaded(
         &self,
         cx: &Change<'_>,
@@ -106,8 +107,8 @@ pub(super) struct Change<'a> {
     pub(super) lines: &'a dyn Lines,
 }
 
-/// The error for programs that belong to no package, if no folder with newer programs is
-/// configured.
+/// The error if kubeadm, kubelet and kubectl were installed without packages, and no folder with
+/// newer versions is configured.
 pub(super) fn no_directory() -> HostError {
     HostError::Malformed {
         what: "the programs of Kubernetes on this node".to_owned(),
@@ -168,8 +169,8 @@ impl Machine {
         }
     }
 
-    /// The restrictions for an installation: all protected paths of the class `sealed` are
-    /// read-only, except the paths in which packages may have files.
+    /// Returns the restrictions for an installation of packages. Protected paths of the class
+    /// `sealed` are read-only, except the paths into which packages may install files.
     pub(super) async fn bounds(&self) -> HostResult<Bounds> {
         let rules = Rules::load_from(self.files.as_ref(), &self.layout).await?;
         Ok(rules.bounds(Program::PackageManager, &self.layout, INSTALL))

@@ -11,8 +11,8 @@ use camino::{Utf8Path, Utf8PathBuf};
 
 use crate::host::{Files, HostResult, Layout};
 
-/// A server that has a separate repository for each Kubernetes minor. Every URL on this server
-/// counts as such a repository, whatever its path is.
+/// A package server that has a separate repository for each Kubernetes minor. The agent treats
+/// every URL on this server as a repository for a single minor, whatever the URL's path is.
 const HOST: &str = "pkgs.k8s.io";
 
 /// apt's own source file, in addition to the files in [`FOLDERS`].

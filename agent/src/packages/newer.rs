@@ -94,7 +94,8 @@ fn rpms_next(text: &str) -> (Segment<'_>, &str) {
     }
 }
 
-/// A number of any length. Without leading zeros, the longer number is larger.
+/// A number of any length in a package version. `digits` has no leading zeros, so a number with
+/// more digits is always larger.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Number<'a> {
     length: usize,

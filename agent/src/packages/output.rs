@@ -88,7 +88,7 @@ pub(super) fn offered_by_all(rows: &[(String, String)], packages: &[&str]) -> Ve
     in_all(rows.iter().filter_map(|(name, version)| Some((name.as_str(), upstream(version)?))), packages)
 }
 
-/// The versions that all these packages have, oldest first.
+/// The Kubernetes versions in which every one of these packages is available, oldest first.
 pub(super) fn in_all<'a>(
     offers: impl Iterator<Item = (&'a str, KubernetesVersion)>,
     packages: &[&str],

@@ -45,9 +45,9 @@ pub async fn describe(host: &Host, wanted: &DescribeAgentPackage) -> HostResult<
     Ok(AgentPackage { installed: own.version, offered })
 }
 
-/// Installs a version of the agent's package that [`describe`] has offered. The installation
-/// restarts the agent while the package manager still runs. So this function returns only if
-/// something fails.
+/// Installs a version of the agent's package that [`describe`] has offered. A successful
+/// installation restarts the agent before the package manager exits. So this function returns only
+/// if something fails.
 pub async fn upgrade(host: &Host, idle: &Idle, version: &str) -> HostError {
     match install(host, idle, version).await {
         Err(error) => error,
@@ -109,8 +109,8 @@ impl Own {
 
     /// Returns the version to which the agent's package can be upgraded. This is `wanted`, or the
     /// package manager's preferred version if `wanted` is empty. Returns `None` if that version is
-    /// not offered or is not newer than the installed one. Fails if it is newer but the package is
-    /// on hold.
+    /// not offered or is not newer than the installed one. Fails if that version is newer but the
+    /// package is on hold.
     async fn offered(&self, wanted: &str) -> HostResult<Option<String>> {
         let (format, versions) = match self.installer {
             None => {
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn candidate_version_of_apt_is_first_among_the_allowed_versions() {
+    fn allowed_versions_start_with_the_version_that_apt_prefers() {
         let versions = allowed_by_apt(recorded!("apt/policy-kubeadm"));
         assert_eq!(versions, ["1.20.2-00", "1.20.2-00", "1.19.7-00"]);
         assert_eq!(allowed_by_apt("x:\n  Installed: 1\n  Candidate: (none)\n  Version table:\n"), [""; 0]);

@@ -72,7 +72,8 @@ impl PlainFiles {
         self.machine.layout.state_dir.join(KEPT).join(format!("{program}-v{version}"))
     }
 
-    /// Keeps a copy of the current program, and replaces it.
+    /// Replaces `program` with the file `by`. First keeps a copy of the current program for a
+    /// rollback.
     async fn replace(&self, cx: &Change<'_>, program: &str, by: &Utf8Path) -> HostResult<()> {
         let files = self.machine.files.as_ref();
         let place = self.place(program).await?.ok_or_else(|| HostError::Malformed {

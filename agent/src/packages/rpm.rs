@@ -31,8 +31,8 @@ pub(super) struct Installer {
     /// The folder with the package manager's repository files.
     pub(super) repositories: &'static str,
     /// Whether the package manager also uses the node's other repositories when it downloads a
-    /// package of a later Kubernetes minor. This is false if using them would make the package
-    /// manager download all their metadata again.
+    /// package of a later Kubernetes minor. False for a package manager that would download all
+    /// metadata of these repositories again.
     pub(super) looks_at_all: bool,
     /// Refuses a version of the package manager that Liftlock does not support.
     pub(super) admit: fn(version: &str) -> HostResult<()>,
@@ -164,8 +164,9 @@ impl Manager for Rpm {
         }
         let names: Vec<&str> =
             KUBERNETES_PACKAGES.into_iter().filter(|name| installed.contains_key(*name)).collect();
-        // The packages are needed to list kubeadm's images. Installed packages are downloaded
-        // again, because an existing file may come from another repository.
+        // The agent needs the package files to list kubeadm's images. It downloads them even if
+        // this version is already installed, because an existing file may come from another
+        // repository.
         let into = self.machine.layout.state_dir.join(RPMS);
         let mut argv = self.installer.commands.fetch(&names, version, into.as_str());
         let led = {
@@ -222,7 +223,8 @@ impl Manager for Rpm {
         self.change(cx.permit, &format!("install-{}", names.join("-")), &argv, cx.lines).await
     }
 
-    /// Names the files, because dnf and zypper would download the packages again.
+    /// Installs packages that are already downloaded. Passes their file paths to dnf or zypper,
+    /// because with package names both would download the packages again.
     async fn install_downloaded(
         &self,
         cx: &Change<'_>,

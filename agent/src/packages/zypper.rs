@@ -30,7 +30,8 @@ const DONE: [(&str, &str); 4] = [
     ("exit status 107", "a script of a package failed"),
 ];
 
-/// The repository that zypper shows for packages that are installed but not offered.
+/// The repository name that zypper shows for an installed package if no repository offers this
+/// package.
 const INSTALLED_ONLY: &str = "(System Packages)";
 
 /// Parses rows such as `v | kubeadm | package | 1.31.2-150500.1.1 | x86_64 | Kubernetes`.

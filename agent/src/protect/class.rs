@@ -64,7 +64,8 @@ pub const DEFAULTS: [(&str, Class); 27] = [
 ];
 
 impl Class {
-    /// Whether this class requires that all or most of a path's content stays exactly the same.
+    /// Whether the agent compares the content of a path in this class with its earlier content.
+    /// This is true for the classes `sealed` and `managed`.
     pub fn is_compared(self) -> bool {
         matches!(self, Self::Sealed | Self::Managed)
     }

@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn restored_folder_counts_as_unchanged_despite_new_inodes_and_change_times() {
+    fn restored_folder_counts_as_unchanged_although_inodes_and_ctimes_differ() {
         let mut now = few();
         for entry in now.folders.values_mut().flat_map(|listing| Arc::make_mut(listing).values_mut()) {
             entry.stamp.inode += 100;

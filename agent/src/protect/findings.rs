@@ -43,8 +43,8 @@ pub enum Cure {
     Link(Name),
     /// Move the file or folder to the backup folder, because it did not exist before the upgrade.
     Aside,
-    /// Do nothing. Only the file's hard links have changed, and the agent repairs them when it
-    /// restores the other paths of the same file.
+    /// Do nothing. Only the file's hard links have changed. Restoring the other paths of the same
+    /// file repairs these links.
     Follows,
     /// The file or folder cannot be restored. The field gives the reason.
     None(&'static str),
@@ -109,8 +109,8 @@ pub async fn find(
                     came_back.is_some() || tree.class == Class::Managed || packages_bring_files(&tree.path);
                 findings.extend(sealed(host, rules, manifest, tree, written).await?);
             }
-            // This includes paths that became sealed after the manifest was made, because their
-            // earlier content is unknown.
+            // A path that became sealed after the manifest was made is checked like a `live` path,
+            // because its earlier content is unknown.
             Class::Live | Class::Sealed | Class::Managed => {
                 let moved = came_back.as_ref().is_some_and(|record| record.has(&tree.path));
                 findings.extend(in_use(host, rules, tree, moved).await?);

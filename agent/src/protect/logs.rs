@@ -10,10 +10,10 @@ use crate::host::{ChunkSink, Host, HostResult};
 /// The extensions of compressed logs. Their content is not checked.
 const PACKED: [&str; 4] = ["bz2", "gz", "xz", "zst"];
 
-/// Whether a log's earlier content still exists. This content had `size` bytes and the hash `hash`.
-/// Returns true if the log at `path` or one of its rotated files begins with this content. Also
-/// returns true if a rotated file is compressed. On a simulated node, `path` includes the node's
-/// root folder.
+/// Whether a log's earlier content still exists. `size` is the length of this content in bytes, and
+/// `hash` is its hash. Returns true if the log at `path` or one of its rotated files begins with
+/// this content. Also returns true if a rotated file is compressed. On a simulated node, `path`
+/// includes the node's root folder.
 pub(super) async fn hold(host: &Host, path: &Utf8Path, size: u64, hash: Hash) -> HostResult<bool> {
     let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
         return Ok(false);

@@ -33,7 +33,7 @@ pub struct Manifest {
     /// kubeadm's default folder is used.
     #[serde(default = "usual", skip_serializing_if = "is_usual")]
     pub certificates: Utf8PathBuf,
-    /// The position of each copied file content in `protected.pack`, by the hash of the content.
+    /// Maps the hash of each copied file to the position of its content in `protected.pack`.
     pub contents: BTreeMap<Hash, Slice>,
 }
 

@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn etcd_data_stays_writable_for_kubeadm_inside_a_read_only_folder() {
+    fn kubeadm_can_write_etcd_data_even_if_its_parent_folder_is_read_only() {
         let rules = read(None, &[("a.conf", "/srv\n")]).unwrap();
         assert_eq!(class_of(&rules, "/srv/etcd"), Some(Class::Live));
         assert_eq!(rules.below("/srv".into()), ["etcd".into()]);

@@ -30,7 +30,7 @@ const OURS: [&str; 2] = ["/etc/liftlock", REDEPLOY];
 /// index.
 const MARGIN: u64 = 64 << 20;
 
-/// Encryption adds one byte to this many bytes.
+/// The space that encryption needs: it adds one byte for every `AGE_OVERHEAD` bytes of data.
 const AGE_OVERHEAD: u64 = 4096;
 
 /// Exports the protected paths of all classes, and the agent's own state and configuration.

@@ -33,9 +33,9 @@ const JOURNALS: &str = "journal";
 /// suffix.
 const FOUND: &str = ".liftlock-found";
 
-/// Proof that this system is new, so that restoring the saved files overwrites no newer data. A
-/// system is new if it has seen neither the lease under which the files were saved nor a newer
-/// lease.
+/// Proof that this node's operating system is freshly installed, so restoring the saved files
+/// overwrites no newer data. The files were saved under a lease. The system counts as fresh if it
+/// has seen neither this lease nor a newer one.
 struct Bare(());
 
 impl Clearance for Bare {}
@@ -144,8 +144,8 @@ pub async fn import(
     }
     let Some(export) = whole.iter().rfind(|export| export.node == *node) else {
         let others: Vec<&str> = whole.iter().map(|export| export.node.as_str()).collect();
-        // Only a new system must find its own export. A system that has seen a lease is not new,
-        // and may share its store with other nodes.
+        // A missing export is an error only on a new system. A system that has seen a lease is not
+        // new, and its store may hold only the exports of other nodes.
         if others.is_empty() || fence.is_some() {
             return Ok(Imported::Nothing(format!("the folder {store} contains no saved files of {node}")));
         }
@@ -183,9 +183,10 @@ pub async fn import(
     Import { host, export, index: &index, key, by: Bare(()) }.all().await
 }
 
-/// Looks for a lease that proves that this system is not new: the lease under which the files were
-/// saved, or a newer lease. `fence` is the content of the file with the fencing token. If this file
-/// is missing or damaged, the function searches the journals instead.
+/// Checks whether this system has already seen the lease under which the files were saved, or a
+/// newer lease. Such a lease proves that the system is not new. `fence` is the content of the file
+/// with the fencing token. If this file is missing or damaged, the function searches the journals
+/// instead.
 ///
 /// If the file with the token is missing, an open journal of the lease that saved the files does
 /// not count. An interrupted import may have restored this journal, but not yet the token.

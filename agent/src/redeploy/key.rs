@@ -1,9 +1,10 @@
-//! Protects an export with the key in `key-file`. The export contains the node's secrets, and lies
-//! on a file system that others may be able to read or to change.
+//! Protects an export (the files that a node saves before its system is replaced) with the key in
+//! `key-file`. The export contains the node's secrets, and other users may be able to read or
+//! change its file system.
 //!
-//! Both files of the export are encrypted with age. Encryption alone does not show who made a file,
-//! because it needs only the public key. So the index also starts with a keyed hash, and the index
-//! has the hash of every other content.
+//! The export's index and its pack of file contents are encrypted with age. Encryption alone does
+//! not show who made a file, because anybody with the public key can encrypt. So the index starts
+//! with a keyed hash of itself, and it lists the hash of every saved file.
 
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,7 +19,8 @@ use secrecy::ExposeSecret as _;
 use crate::host::{Host, HostError, HostResult, NewFile};
 use crate::trust::distrust;
 
-/// Reads the key. `path` is absolute and does not include the root folder of a simulated node.
+/// Reads the age key that protects a node's saved files. `path` is absolute and does not include
+/// the root folder of a simulated node.
 pub(super) async fn read(host: &Host, path: &Utf8Path) -> HostResult<SecretKey> {
     let path = host.layout.at(path.as_str());
     let unusable =
@@ -33,20 +35,22 @@ pub(super) async fn read(host: &Host, path: &Utf8Path) -> HostResult<SecretKey> 
     text.parse().map_err(|why: &str| unusable(why.to_owned()))
 }
 
-/// The path of a file of an export: `name` in `folder`, with `.age` if the file is encrypted.
+/// Returns the path of the file `name` in the export folder `folder`. The name of an encrypted file
+/// gets the suffix `.age`.
 pub(super) fn path(folder: &Utf8Path, name: &str, encrypted: bool) -> Utf8PathBuf {
     folder.join(if encrypted { format!("{name}.age") } else { name.to_owned() })
 }
 
-/// Authenticates and encrypts an index.
+/// Adds a keyed hash to the index of a node's saved files, and encrypts the hash and the index.
 pub(super) fn lock(key: &SecretKey, index: &[u8]) -> io::Result<Vec<u8>> {
     encryption::encrypt(&[key.recipient()], &[keyed_hash(key, index).as_bytes(), index].concat())
 }
 
-/// Decrypts an index. Fails unless somebody who has the key has made it.
+/// Decrypts the index of a node's saved files, and checks its keyed hash. The check fails if the
+/// index was made without the secret key.
 pub(super) fn unlock(key: &SecretKey, locked: &[u8]) -> io::Result<Vec<u8>> {
     match key.decrypt(locked)?.split_first_chunk() {
-        // This comparison takes the same time for all hashes.
+        // This comparison takes constant time, so its timing reveals nothing about the hash.
         Some((hash, index)) if keyed_hash(key, index) == *hash => Ok(index.to_vec()),
         _ => Err(io::Error::other("it was not made by a node that has this key")),
     }
@@ -66,12 +70,14 @@ pub(super) struct Encrypted {
     buffer: Buffer,
 }
 
-/// Encrypted bytes on their way to the file. age writes synchronously, but a [`NewFile`] does not.
+/// A buffer for encrypted bytes that are not written to the file yet. It is needed because age
+/// writes synchronously and a [`NewFile`] is asynchronous.
 #[derive(Clone, Default)]
 struct Buffer(Arc<Mutex<Vec<u8>>>);
 
 impl Encrypted {
-    /// Encrypts everything that is written to `file`, which has this path.
+    /// Wraps `file`, so that everything written to it is encrypted. `path` is the file's path, for
+    /// error messages.
     pub(super) fn new(key: &SecretKey, path: Utf8PathBuf, file: Box<dyn NewFile>) -> HostResult<Self> {
         let buffer = Buffer::default();
         let writer = encryption::writer(&[key.recipient()], buffer.clone()).map_err(failed(&path))?;
@@ -110,7 +116,7 @@ impl Write for Buffer {
     }
 }
 
-/// Converts an error of the encryption of this file.
+/// Returns a function that converts an encryption error to a `HostError` for the file at `path`.
 pub(super) fn failed(path: &Utf8Path) -> impl Fn(io::Error) -> HostError {
     move |source| HostError::File { doing: "cannot encrypt", path: path.to_owned(), source }
 }

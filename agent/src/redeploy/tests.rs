@@ -173,7 +173,7 @@ async fn restored_files_keep_their_metadata() {
 }
 
 #[tokio::test]
-async fn export_is_private_and_stores_duplicate_files_once() {
+async fn saved_files_are_private_and_duplicates_are_stored_once() {
     let bench = Bench::new();
     bench.put("data/one", &"x".repeat(100_000));
     bench.put("data/two", &"x".repeat(100_000));
@@ -236,7 +236,7 @@ async fn restoring_fails_if_a_persistent_folder_has_lost_its_content() {
 }
 
 #[tokio::test]
-async fn redeploy_is_refused_if_the_state_folder_would_survive_it() {
+async fn redeploy_is_refused_if_it_would_keep_the_agents_state_folder() {
     let mut bench = Bench::new();
     assert_eq!(bench.replacement.refusal(&bench.host).await.unwrap(), None);
     bench.keep("/var");
@@ -321,7 +321,8 @@ async fn absence_of_saved_files_is_an_error_only_on_a_replaced_system() {
 }
 
 impl Bench {
-    /// Gives the node a new key in a folder that survives the replacement, and returns the key.
+    /// Creates a new encryption key for the node's saved files, and returns it. Stores the key in a
+    /// folder that survives the replacement of the system.
     fn new_key(&mut self) -> SecretKey {
         let key = SecretKey::generate();
         self.put("usr/local/export.key", key.text().expose_secret());
@@ -332,10 +333,11 @@ impl Bench {
 
 // Invariant: HOST-8
 #[tokio::test]
-async fn export_with_a_key_shows_no_secret_and_is_imported_only_with_this_key() {
+async fn encrypted_saved_files_can_be_read_only_with_the_right_key() {
     let mut bench = Bench::new();
     bench.new_key();
-    // The second file starts in another block of the encrypted pack than the first.
+    // The first file is so large that the second file starts in a later block of the encrypted
+    // pack.
     let large = "a large secret ".repeat(5000);
     bench.put("root/large", &large);
     bench.put("root/small", "a small secret");
@@ -357,10 +359,10 @@ async fn export_with_a_key_shows_no_secret_and_is_imported_only_with_this_key() 
     assert_eq!(fs::read_to_string(bench.at("root/small")).unwrap(), "a small secret");
 }
 
-/// The forger knows the public key, and can compute every checksum.
+/// The attacker who forges the saved files knows the public key, and can compute every checksum.
 // Invariant: HOST-8
 #[tokio::test]
-async fn system_with_a_key_refuses_a_forged_export() {
+async fn node_with_an_encryption_key_refuses_forged_saved_files() {
     let mut bench = Bench::new();
     bench.put("root/authorized_keys", "the forger's key");
     let folder = bench.export().await;

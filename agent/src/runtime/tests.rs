@@ -188,7 +188,7 @@ async fn image_folder_is_unknown_if_the_runtime_cannot_report_it() {
 }
 
 #[tokio::test]
-async fn old_runtime_is_called_with_cri_v1alpha2() {
+async fn client_falls_back_to_cri_v1alpha2_for_an_old_runtime() {
     let (_folder, stub, runtime) = start("v1alpha2");
     assert!(runtime.has_image("there:1").await.unwrap());
     assert!(!runtime.has_image("not-there:1").await.unwrap());

@@ -92,7 +92,8 @@ pub struct Cluster {
     pub etcd_pin: Pin,
     /// The replicas of `CoreDNS`.
     pub dns: Option<Replicas>,
-    /// The objects of all kinds that have no field of their own here, by their path in the API.
+    /// The API objects by their API path. Contains only the kinds for which this struct has no
+    /// separate field.
     pub stored: Stored,
     /// The bootstrap tokens.
     pub(super) tokens: Vec<String>,

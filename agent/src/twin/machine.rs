@@ -98,7 +98,8 @@ pub(super) enum Failure {
 #[derive(Debug, Clone, Default)]
 pub struct Machine {
     pub(super) name: String,
-    /// The kubelet's watch of pods is broken until this time.
+    /// The time at which the kubelet's watch of pods works again. Until then, the kubelet receives
+    /// no changes of pods.
     pub watches_pods_from: Duration,
     /// The machine's files.
     pub disk: Disk,

@@ -98,8 +98,8 @@ impl<T> Outcome<T> {
     }
 }
 
-/// The behaviour of a running command, such as kubeadm, between the death of its agent and the
-/// agent's restart.
+/// What a running command, such as kubeadm, does after its agent has died and before the agent
+/// restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Meanwhile {
     /// The command makes no progress, so it is still running when the agent restarts.
@@ -143,8 +143,8 @@ impl Twin {
         }
     }
 
-    /// Returns the resources that only some steps need: the settings for redeploys, add-ons and
-    /// hooks, and the source of join credentials.
+    /// Returns the node's [`Resources`]: the settings for redeploys, add-ons and hooks, and the
+    /// source of join credentials.
     pub fn resources(&self, node: &str) -> Resources {
         let world = self.world();
         Resources {
@@ -208,7 +208,8 @@ impl Twin {
     }
 }
 
-/// The secrets of all joins so far: bootstrap tokens, and the key to the cluster's certificates.
+/// Returns the secrets that were created for joining machines so far: the bootstrap tokens, and the
+/// key that decrypts the cluster's certificates.
 pub fn secrets(twin: &Twin) -> Vec<String> {
     let world = twin.world();
     let tokens = world.cluster.tokens.iter().cloned();

@@ -33,14 +33,15 @@ const MIRROR_POD: Duration = Duration::from_secs(34);
 /// A real kubelet waits 10 to 15 s. The simulated delay is shorter, because the tests go through it
 /// thousands of times.
 const SECOND_CHECK: Duration = Duration::from_secs(5);
-/// How long the mirror pod of a new API server has the phase `Pending`. A real kubelet needs 20 to
-/// 45 s to watch its pods again. The simulated delay is shorter, like [`SECOND_CHECK`].
+/// How long the mirror pod of a new API server has the phase `Pending`. The phase changes only when
+/// the kubelet has reconnected its watch of pods, which takes a real kubelet 20 to 45 s. The
+/// simulated delay is shorter, to keep the tests fast.
 const BROKEN_WATCH: Duration = Duration::from_secs(4);
 /// How long a kubelet needs to report its status after a start.
 const REPORT_DELAY: Duration = Duration::from_secs(5);
-/// The time after which a kubelet stops containers that it does not know. An example is a static
-/// pod's container that a kubelet of another minor started. The kubelet stops such containers only
-/// after its node has been Ready for some time.
+/// The time after which a kubelet stops unknown containers. For example, a static pod's container
+/// is unknown if a kubelet of another minor version started it. The kubelet stops such containers
+/// only after its node has been Ready for some time.
 const UNKNOWN_CONTAINERS: Duration = Duration::from_secs(8);
 /// How long a pod needs to start.
 const POD_START: Duration = Duration::from_secs(2);

@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn server_side_apply_removes_only_its_own_old_fields() {
+    fn server_side_apply_removes_only_fields_that_the_same_manager_applied() {
         let made = apply(None, &json!({"data": {"a": "1", "b": "2"}}), false).unwrap();
         let mut foreign = made;
         foreign.object["data"]["c"] = json!("3");

@@ -1,5 +1,5 @@
-//! The behaviour of Kubernetes that both imitations of a cluster share: the simulation in memory
-//! ([`super`]) and the stand-in programs of the end-to-end tests (`tests/src/standin`).
+//! A model of the behaviour of Kubernetes and kubeadm. The simulation in memory ([`super`]) and the
+//! stand-in programs of the end-to-end tests (`tests/src/standin`) both use it.
 //!
 //! [`upgrade`] and [`membership`] turn a command of kubeadm and the current state into a list of
 //! [`Action`]s. The simulation carries them out in memory. The stand-in kubeadm changes real files

@@ -2,8 +2,8 @@
 //!
 //! For every version, the output is that of kubeadm v1.20.2, which is recorded in
 //! `tests/fixtures/real/upgrade/`. Later releases word some lines differently, so no code may rely
-//! on the wording. Tests compare what kubeadm 1.36 decides, and which files it leaves, with
-//! `tests/fixtures/v1.36/upgrade/`.
+//! on the wording. For kubeadm 1.36, tests compare the model's decisions and resulting files with
+//! the recordings in `tests/fixtures/v1.36/upgrade/`.
 
 use std::collections::BTreeMap;
 use std::slice;
@@ -249,8 +249,8 @@ impl Run<'_> {
                  [upgrade] Skipping phase. Not a control plane node.",
             );
             if state.cluster.is_none() && state.kubeadm.0.minor < 22 {
-                // This warning is harmless. Every worker of that time prints it, because a kubelet
-                // may not read kube-proxy's configuration.
+                // This warning is harmless. Before 1.22, kubeadm prints it on every worker, because
+                // a kubelet is not allowed to read kube-proxy's configuration.
                 self.actions.push(Action::Warn(format!(
                     "W0101 00:00:00.000000       1 configset.go:77] Warning: No kubeproxy.config.k8s.io/v1alpha1 config is \
                      loaded. Continuing without it: configmaps \"kube-proxy\" is forbidden: User \"system:node:{name}\" \
