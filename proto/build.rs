@@ -17,8 +17,8 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     let own = protox::compile(["liftlock/v1/network.proto", "liftlock/v1/operator.proto"], ["."])?;
     fs::write(out.join("liftlock.v1.bin"), own.encode_to_vec())?;
-    // Without this box, every message would take as much memory as facts, by far the largest
-    // message.
+    // `NodeFacts` is by far the largest variant of `AgentMessage`. Without this box, every
+    // `AgentMessage` would take that much memory.
     let own_messages = tonic_prost_build::configure().boxed(".liftlock.v1.AgentMessage.message.facts");
     // The implementations of `Debug` in lib.rs hide the secrets in these messages.
     let secret = [".liftlock.v1.Invitation", ".liftlock.v1.OpenSession"];

@@ -90,10 +90,10 @@ pub fn listen_address(text: &str) -> Result<SocketAddr, ListenAddressError> {
     text.trim().parse().map_err(|_| ListenAddressError { text: text.to_owned() })
 }
 
-/// Does the same as [`listen_address`] for a setting in a configuration file.
+/// Deserializes a setting that gives the IP address and the port on which a server listens.
 ///
 /// # Errors
-/// As for [`listen_address`].
+/// If the setting has a DNS name instead of the IP address, or no port.
 pub fn listen_setting<'de, D: Deserializer<'de>>(value: D) -> Result<Option<SocketAddr>, D::Error> {
     listen_address(&String::deserialize(value)?).map(Some).map_err(D::Error::custom)
 }
@@ -151,7 +151,7 @@ mod tests {
         }
 
         #[test]
-        fn accepted_address_is_read_again_as_the_same(text in "https?://[-a-c0-9.:@/?#%\\[\\]]{0,12}") {
+        fn printed_coordinator_address_parses_to_the_same_address(text in "https?://[-a-c0-9.:@/?#%\\[\\]]{0,12}") {
             if let Ok(url) = text.parse::<CoordinatorUrl>() {
                 prop_assert!(!url.host().contains(['@', '/', '?', '#']));
                 prop_assert_eq!(url.to_string().parse(), Ok(url));

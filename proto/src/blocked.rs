@@ -23,7 +23,7 @@ named! {
         Pause = "pause",
         /// The node is rolled back, and the rollout continues without it.
         Skip = "skip",
-        /// The protected pods are deleted.
+        /// The pods that `PodDisruptionBudget`s protect are deleted.
         Force = "force",
     }
 }

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path};
 
 /// Parses a list with one file on each line: `DIGEST  NAME` or `DIGEST *NAME`. Returns the digest
-/// of each name, in lower case. Every name is a relative path without `..`. The error names the
-/// line.
+/// of each name, in lower case. Every name is a relative path without `..`. An error gives the
+/// number of the invalid line.
 pub fn parse(text: &str) -> Result<BTreeMap<String, String>, String> {
     let mut listed = BTreeMap::new();
     for (number, line) in (1..).zip(text.lines()) {
@@ -33,8 +33,9 @@ pub fn parse(text: &str) -> Result<BTreeMap<String, String>, String> {
     Ok(listed)
 }
 
-/// Reads only the digests of such a list: sorted, in lower case, and each once. The names can be any
-/// paths. The error names the line.
+/// Parses a list in the format of `sha256sum`, and returns only its digests: sorted, in lower case
+/// and without duplicates. The file names are not checked. An error gives the number of the invalid
+/// line.
 pub fn digests(text: &str) -> Result<Vec<String>, String> {
     let lines =
         (1..).zip(text.lines()).filter_map(|(number, line)| Some((number, line.split_whitespace().next()?)));
@@ -69,7 +70,7 @@ mod tests {
         }
 
         #[test]
-        fn no_listed_name_leaves_the_folder(name in "[a./ *]{0,8}") {
+        fn parsed_file_names_never_point_outside_the_folder(name in "[a./ *]{0,8}") {
             for name in parse(&format!("{} {name}", "0".repeat(64))).unwrap_or_default().keys() {
                 prop_assert!(!name.starts_with('/') && name.split('/').all(|part| part != ".."), "{}", name);
             }

@@ -109,9 +109,9 @@ macro_rules! read_field {
 }
 
 /// Converts enumerations to and from the gRPC enumerations with the same names and values. A gRPC
-/// message stores each value as a number. An unknown number is treated as 0. If the enumeration has
-/// no value for 0, the conversion fails. The macro call gives the error message for this case after
-/// the word `or`.
+/// message stores each value as a number. An unknown number is treated as 0. If the Rust
+/// enumeration has no value for 0, the conversion fails. In the macro call, write the error message
+/// for this case after the word `or`.
 macro_rules! same_variants {
     ($($Type:ident { $($Value:ident),+ } $(, or $why:tt)?)+) => {$(
         impl From<$Type> for $crate::v1::$Type {

@@ -128,7 +128,8 @@ impl SecretKey {
         })
     }
 
-    /// Decrypts data in memory. Fails in the same cases as [`Self::reader`].
+    /// Decrypts data in memory. Fails if the data is encrypted to another key, or was changed or
+    /// cut off.
     pub fn decrypt(&self, encrypted: &[u8]) -> io::Result<Vec<u8>> {
         let mut plain = Vec::new();
         let damaged = |_| io::Error::new(io::ErrorKind::InvalidData, "it is incomplete or was changed");
@@ -145,7 +146,8 @@ impl PartialEq for SecretKey {
 
 impl Eq for SecretKey {}
 
-/// Returns a writer that encrypts to each of these keys. The caller must call its `finish`.
+/// Returns a writer that encrypts to each of these keys. The caller must call `finish` on the
+/// writer.
 pub fn writer<W: Write>(recipients: &[Recipient], output: W) -> io::Result<StreamWriter<W>> {
     let keys = recipients.iter().map(|recipient| -> &dyn age::Recipient {
         match recipient {
@@ -168,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_right_key_decrypts_unchanged_data() {
+    fn decryption_fails_with_another_key_or_with_changed_data() {
         for key in [SecretKey::generate(), SecretKey::PostQuantum(Box::new(pq::Identity::generate()))] {
             let file = format!("# created: today\r\n\r\n{}\r\n", key.text().expose_secret());
             let key: SecretKey = file.parse().unwrap();

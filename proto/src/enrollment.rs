@@ -158,9 +158,9 @@ pub enum EnrollmentError {
 /// How a client without a valid certificate recognises the coordinator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Trust {
-    /// By the hash of the coordinator's CA, which is part of a join token.
+    /// The client knows the hash of the coordinator's CA from its join token.
     CaSha256(String),
-    /// By the CAs that the client has stored, PEM.
+    /// The client trusts the CAs that it has stored, PEM.
     CaPem(String),
 }
 
@@ -179,8 +179,8 @@ pub async fn enroll(
     pinned_identity(coordinator, token, key_pem, response)
 }
 
-/// The request that exchanges a join token for a certificate. The arguments are those of
-/// [`enroll`].
+/// The request that exchanges a join token for a certificate. `subject` is the name of the node or
+/// operator, and `key_pem` is the key to certify.
 pub fn token_request(token: &JoinToken, subject: &str, key_pem: &str) -> Result<EnrollRequest, rcgen::Error> {
     Ok(EnrollRequest {
         token_id: token.id.clone(),
@@ -191,8 +191,8 @@ pub fn token_request(token: &JoinToken, subject: &str, key_pem: &str) -> Result<
     })
 }
 
-/// Makes an identity from the answer to a [`token_request`]. Fails if the answer has another CA
-/// than the token.
+/// Makes an identity from the answer to a [`token_request`]. Fails if the CA in the answer does not
+/// match the hash in the join token.
 pub fn pinned_identity(
     coordinator: &CoordinatorUrl,
     token: &JoinToken,

@@ -67,7 +67,7 @@ mod tests {
         }
 
         #[test]
-        fn token_with_a_missing_or_foreign_character_is_refused(
+        fn token_with_a_missing_or_invalid_character_is_refused(
             mut text in "liftlock1[.][0-9a-f]{8}[.][0-9a-f]{64}[.][0-9a-f]{64}",
             index in 0..148_usize,
             instead in "[A-Z_é ]?",

@@ -62,7 +62,8 @@ pub mod v1 {
         }
     }
 
-    /// This message contains the agent's private key.
+    /// `OpenSession` contains the agent's private key. So the `Debug` output shows only the address
+    /// of the coordinator.
     impl std::fmt::Debug for OpenSession {
         fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
             f.debug_struct("OpenSession").field("coordinator", &self.coordinator).finish_non_exhaustive()

@@ -8,10 +8,11 @@ use serde::de::value::SeqAccessDeserializer;
 use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
-/// Reads a list. If the value is something else, the error says that it must be `wanted`.
+/// Reads a list. `wanted` describes the expected list, and appears in the error if the value is not
+/// a list.
 ///
 /// # Errors
-/// If the value is no list, or one of its items is invalid.
+/// If the value is not a list, or one of its items is invalid.
 pub fn list<'de, D, T>(value: D, wanted: &'static str) -> Result<Vec<T>, D::Error>
 where
     D: Deserializer<'de>,
@@ -23,7 +24,7 @@ where
 /// Reads a list of values, for serde's `deserialize_with`.
 ///
 /// # Errors
-/// As for [`list`].
+/// If the value is not a list, or one of its items is invalid.
 pub fn list_setting<'de, D, T>(value: D) -> Result<Vec<T>, D::Error>
 where
     D: Deserializer<'de>,
@@ -32,10 +33,11 @@ where
     list(value, "a list, such as [\"a\", \"b\"]")
 }
 
-/// Does the same as [`list_setting`] for a setting that may be missing.
+/// Reads a list of values into an `Option`, for serde's `deserialize_with` on a setting that may be
+/// missing.
 ///
 /// # Errors
-/// As for [`list`].
+/// If the value is not a list, or one of its items is invalid.
 pub fn optional_list<'de, D, T>(value: D) -> Result<Option<Vec<T>>, D::Error>
 where
     D: Deserializer<'de>,

@@ -17,8 +17,8 @@ const SECRETS: [&str; 8] =
 /// If the name of a setting ends with one of these words, its value is a path and not a secret.
 const PATHS: [&str; 4] = ["file", "path", "dir", "folder"];
 
-/// The names of JSON fields that can hold the value of any setting that an operator has changed.
-/// Such a value can be a secret, so these fields are always masked.
+/// The names of the JSON fields that report the values of an operator's settings, such as a flag in
+/// a static pod manifest. Any such value can be a secret, so these fields are always masked.
 const VALUES: [&str; 2] = ["value", "instead"];
 
 /// In an error, the output of a failed command follows these words.
@@ -128,7 +128,8 @@ pub fn starts_entry(line: &str) -> bool {
 
 fn without_private_keys(text: &str) -> String {
     const LABEL: &str = "PRIVATE KEY-----";
-    // The parts with odd numbers are between the first and the last line of a key.
+    // The label occurs in the BEGIN and END lines of a key, so every second part is a key's
+    // content.
     let parts = text.split(LABEL).enumerate();
     parts.map(|(number, part)| if number % 2 == 1 { MASK } else { part }).collect::<Vec<_>>().join(LABEL)
 }

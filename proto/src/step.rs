@@ -188,8 +188,8 @@ pub enum Step {
     },
     /// Uncordons the node, unless it was cordoned before its lease.
     RestoreSchedulability {},
-    /// Compares the protected paths with the saved list, and restores changed files from the saved
-    /// copies. Fails if something cannot be restored.
+    /// Compares the protected paths with the list that [`Step::SealProtectedPaths`] saved, and
+    /// restores changed files from the saved copies. Fails if something cannot be restored.
     VerifyProtectedPaths {},
     /// Applies the add-on manifests for the target version that are stored on this node. Runs after
     /// the node's control plane was upgraded. Deletes objects that Liftlock applied earlier and

@@ -153,8 +153,8 @@ impl Workers {
 }
 
 impl Share {
-    /// The number of workers that the share allows. A percentage is rounded down. The result is at
-    /// least one.
+    /// Converts the number or percentage to a number of workers, for a pool of `workers` workers. A
+    /// percentage is rounded down. The result is at least one.
     pub fn of(self, workers: usize) -> u32 {
         match self {
             Self::Nodes(nodes) => nodes.max(1),

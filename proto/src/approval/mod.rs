@@ -43,14 +43,16 @@ pub struct Share {
     pub rolls_back_on_failure: bool,
     /// The hashes of the cluster's CA certificates: `sha256:…`.
     pub cluster_ca: Vec<String>,
-    /// The key to which the node's invitation is encrypted. `None` unless the node joins.
+    /// The public key to which the node's credentials for `kubeadm join` are encrypted. `None`
+    /// unless the node joins.
     pub invitation_key: Option<String>,
-    /// The SHA-256 of each package of Kubernetes that the node may install. Empty allows all.
+    /// The SHA-256 of each Kubernetes package that the node may install. If the list is empty, all
+    /// packages are allowed.
     pub package_digests: Vec<String>,
 }
 
-/// Orders signed plans. A node refuses a plan if it has already run a later one, because an earlier
-/// plan would install older packages.
+/// The position of a plan in the sequence of all signed plans. A node refuses a plan if it has
+/// already run a later one, because an earlier plan would install older packages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Position {
@@ -60,23 +62,26 @@ pub struct Position {
     pub stop: usize,
 }
 
-/// What a node is told to do with its share of a plan.
+/// The kind of work that a node is told to do under a signed plan. The kind determines which
+/// signatures the node requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Work {
-    /// Prepare, or run the plan's steps.
+    /// Prepare the node, or run the steps that upgrade it.
     Upgrade,
     /// Undo steps that have failed or were interrupted. This is allowed even after the signatures
     /// have expired, so that no node stays half upgraded.
     UndoUnfinished,
     /// Roll back because the plan says so after a failure.
     RollBackOnFailure,
-    /// Any other rollback. It needs one more signature, so that only an operator can order it.
+    /// Roll back because an operator has ordered it. This needs an additional signature for the
+    /// rollback, so the coordinator cannot order it alone.
     RollBackOnOrder,
 }
 
 impl Work {
-    /// The kind of a rollback. `undoes_finished` is true if the node has completed all its steps, or
-    /// if the rollback has steps of its own. `on_failure` is [`Share::rolls_back_on_failure`].
+    /// Returns the kind of work for a rollback. `undoes_finished` is true if the node has completed
+    /// all its steps, or if the rollback runs [`Share::rollback_steps`]. `on_failure` is true if
+    /// the plan rolls back the whole cluster after a failure.
     pub fn rollback(undoes_finished: bool, on_failure: bool) -> Self {
         match (undoes_finished, on_failure) {
             (false, _) => Self::UndoUnfinished,
@@ -109,7 +114,7 @@ pub enum Unsigned {
         required: usize,
         /// The number of valid signatures.
         valid: usize,
-        /// Whether an expired signature would have counted.
+        /// True if a trusted key has signed the upgrade, but its signature has expired.
         expired: bool,
     },
     /// No operator has signed the rollback.
@@ -151,8 +156,9 @@ impl From<v1::Signers> for Signers {
     }
 }
 
-/// Reads the share in an approval, and returns it with the signatures that are really for this
-/// share. The caller must still [check](Signers::check) whose signatures they are.
+/// Reads the node's [`Share`] from an approval, and verifies the signatures. Returns the share with
+/// the signatures that cover it. The caller must still [check](Signers::check) that the signing
+/// keys are trusted.
 pub fn open(approval: &v1::Approval) -> Result<(Share, Vec<Signed>), String> {
     let share = serde_json::from_slice(&approval.share).map_err(|error| error.to_string())?;
     let root = tree::root_from(&approval.share, &approval.proof);
@@ -175,7 +181,7 @@ mod tests {
 
     // Invariant: SIGN-2
     #[test]
-    fn each_known_key_counts_once_until_its_signature_expires() {
+    fn upgrade_needs_unexpired_signatures_from_distinct_trusted_keys() {
         let (alice, bob) = (signed("alice", Purpose::Raise, 100), signed("bob", Purpose::Raise, 50));
         let check = |signatures: &[Signed], now_ms| two_of_three().check(Work::Upgrade, signatures, now_ms);
         let one = |expired| Err(Unsigned::Upgrade { required: 2, valid: 1, expired });

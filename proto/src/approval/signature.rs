@@ -40,7 +40,8 @@ pub struct Signed {
     pub expires_at_ms: u64,
 }
 
-/// The text that an operator's key signs. `root` is the root of the [`Tree`](super::Tree).
+/// The text that an operator signs. `root` is the root of the Merkle [`Tree`](super::Tree) of the
+/// plans.
 pub fn statement(root: &Hash, purpose: Purpose, expires_at_ms: u64) -> String {
     let mut text = format!("liftlock approval 1\npurpose: {purpose}\nexpires-at-ms: {expires_at_ms}\nroot: ");
     for byte in root {
@@ -62,7 +63,8 @@ pub fn fingerprint(key: &PublicKey) -> Result<String, String> {
 }
 
 impl Signature {
-    /// Verifies that the signature is for this root. `None` if it is not.
+    /// Verifies that the signature covers `root`, the root of the Merkle tree of the signed plans.
+    /// Returns `None` if it does not.
     pub fn verify(&self, root: &Hash) -> Option<Signed> {
         let Self { purpose, expires_at_ms, ref pem } = *self;
         let signature = SshSig::from_pem(pem).ok()?;

@@ -6,10 +6,11 @@ use sha2::{Digest, Sha256};
 /// A SHA-256 hash.
 pub type Hash = [u8; 32];
 
-/// The hashes of some leaves, and all hashes above them.
+/// A Merkle tree: the hashes of the leaves, and all inner hashes up to the root.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tree {
-    /// The hashes of the leaves come first. The last level has only the root.
+    /// The levels of the tree. The first level has the hashes of the leaves. The last level has
+    /// only the root.
     levels: Vec<Vec<Hash>>,
 }
 
@@ -24,7 +25,7 @@ impl Tree {
         Self { levels }
     }
 
-    /// The root. Without leaves it consists of zeros, which is the hash of nothing.
+    /// The root hash. A tree without leaves has a root of all zeros, which matches no leaf.
     pub fn root(&self) -> Hash {
         self.levels.last().and_then(|level| level.first()).copied().unwrap_or_default()
     }
@@ -37,17 +38,19 @@ impl Tree {
     }
 }
 
-/// The root to which a proof leads from a leaf.
+/// Computes the root hash from the content of a leaf and its Merkle proof.
 pub(super) fn root_from(content: &[u8], proof: &[Vec<u8>]) -> Hash {
     proof.iter().fold(leaf(content), |below, neighbour| parent(&below, neighbour))
 }
 
-/// The first byte differs from that of [`parent`], so that no inner hash can pass for a leaf.
+/// Hashes a leaf. The hashed data starts with the byte 0, whereas [`parent`] uses 1. So an inner
+/// node of the tree cannot be passed off as a leaf.
 fn leaf(content: &[u8]) -> Hash {
     Sha256::new().chain_update([0]).chain_update(content).finalize().into()
 }
 
-/// The children are sorted, so a proof need not say which of them is the left one.
+/// Hashes two children into their parent node. The children are sorted first, so a proof need not
+/// say which of them is the left one.
 fn parent(one: &[u8], other: &[u8]) -> Hash {
     Sha256::new()
         .chain_update([1])
@@ -65,7 +68,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn proof_leads_to_the_root_only_from_its_own_leaf(count in 1_usize..70, other: Vec<u8>) {
+        fn merkle_proof_is_valid_only_for_its_own_leaf(count in 1_usize..70, other: Vec<u8>) {
             let content = |index: usize| format!("leaf {index}").into_bytes();
             let tree = Tree::of((0..count).map(content));
             for index in 0..count {

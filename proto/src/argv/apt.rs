@@ -15,8 +15,8 @@ pub struct Apt;
 
 impl PackageCommands for Apt {
     fn refresh(&self) -> Argv {
-        // apt before 2.1 has no `--error-on=any`. But it accepts every `--option`, even an unknown
-        // one.
+        // This option does the same as `--error-on=any`, which apt before 2.1 would refuse. Old
+        // versions of apt ignore an unknown `--option`.
         argv(&["apt-get", "update", "--quiet", "--option=APT::Update::Error-Mode=any"])
     }
 

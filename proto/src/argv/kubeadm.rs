@@ -17,7 +17,7 @@ pub fn kubeadm_upgrade_apply(version: KubernetesVersion, ignored: &[String]) -> 
 /// Liftlock ignores this check when it repeats an upgrade or rolls back. In these cases the API
 /// server may just have been unavailable. After such an outage, a kubelet can take up to 60 s to
 /// notice the Job's pod, so the check could fail. The repair of a half-upgraded control plane must
-/// not wait for this.
+/// not depend on this check.
 const JOB: &str = "CreateJob";
 
 /// Repeats or reverts an upgrade: `kubeadm upgrade apply v1.36.2 --force --yes

@@ -31,7 +31,7 @@ fn argv(parts: &[&str]) -> Argv {
     parts.iter().map(|&part| part.to_owned()).collect()
 }
 
-/// Packages with their version, as a package manager writes it: `kubeadm=1.36.2`.
+/// Appends the version to each package name, in the package manager's syntax: `kubeadm=1.36.2`.
 fn with_version(packages: &[&str], separator: &str, version: &str) -> Argv {
     packages.iter().map(|package| format!("{package}{separator}{version}")).collect()
 }

@@ -13,7 +13,7 @@ pub trait RpmCommands: PackageCommands {
     /// package manager needs a separate cache for these repositories, the command uses the folder
     /// `cache`.
     fn with_repositories(&self, argv: Argv, folder: &str, cache: &str) -> Argv;
-    /// Lists the packages that the repositories offered at the last update.
+    /// Lists the available versions of the packages, from the cached package lists.
     fn query(&self, packages: &[&str]) -> Argv;
     /// Installs an exact version of a package, even if a newer version is installed. If `again` is
     /// true, the command reinstalls a package that is installed but whose files are missing.
