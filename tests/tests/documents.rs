@@ -71,10 +71,11 @@ fn deb_and_rpm_packages_have_the_same_files() {
     }
 }
 
-/// The scenario `hooks` of the cluster tests shows that a hook cannot read the CA.
+/// This test only reads the unit files. The cluster test `hooks` checks their effect: a hook cannot
+/// read the coordinator's CA.
 // Invariant: HOOK-6, ACCESS-12
 #[test]
-fn units_separate_the_users() {
+fn systemd_units_run_coordinator_hooks_and_network_half_as_separate_users() {
     let has = |unit: &str, line: &str| {
         let text = fs::read_to_string(top().join("deploy/systemd").join(unit)).unwrap();
         assert!(text.lines().any(|found| found.ends_with(line)), "{unit} lacks {line}");
@@ -102,7 +103,7 @@ fn readme_of_the_cluster_tests_lists_every_scenario() {
 }
 
 #[test]
-fn agent_counts_the_objects_of_every_removed_api_kind() {
+fn agent_counts_objects_of_every_api_kind_that_kubernetes_removes() {
     let table = liftlock::core::plan::minors::minors();
     let vanishing: BTreeSet<&str> = table
         .removed(0, u16::MAX, liftlock::core::plan::minors::Removed::Kind)

@@ -241,8 +241,8 @@ fn write_store(folder: &Path, acknowledge: &mut dyn FnMut(&str)) {
     }
 }
 
-/// Writes commits to the store, and reopens the store before each commit. The reason is that sled
-/// writes the most data when it opens a store that has changed.
+/// Writes commits to the store, and reopens the store before each commit. sled writes the most data
+/// when it opens a store that has changed, so each reopening adds many points for a power cut.
 fn write_restarted_store(folder: &Path, acknowledge: &mut dyn FnMut(&str)) {
     wait_to_be_followed().unwrap();
     for number in 1..=4 {

@@ -81,8 +81,9 @@ async fn new_coordinator_continues_an_upgrade_started_by_the_last_release() -> R
     upgraded(&fleet).await
 }
 
-/// Everybody enrols with the last release. Then the coordinator and the agents are upgraded, and the
-/// agents get operators' keys. Nobody enrols again.
+/// The agents and an operator get their certificates from the last release. Then the test upgrades
+/// the coordinator and the agents, and makes the agents require signed plans. No agent has to enrol
+/// again, and the operator does not have to log in again.
 #[tokio::test]
 #[ignore = "it needs the programs of the last release: run tests/released/run"]
 async fn agents_and_operators_keep_their_access_after_liftlock_is_upgraded() -> Result<()> {

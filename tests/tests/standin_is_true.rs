@@ -33,7 +33,8 @@ impl Transcript {
         Self::read_in("real", name)
     }
 
-    /// Reads a transcript that `tests/cluster/record` made with a current release.
+    /// Reads the transcript `name` from the folder `tests/fixtures/<recording>`.
+    /// `tests/cluster/record` makes such folders with current Kubernetes releases.
     fn read_in(recording: &str, name: &str) -> Result<Self> {
         let fixtures = Utf8Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures");
         let folder = fixtures.join(recording).join(name);

@@ -24,7 +24,8 @@ pub(super) async fn add_shop(cluster: &Cluster) -> Result<()> {
     cluster.wait_for("the pods of the app shop", Duration::from_secs(20), ready).await
 }
 
-/// Ends the fleet, and returns the processes and folders that still exist.
+/// Stops the coordinator, the agents and the cluster. Returns the processes and folders that still
+/// exist afterwards.
 pub(super) fn end(fleet: Fleet) -> Vec<String> {
     let folder = fleet.folder().to_owned();
     let processes = fleet.processes();

@@ -1,5 +1,5 @@
 //! `cargo demo` upgrades a stand-in cluster while the user watches, and kills an agent in the
-//! middle. With `--hold` it leaves the cluster to the user.
+//! middle. With `--hold`, it only starts the cluster, so that the user can try commands on it.
 
 mod cluster;
 pub mod installed;

@@ -24,8 +24,8 @@ use crate::standin::node::Tempo;
 /// The ports of API servers and of etcd. Each stand-in node uses them at its own loopback address.
 const PORTS: [u16; 2] = [6443, 2379];
 
-/// The time after which an agent or a coordinator that has ended is started again, as in their
-/// systemd units.
+/// The delay before the demo restarts an agent or a coordinator that has exited. Their systemd
+/// units have the same delay.
 const RESTART: Duration = Duration::from_secs(1);
 
 /// The node on which the user of the demo can cause a failure.

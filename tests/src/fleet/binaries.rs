@@ -76,7 +76,8 @@ impl Binaries {
         Self::in_folder(folder)
     }
 
-    /// Finds the installed programs in the folder of the playground's program.
+    /// Finds the installed `liftlock` and `liftlock-agent`. They must be in the same folder as the
+    /// program `playground`.
     fn installed(playground: Utf8PathBuf) -> Result<Self> {
         let program = |name: &str| {
             let path = playground.with_file_name(name);

@@ -1,4 +1,4 @@
-//! An attacker who speaks to agents in place of the coordinator, and may send any message.
+//! An attacker who poses as the coordinator, and can send any message to the agents.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -32,14 +32,15 @@ use crate::standin::serve::Running;
 /// How long an agent may take to connect or to answer, on a machine that is busy with other tests.
 const LIMIT: Duration = Duration::from_mins(2);
 
-/// A server on the coordinator's port, with a certificate of the coordinator's CA.
+/// The attacker's fake coordinator. It listens on the real coordinator's port, and has a
+/// certificate from the real coordinator's CA.
 pub struct Impostor {
     arriving: mpsc::UnboundedReceiver<Victim>,
     arrived: BTreeMap<String, Victim>,
     _running: Running,
 }
 
-/// The session of an agent with the attacker.
+/// A session between an agent and the attacker who poses as its coordinator.
 pub struct Victim {
     orders: mpsc::UnboundedSender<Order>,
     reports: BoxStream<'static, v1::AgentMessage>,
@@ -65,7 +66,8 @@ pub struct Forged {
 struct Service(mpsc::UnboundedSender<Victim>);
 
 impl Impostor {
-    /// Kills the fleet's coordinator, and takes its port. `state` is a state folder with its CA.
+    /// Kills the fleet's coordinator, and starts the attacker's server on the same port. `state` is
+    /// a state folder that contains the coordinator's CA.
     pub fn replace(fleet: &mut Fleet, state: &Utf8Path) -> Result<Self> {
         fleet.kill_coordinator()?;
         let authority = Authority::open(state.join("ca").as_std_path(), &SystemClock)?;
@@ -120,7 +122,8 @@ impl Victim {
         (Self { orders, reports, hello: v1::Hello::default(), token: 0 }, sent.boxed())
     }
 
-    /// Kills the network half of a node's agent, and speaks to the root half in its place.
+    /// Kills the network half of a node's agent. The attacker then poses as the network half, and
+    /// opens a session with the agent's root half.
     pub async fn of_network_half(fleet: &mut Fleet, node: &str) -> Result<Self> {
         let listener = fleet.network_half(node)?.take_over()?;
         listener.set_nonblocking(true)?;
@@ -165,8 +168,8 @@ impl Victim {
         tokio::time::timeout(LIMIT, self.reports.next()).await?.context("the agent has ended the session")
     }
 
-    /// Grants a lease, and waits for its end. Returns the reason if the lease has failed. If the node
-    /// asks for the credentials of a join, it gets `invitation`.
+    /// Grants a lease, and waits for its end. Returns the reason if the lease has failed. If the
+    /// agent asks for credentials to join the cluster, the attacker answers with `invitation`.
     pub async fn grant(
         &mut self,
         lease: &Forged,
@@ -203,7 +206,8 @@ impl Victim {
         }
     }
 
-    /// Orders preparations, and waits for their end. Returns the reason if they have failed.
+    /// Orders the agent to run the steps of `forged` as preparation steps, which need no lease.
+    /// Waits for the agent's report, and returns the reason if a step has failed.
     pub async fn prepare(&mut self, forged: &Forged) -> Result<Result<(), String>> {
         self.orders.send(Order::Prepare(v1::Prepare {
             plan_id: PlanId::of_hash(&forged.plan)?.to_string(),
@@ -217,7 +221,8 @@ impl Victim {
         }
     }
 
-    /// Asks a control plane for the credentials of a join. Returns them, or the reason for a refusal.
+    /// Asks a control plane's agent for credentials with which a machine can join the cluster.
+    /// Returns the credentials, or the reason why the agent refused.
     pub async fn invite(&mut self, invite: v1::Invite) -> Result<Result<v1::Invitation, String>> {
         let asked = Some(v1::Asked { kind: Some(asked::Kind::Invite(invite)) });
         self.orders.send(Order::Question(v1::Question { id: 1, asked }))?;
@@ -234,7 +239,7 @@ impl Victim {
     }
 }
 
-/// Reads one message of the root half.
+/// Reads one message from the agent's root half.
 async fn frame(socket: &mut OwnedReadHalf) -> Result<v1::ToNetwork> {
     let mut bytes = vec![0; socket.read_u32().await?.try_into()?];
     socket.read_exact(&mut bytes).await?;

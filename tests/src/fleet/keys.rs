@@ -1,4 +1,5 @@
-//! The SSH keys of the tests' operators. Each key follows from its owner's name, so it is no secret.
+//! The SSH keys with which operators sign plans in the tests. Each key is derived from the
+//! operator's name, so the keys are not secret.
 
 use anyhow::Result;
 use sha2::{Digest as _, Sha256};
@@ -13,7 +14,8 @@ pub fn private_key(operator: &str) -> PrivateKey {
     Ed25519Keypair::from_seed(&Sha256::digest(operator).into()).into()
 }
 
-/// The table `[signing]` of an agent that requires the signatures of this many [`SIGNERS`].
+/// Returns the table `[signing]` for an agent's configuration. The agent then accepts a plan only
+/// if `required` of the [`SIGNERS`] have signed it.
 pub fn signing_table(required: usize) -> Result<String> {
     let keys = SIGNERS.iter().map(|operator| private_key(operator).public_key().to_openssh());
     Ok(format!("[signing]\nkeys = {:?}\nrequired = {required}\n", keys.collect::<Result<Vec<_>, _>>()?))

@@ -36,8 +36,9 @@ const API_TIMEOUT: u32 = 20;
 /// The folder that keeps a node's data while the node's system is replaced.
 pub const STORE: &str = "/mnt/persistent/liftlock";
 
-/// The file with the key for a node's export ([`Terms::export_key`]). It is kept when the node's
-/// system is replaced.
+/// The file with the key that encrypts a node's export ([`Terms::export_key`]). The export is the
+/// data that an agent saves before its node's system is replaced. This file survives the
+/// replacement.
 pub const EXPORT_KEY: &str = "/mnt/persistent/export.key";
 
 /// How long the start of a fleet may take on a machine that is busy with other tests.
@@ -108,8 +109,8 @@ pub struct Terms {
     /// The agents run only plans that this many of [`keys::SIGNERS`] have signed. With 0 they accept
     /// unsigned plans.
     pub signatures: usize,
-    /// With [`Self::redeploy`]: the agents encrypt their exports with the key in [`EXPORT_KEY`]. The
-    /// test must write this file on each node.
+    /// If [`Self::redeploy`] is set too, each agent encrypts the data that it saves for the new
+    /// system. The key is in the file [`EXPORT_KEY`], which the test must write on each node.
     pub export_key: bool,
     /// The executable that the coordinator runs, for example from an earlier release. `None`
     /// selects the current version.
@@ -448,7 +449,8 @@ impl Fleet {
         Ok(())
     }
 
-    /// Sets [`Terms::signatures`] for the agents that start from now on.
+    /// Sets the number of signatures that a plan needs ([`Terms::signatures`]). Only agents that
+    /// start after this call use the new number.
     pub fn require_signatures(&mut self, signatures: usize) {
         self.terms.signatures = signatures;
     }

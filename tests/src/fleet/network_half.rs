@@ -1,5 +1,5 @@
-//! Runs the network half of an agent as its systemd units do: the socket exists first, and outlives
-//! the process.
+//! Runs the network half of an agent with socket activation, as systemd does. The socket is created
+//! before the process starts, and stays open after the process ends.
 
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixListener;
@@ -22,8 +22,8 @@ pub struct NetworkHalf {
 }
 
 impl NetworkHalf {
-    /// Starts the network half of the program `agent`. `None` if the program is of an earlier release,
-    /// which has none.
+    /// Starts the network half of the program `agent`. Returns `None` if `agent` is from an earlier
+    /// release that has no network half.
     pub(super) fn start(
         binaries: &'static Binaries,
         agent: &'static Utf8Path,
@@ -39,12 +39,12 @@ impl NetworkHalf {
         Ok(Some(half))
     }
 
-    /// The process; `None` after [`Self::take_over`].
+    /// The process of the network half; `None` after [`Self::take_over`] has killed it.
     pub fn process(&self) -> Option<&Process> {
         self.process.as_ref()
     }
 
-    /// Starts a new process if the last one has ended by itself.
+    /// Restarts the network half if its process has exited by itself.
     pub(super) fn restart_if_ended(&mut self) -> Result<()> {
         if self.process.as_mut().is_some_and(|process| !process.runs()) { self.restart() } else { Ok(()) }
     }
@@ -57,7 +57,8 @@ impl NetworkHalf {
         Ok(())
     }
 
-    /// Kills the process, and returns its socket, to which the root half connects next.
+    /// Kills the network half, and returns its listening socket. The agent's root half will
+    /// reconnect to this socket, so the caller can pose as the network half.
     pub fn take_over(&mut self) -> Result<UnixListener> {
         self.process = None;
         Ok(self.listener.try_clone()?)

@@ -1,4 +1,4 @@
-//! Processes that end with the process that started them.
+//! Child processes that are killed when their parent process ends.
 
 use std::ffi::OsStr;
 use std::fs::File;

@@ -20,7 +20,8 @@ use nix::unistd::Pid;
 
 use super::disk::{Call, Recording};
 
-/// The file in which a child reports what it has stored. It is beside the recorded folder.
+/// The file in which the traced child process reports the data that it has stored durably. The file
+/// is next to the recorded folder `folder`.
 pub fn acknowledgements(folder: &Path) -> PathBuf {
     folder.with_extension("acknowledged")
 }
@@ -297,8 +298,9 @@ fn path_at(thread: Pid, folder: u64, path: u64) -> Result<PathBuf> {
     Ok(past_links(&folder?.join(path)))
 }
 
-/// Resolves the symbolic links in a path, except in its last component. Folders of the path may be
-/// missing, because another thread may still create them before the system call runs.
+/// Resolves the symbolic links in a path, except in its last component. The path may contain
+/// folders that do not exist yet, because another thread may create them before the traced system
+/// call runs.
 fn past_links(path: &Path) -> PathBuf {
     let there = path.ancestors().skip(1).find_map(|above| Some((above, above.canonicalize().ok()?)));
     match there.and_then(|(above, folder)| Some(folder.join(path.strip_prefix(above).ok()?))) {

@@ -53,9 +53,8 @@ struct NodeLaws {
     journal: Option<JournalSeen>,
     /// The time at which each lease of the agent expires, as far as the agent knows.
     held_until: BTreeMap<u64, Duration>,
-    /// The last plan for which the node was backed up. If the node gets another lease in the same
-    /// plan, the agent reuses that backup. The agent may then repair the node before it checks the
-    /// backup.
+    /// The last plan for which the node was backed up. Later leases of the same plan reuse this
+    /// backup. So in these leases, the agent may repair the node before it has checked the backup.
     backed_up: Option<String>,
     /// True while the node imports the data that was saved before its system was replaced.
     imports: bool,

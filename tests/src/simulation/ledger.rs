@@ -61,8 +61,8 @@ pub(super) struct Ledger {
     lines: Vec<Line>,
     goes_on: bool,
     passed_over: BTreeSet<String>,
-    /// The finished pools with the setting `pause_after` for which the rollout must stay paused.
-    /// The set is cleared when an operator resumes the rollout.
+    /// The pools that currently keep the rollout paused: they are finished and have the setting
+    /// `pause_after`. The set is cleared when an operator resumes the rollout.
     owed: BTreeSet<usize>,
     /// The time at which the simulation started.
     began: Duration,

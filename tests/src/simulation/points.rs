@@ -24,8 +24,8 @@ const AWAY: Duration = Duration::from_secs(45);
 /// after n times this interval.
 const EVERY: Duration = Duration::from_secs(3);
 
-/// The change with this number fails on the worker `w1`. Changes are counted from 1. The failed
-/// step is not retried, so the failure causes a rollback of the cluster.
+/// The number of the change that fails on the worker `w1`, counted from 1. The failed step is not
+/// retried, so the failure causes a rollback of the cluster.
 const FAILS: u64 = 6;
 
 /// Every kind of fault. [`at_point`] sets the point at which a fault occurs.

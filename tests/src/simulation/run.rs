@@ -118,7 +118,7 @@ struct Simulation<'a> {
     seen_commits: u64,
 }
 
-/// The state of the nodes at the start of a path's stop.
+/// The state of the nodes at the moment when one stop of a path begins.
 #[derive(Default)]
 struct AtStop {
     pictures: BTreeMap<String, Picture>,
@@ -523,8 +523,8 @@ impl<'a> Simulation<'a> {
         self.coordinator_back = Some(self.now + away);
     }
 
-    /// Checks whether the coordinator has ended, or its store is full. Call this function after
-    /// each action of the coordinator.
+    /// Schedules a restart of the coordinator if it has crashed at a commit, or if its store is
+    /// full. Call this function after each action of the coordinator.
     fn coordinator_lives_on(&mut self) {
         if let Some(away) = self.store.ended() {
             self.end_coordinator(away);
@@ -1124,9 +1124,9 @@ impl<'a> Simulation<'a> {
     }
 }
 
-/// Sets the labels and zones that the schedule gives the workers. If the schedule has a blocked
-/// drain, also adds the disruption budget that blocks it, and the Node's annotation for blocked
-/// drains.
+/// Gives the workers the labels and zones that the schedule specifies. If the schedule blocks a
+/// worker's drain, also adds a disruption budget that blocks the drain, and annotates the Node with
+/// its setting for blocked drains.
 fn stand_in_pools(world: &mut World, schedule: &Schedule) {
     let Some(pools) = schedule.wanted.pools() else { return };
     for (position, standing) in pools.workers.iter().enumerate() {

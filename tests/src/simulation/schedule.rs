@@ -249,7 +249,7 @@ impl Schedule {
         Surroundings::draw(schedule)
     }
 
-    /// An upgrade of every node by one minor version, without faults.
+    /// Returns a schedule without faults, which upgrades every node by one minor version.
     pub fn plain(control_planes: usize, workers: usize) -> Self {
         Self {
             seed: 1,
@@ -345,7 +345,7 @@ impl Schedule {
         !self.misfortunes.iter().any(|one| matches!(one, Misfortune::CoordinatorRestored { .. }))
     }
 
-    /// The same schedule without one of its faults.
+    /// Returns a copy of the schedule without the fault at `index`.
     #[must_use]
     pub fn without(&self, index: usize) -> Self {
         let mut less = self.clone();

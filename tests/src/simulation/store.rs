@@ -28,7 +28,8 @@ pub(super) struct SimulatedStore {
 #[derive(Default)]
 struct State {
     entries: Entries,
-    /// The key of the newest rollout's main record, such as `rollout/1`; `None` without a rollout.
+    /// The key of the main record of the newest rollout, such as `rollout/1`. `None` if there is no
+    /// rollout.
     newest: Option<String>,
     commits: u64,
     copies: BTreeMap<u64, Entries>,
@@ -95,8 +96,8 @@ impl SimulatedStore {
         lock(&self.state).commits
     }
 
-    /// Maps the position of each leased node in the newest rollout's plan to the node's fencing
-    /// token.
+    /// The fencing tokens of the nodes that hold a lease in the newest rollout. The key is the
+    /// node's position in the plan.
     pub(super) fn leases(&self) -> BTreeMap<usize, u64> {
         lock(&self.state).leases()
     }

@@ -42,8 +42,8 @@ pub enum Law {
     Applied,
     /// A skipped node is not reported as skipped, or was not restored to its earlier state.
     PassedOver,
-    /// etcd loses its quorum or has two members of one name, because a control plane joins or
-    /// leaves.
+    /// A control plane joins or leaves, and as a result etcd loses its quorum or has two members
+    /// with the same name.
     Quorum,
     /// A node leaves before its replacement is Ready.
     NewBeforeOld,
@@ -52,7 +52,8 @@ pub enum Law {
     TokensRise,
     /// The coordinator sends a lease that it has never stored.
     LeaseDurable,
-    /// A node is changed under a lease after a newer lease was used.
+    /// A node is changed under an old lease after a newer lease has already changed a node. Workers
+    /// that may be upgraded in parallel are exempt.
     StaleLease,
     /// A node is changed under an expired lease.
     LapsedLease,

@@ -72,11 +72,11 @@ struct Connection {
     tell: mpsc::UnboundedSender<Result<CoordinatorMessage, Status>>,
     renewals: Renewals,
     session: Option<Session>,
-    /// The time at which the last message to the coordinator arrives. Messages that are sent later
-    /// do not arrive before this time.
+    /// The arrival time of the message that was last sent to the coordinator. Later messages must
+    /// not arrive before this time, so that the stream stays in order.
     last_up: Duration,
-    /// The time at which the last message to the agent arrives. Messages that are sent later do not
-    /// arrive before this time.
+    /// The arrival time of the message that was last sent to the agent. Later messages must not
+    /// arrive before this time, so that the stream stays in order.
     last_down: Duration,
     /// Whether the agent will send nothing more.
     hung_up: bool,

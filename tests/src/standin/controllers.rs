@@ -29,9 +29,9 @@ pub struct Workload {
 /// (`--leader-elect-retry-period`).
 const RENEWAL: Duration = Duration::from_millis(100);
 
-/// How long after an outage of the API the controller manager and the scheduler restart. On a real
-/// cluster this takes about 30 s, because the kubelet waits before it restarts a container that has
-/// ended.
+/// The delay between the end of an API outage and the restart of the controller manager and the
+/// scheduler. On a real cluster the delay is about 30 s, because the kubelet waits before it
+/// restarts a container that has exited.
 const BACK_OFF: Duration = Duration::from_millis(300);
 
 /// The components that elect a leader, each with its own Lease.

@@ -54,9 +54,9 @@ pub struct Kubelet {
     noticed: Option<Noticed>,
     /// The minor version of the kubelet that has started the running static pods.
     minor: Option<u16>,
-    /// The time at which this kubelet will stop the containers of its predecessor, which had
-    /// another minor version. The `u32` is the kubelet's start count when the time was set. If the
-    /// kubelet restarts, the count no longer matches, and a new time is set.
+    /// After a change of the kubelet's minor version: the time at which the new kubelet stops the
+    /// containers that the old kubelet started. The `u32` is how often the kubelet had been started
+    /// when this time was chosen. Another restart changes that count, and a new time is chosen.
     looks_at: Option<(u32, Instant)>,
 }
 

@@ -248,8 +248,8 @@ impl NodeTree {
         newcomer.join().iter().try_for_each(|action| self.apply(facts, action))
     }
 
-    /// The folder with the cluster's authorities, which sign the certificate of a kubelet that
-    /// joins.
+    /// The folder with the cluster's certificate authorities. They sign the kubelet's certificate
+    /// when a machine joins the cluster.
     pub(crate) fn authorities(&self) -> Result<Utf8PathBuf> {
         let nodes = self.dir.parent().and_then(Utf8Path::parent);
         Ok(nodes.with_context(|| format!("{} is in no stand-in cluster", self.dir))?.join("authorities"))

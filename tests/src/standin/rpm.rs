@@ -15,7 +15,8 @@ pub const REPO_FILE: &str = "/etc/yum.repos.d/kubernetes.repo";
 /// zypper's file with the node's repository.
 pub const ZYPPER_REPO_FILE: &str = "/etc/zypp/repos.d/kubernetes.repo";
 
-/// The file with the version that dnf reports. Without the file it is 4.14.
+/// The file that sets the version which the stand-in dnf reports as its own. If the file is
+/// missing, dnf reports 4.14.
 pub const DNF_VERSION: &str = "/var/lib/dnf/says-version";
 
 /// The installed packages in rpm's database. After an interrupted transaction, a package can be

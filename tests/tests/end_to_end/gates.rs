@@ -121,7 +121,7 @@ async fn gates_command_reports_the_same_refusals_as_the_plan_command() {
 
 /// Both `liftlock gates` and `liftlock plan` must report the gate.
 #[tokio::test]
-async fn running_upgrade_is_reported_as_a_closed_gate() {
+async fn running_upgrade_closes_the_gate_for_a_second_upgrade() {
     let fleet = small_fleet().await;
     // Until the window opens, nothing changes.
     apply_document(&fleet, &document(&window(2))).await;

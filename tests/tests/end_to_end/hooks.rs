@@ -35,8 +35,8 @@ pub(crate) fn write_program(path: &Utf8Path, script: &str) {
     fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
 }
 
-/// Configures the coordinator's hook `note` with this program.
-/// Documents may also name these URLs as hooks.
+/// Configures the coordinator's hook `note` to run `script`. Also allows `UpgradePlan` documents to
+/// use `urls` as hooks.
 async fn configure_note(fleet: &mut Fleet, script: &str, urls: &[&str]) {
     let program = fleet.folder().join("note");
     write_program(&program, script);
@@ -109,7 +109,7 @@ async fn hook_interrupted_by_a_coordinator_crash_is_called_again() {
 }
 
 // Invariant: HOOK-3
-/// The coordinator then calls the hook again.
+/// After it has stopped the leftover process, the coordinator calls the hook again.
 #[tokio::test]
 async fn restarted_coordinator_stops_a_leftover_hook_process() {
     let mut fleet = small_fleet().await;

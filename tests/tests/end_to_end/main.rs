@@ -82,7 +82,8 @@ async fn fleet_between(from: KubernetesVersion, to: KubernetesVersion, shape: Sh
     Fleet::start(&Shape { version: from, offered: vec![to], ..shape }).await.unwrap()
 }
 
-/// A cluster whose upgrade to the default target version has two stops: [`FROM`] and [`TO`].
+/// A cluster at v1.29.9. Its upgrade to the default target version has two stops: [`FROM`] and
+/// [`TO`].
 fn two_stops(control_planes: usize, workers: usize) -> Shape {
     let version = KubernetesVersion::new(1, 29, 9);
     Shape { version, offered: vec![FROM, TO], ..Shape::new(control_planes, workers) }
@@ -93,7 +94,8 @@ fn policy() -> Policy {
     accepting(&["api-outage"])
 }
 
-/// Like [`policy`], but for a cluster with only one worker.
+/// The policy for a cluster with one control plane and one worker. It accepts the outage of the
+/// API, and the drain of the only worker.
 fn policy_for_one_worker() -> Policy {
     accepting(&["api-outage", "drain-only-node"])
 }

@@ -158,7 +158,7 @@ async fn altered_plan_is_refused_and_no_plan_is_applied_twice() {
 }
 
 #[tokio::test]
-async fn refusal_of_a_plan_names_the_nodes_without_an_agent() {
+async fn error_for_a_refused_plan_lists_the_nodes_that_have_no_agent() {
     let mut fleet = Fleet::without_agents(&Shape::new(1, 2)).await.unwrap();
     fleet.start_agent("cp1").await.unwrap();
     fleet.operator().await.unwrap().wait_for_facts(&["cp1".to_owned()], LIMIT).await.unwrap();

@@ -88,7 +88,8 @@ async fn liftlock_apply_shows_the_progress_of_every_stop_of_a_path() {
     every_node_was_raised_twice(&fleet, &history(&fleet).await);
 }
 
-/// A version whose etcd is too old for a direct upgrade to the etcd of [`NEEDS_ETCD`].
+/// A Kubernetes version with an old etcd. This etcd cannot be upgraded directly to the etcd that
+/// comes with [`NEEDS_ETCD`].
 const BEFORE: KubernetesVersion = KubernetesVersion::new(1, 33, 7);
 const NEEDS_ETCD: KubernetesVersion = KubernetesVersion::new(1, 34, 2);
 

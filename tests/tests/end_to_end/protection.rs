@@ -33,7 +33,7 @@ async fn in_the_middle(fleet: &Fleet) -> Fault {
 }
 
 // Invariant: PROTECT-1
-/// The agent keeps a change that the upgrade cannot have caused.
+/// The test also checks that the agent keeps a change if the upgrade cannot have caused it.
 #[tokio::test]
 async fn agent_restores_a_protected_file_that_the_upgrade_may_have_changed() {
     let fleet = small_fleet().await;

@@ -64,7 +64,7 @@ async fn upgrade_agents(fleet: &mut Fleet, nodes: &[&str]) -> String {
 }
 
 #[tokio::test]
-async fn dry_run_of_an_agent_upgrade_lists_agents_that_were_not_installed_from_a_package() {
+async fn dry_run_lists_agents_that_were_not_installed_from_a_package() {
     let fleet = small_fleet().await;
     let refused = fleet.cli(&["upgrade-agents", "--dry-run"]).await.unwrap();
     assert_eq!(refused.code, 3, "{refused:?}");

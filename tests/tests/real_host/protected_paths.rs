@@ -276,7 +276,8 @@ async fn protected_file_is_restored_from_its_other_hard_link() {
     );
 }
 
-/// The folder has the protection class `live`, so its contents may change.
+/// The folder has the protection class `live`: its contents may change, but the folder itself must
+/// not be replaced.
 #[tokio::test]
 async fn verification_fails_if_a_protected_folder_was_replaced() {
     let node = Sealed::new(|tree| put(&tree.at("/var/lib/cni/cache/x"), b"1", 0o600)).await;

@@ -23,7 +23,8 @@ pub struct Attributes<'a> {
     pub selected: Option<&'a str>,
 }
 
-/// The node in the subject of a kubelet's certificate.
+/// The name of the node that a kubelet's certificate identifies. `None` if `subject` is not a
+/// kubelet.
 pub fn node_of(subject: &Subject) -> Option<&str> {
     subject
         .organizations

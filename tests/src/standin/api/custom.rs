@@ -105,7 +105,8 @@ impl Custom {
     }
 }
 
-/// Removes fields that a structural schema neither specifies nor preserves.
+/// Removes the fields of `value` that the schema does not specify, unless the schema preserves
+/// unknown fields.
 fn prune(schema: &Value, value: &mut Value) {
     match value {
         Value::Array(items) => {

@@ -51,7 +51,7 @@ impl<'a> Run<'a> {
         Ok(Self { call, facts, etcd, api: None, hashes: BTreeMap::new(), moved: Vec::new() })
     }
 
-    /// The API, with the node's own credentials.
+    /// Returns a client of the API server that uses the node's own credentials.
     pub(super) fn api(&mut self) -> Result<&Api> {
         if self.api.is_none() {
             self.api = Some(Api::connect(&self.call.node)?);

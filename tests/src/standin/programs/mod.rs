@@ -115,7 +115,8 @@ fn exit(status: u8, words: impl Display) -> Error {
     Exit { status, words: words.to_string() }.into()
 }
 
-/// Runs the program that has the name by which this binary was called.
+/// Runs one stand-in program, such as kubeadm. The name by which this binary was called selects the
+/// program.
 pub fn main() -> ExitCode {
     if std::env::var_os(UNIT_VARIABLE).is_some() {
         _ = nix::sys::prctl::set_pdeathsig(Signal::SIGKILL);

@@ -1,4 +1,5 @@
-//! An attacker controls the coordinator, and has seen plans that operators have signed.
+//! Tests what agents refuse if an attacker controls the coordinator. The attacker knows plans that
+//! operators have signed.
 
 use liftlock_proto::approval::{Position, Share};
 use liftlock_proto::encryption::SecretKey;
@@ -15,7 +16,8 @@ use crate::{Printed, TO, restart_agent};
 
 const ALICE: &[&str] = &["alice"];
 
-/// A fleet whose coordinator is an impostor, and the hashes of the cluster's CA.
+/// Starts a fleet, and replaces its coordinator with the attacker's server. The agents require
+/// `signatures` signatures. Returns the fleet, that server, and the hashes of the cluster's CA.
 async fn taken(signatures: usize) -> (Fleet, Impostor, Vec<String>) {
     let mut fleet = fleet(signatures).await;
     let (ca, state) = (cluster_ca(&fleet).await, fleet.coordinator_state());
@@ -37,7 +39,7 @@ fn foreign_ca() -> Vec<String> {
 
 // Invariant: SIGN-1
 #[tokio::test]
-async fn agent_runs_only_its_own_signed_steps() {
+async fn agent_runs_only_steps_that_were_signed_for_its_node() {
     let (fleet, mut impostor, ca) = taken(1).await;
     let mut w1 = impostor.victim("w1").await.unwrap();
     let own = share(&ca, "w1", vec![drain()]);
@@ -73,7 +75,7 @@ async fn agent_runs_only_its_own_signed_steps() {
 
 // Invariant: SIGN-3
 #[tokio::test]
-async fn signed_plan_cannot_be_replayed_or_rolled_back() {
+async fn attacker_cannot_replay_or_roll_back_a_signed_plan() {
     let (mut fleet, mut impostor, ca) = taken(1).await;
     let mut w1 = impostor.victim("w1").await.unwrap();
     let older = share(&ca, "w1", vec![drain()]);
@@ -100,7 +102,7 @@ async fn signed_plan_cannot_be_replayed_or_rolled_back() {
 
 // Invariant: SIGN-4
 #[tokio::test]
-async fn invitation_is_only_for_the_signed_machine_and_its_key() {
+async fn only_the_machine_named_in_the_signed_plan_gets_usable_join_credentials() {
     let (fleet, mut impostor, ca) = taken(1).await;
     let (mut cp1, mut n1) = (impostor.victim("cp1").await.unwrap(), impostor.victim("n1").await.unwrap());
     let joining =
@@ -133,7 +135,7 @@ async fn invitation_is_only_for_the_signed_machine_and_its_key() {
 
 // Invariant: SIGN-6
 #[tokio::test]
-async fn machine_joins_no_foreign_cluster() {
+async fn machine_refuses_to_join_a_cluster_with_a_different_ca() {
     let foreign = v1::Invitation {
         token: "abcdef.0123456789abcdef".to_owned(),
         api_server: "127.0.0.1:1".to_owned(),
@@ -158,7 +160,7 @@ async fn machine_joins_no_foreign_cluster() {
 
 // Invariant: SIGN-7
 #[tokio::test]
-async fn reset_needs_the_nodes_own_drain_and_etcd_check() {
+async fn agent_refuses_to_reset_its_node_if_the_drain_or_etcd_check_is_missing() {
     let (fleet, mut impostor, ca) = taken(0).await;
     let (mut cp1, mut w1) = (impostor.victim("cp1").await.unwrap(), impostor.victim("w1").await.unwrap());
     refuses(&mut w1, &signed(&share(&ca, "w1", vec![reset()]), &[]), "without a drain").await;

@@ -1,4 +1,5 @@
-//! How long certificates last, and how they and the CA are replaced.
+//! Tests how long certificates are valid, and how certificates and the coordinator's CA are
+//! replaced.
 
 use std::fs;
 
@@ -25,8 +26,8 @@ fn certificate_in(folder: &Utf8Path) -> Peer {
     Peer::of_pem(&fs::read_to_string(folder.join("cert.pem")).unwrap()).unwrap()
 }
 
-/// Restarts the agent of w1 with a certificate that was issued this many hours ago. Waits until the
-/// agent has replaced it, and returns the identity with the old certificate.
+/// Restarts the agent of w1 with a certificate that was issued `hours` hours ago. Waits until the
+/// agent has a new certificate, and returns the identity with the old certificate.
 async fn restart_after(fleet: &mut Fleet, hours: i64) -> Identity {
     fleet.kill_agent("w1").unwrap();
     let folder = identity_of(fleet, "w1");
@@ -56,7 +57,7 @@ async fn certificates_last_a_day_for_agents_and_a_week_for_users() {
 
 // Invariant: ACCESS-10
 #[tokio::test]
-async fn agent_replaces_its_key_and_a_stolen_key_gets_no_new_certificate() {
+async fn stolen_key_cannot_renew_a_certificate_after_the_agent_has_changed_its_key() {
     let mut fleet = Fleet::start(&Shape::new(1, 1)).await.unwrap();
     let stolen = restart_after(&mut fleet, 13).await;
     let old = Peer::of_pem(&stolen.certificate_pem).unwrap();
@@ -84,7 +85,7 @@ async fn upgrade_continues_after_a_node_was_off_for_days() {
 
 // Invariant: ACCESS-9
 #[tokio::test]
-async fn certificate_has_the_role_of_its_token() {
+async fn agent_certificate_gets_its_node_role_from_the_join_token() {
     let mut fleet = Fleet::without_agents(&Shape::new(1, 0)).await.unwrap();
     let token = fleet.token(&["--nodes", "cp1", "--role", "worker"]).await.unwrap();
     let file = fleet.folder().join("token");
@@ -102,7 +103,7 @@ async fn certificate_has_the_role_of_its_token() {
 
 // Invariant: ACCESS-11
 #[tokio::test]
-async fn ca_is_replaced_during_an_upgrade() {
+async fn coordinator_ca_can_be_rotated_during_an_upgrade() {
     let mut fleet = small_fleet().await;
     let state = format!("--state-dir={}", fleet.coordinator_state());
     let otto = log_in(&fleet, &["--operator", "otto"]).await;

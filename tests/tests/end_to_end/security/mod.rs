@@ -26,14 +26,15 @@ use tonic::transport::Channel;
 
 use crate::{FROM, tree};
 
-/// A cluster with the nodes cp1, w1 and w2, and the machine n1, which has not joined. The agents
-/// require this many signatures.
+/// Starts a cluster with the nodes cp1, w1 and w2, and a machine n1 that has not joined the
+/// cluster. `signatures` is the number of signatures that the agents require for a plan.
 async fn fleet(signatures: usize) -> Fleet {
     let shape = Shape { machines: 1, ..Shape::new(1, 2) };
     Fleet::start_on(&shape, Terms { signatures, ..Terms::default() }).await.unwrap()
 }
 
-/// Logs a user in with a token that has these options. Returns the folder with the user's identity.
+/// Creates a token with `liftlock token create` and these options, and logs a user in with the
+/// token. Returns the folder with the user's identity.
 async fn log_in(fleet: &Fleet, options: &[&str]) -> Utf8PathBuf {
     let name = options[1];
     let (file, folder) = (fleet.folder().join(name), fleet.folder().join("home").join(name));
@@ -53,7 +54,8 @@ fn identity_in(folder: &Utf8Path) -> Identity {
     Identity { key_pem: read("key.pem"), certificate_pem: read("cert.pem"), ca_pem: read("ca.pem") }
 }
 
-/// A connection to the coordinator with this identity. It opens at the first call.
+/// Returns a gRPC channel to the coordinator that authenticates with `identity`. The channel
+/// connects at the first request.
 fn channel(fleet: &Fleet, identity: &Identity) -> Channel {
     identity.endpoint(&fleet.url().parse().unwrap()).unwrap().connect_lazy()
 }
@@ -82,7 +84,8 @@ fn join() -> Step {
     Step::KubeadmJoin { version: FROM, role: Role::Worker, ignore_preflight_errors: Vec::new() }
 }
 
-/// A node's share of a plan that has only these steps.
+/// Returns the part of an invented plan that concerns `node`. Operators sign such parts, which are
+/// called shares. The node's only steps are `steps`.
 fn share(cluster_ca: &[String], node: &str, steps: Vec<Step>) -> Share {
     Share {
         plan: "ab".repeat(32),
@@ -98,8 +101,8 @@ fn share(cluster_ca: &[String], node: &str, steps: Vec<Step>) -> Share {
     }
 }
 
-/// The share with a signature of each of these operators for each purpose. The signatures expire at
-/// `expires_at_ms`.
+/// Signs `share`, which is one node's part of a plan. Each operator in `operators` signs once for
+/// each purpose in `purposes`. The signatures expire at `expires_at_ms`.
 fn approval(share: &Share, operators: &[&str], purposes: &[Purpose], expires_at_ms: u64) -> v1::Approval {
     let share = serde_json::to_vec(share).unwrap();
     let tree = Tree::of([share.clone(), b"the share of another node".to_vec()].into_iter());
@@ -118,7 +121,8 @@ fn in_an_hour() -> u64 {
     SystemClock.unix_ms() + 3_600_000
 }
 
-/// The lease for a share that these operators have signed.
+/// Returns a lease that runs the steps in `share`, which is one node's part of a plan. The lease
+/// carries a signature from each operator in `operators`.
 fn signed(share: &Share, operators: &[&str]) -> Forged {
     let approval = Some(approval(share, operators, &[Purpose::Raise], in_an_hour()));
     Forged { plan: share.plan.clone(), purpose: Purpose::Raise, steps: share.steps.clone(), approval }

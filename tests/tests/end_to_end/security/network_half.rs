@@ -1,4 +1,4 @@
-//! The two processes of an agent.
+//! Tests the two processes of an agent: the unprivileged network half and the root half.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -23,7 +23,7 @@ fn ports(pid: u32) -> BTreeSet<u16> {
 
 // Invariant: ACCESS-12
 #[tokio::test]
-async fn only_the_network_half_talks_to_the_coordinator_and_listens() {
+async fn only_the_network_half_connects_to_the_coordinator_or_serves_metrics() {
     for metrics in [false, true] {
         let mut fleet =
             Fleet::start_on(&Shape::new(1, 0), Terms { metrics, ..Terms::default() }).await.unwrap();

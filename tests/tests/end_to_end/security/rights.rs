@@ -1,4 +1,5 @@
-//! What users, workers and strangers may do.
+//! Tests the permissions of operators, viewers, the agents of workers, and clients without a
+//! certificate.
 
 use std::time::Duration;
 
@@ -35,7 +36,7 @@ async fn viewer_cannot_start_work_on_nodes() {
 
 // Invariant: ACCESS-8
 #[tokio::test]
-async fn operator_has_only_the_rights_of_the_token() {
+async fn operator_has_only_the_rights_that_the_login_token_granted() {
     let fleet = fleet(0).await;
     let tina = log_in(&fleet, &["--operator", "tina", "--rights", "tokens"]).await;
     let rolf = log_in(&fleet, &["--operator", "rolf", "--rights", "rollouts"]).await;
@@ -62,7 +63,7 @@ async fn operator_has_only_the_rights_of_the_token() {
 
 // Invariant: ACCESS-9
 #[tokio::test]
-async fn worker_cannot_report_on_the_cluster() {
+async fn coordinator_ignores_cluster_facts_that_a_worker_reports() {
     let mut fleet = fleet(0).await;
     let mut operator = fleet.operator().await.unwrap();
     let facts_of = async |operator: &mut Operator, name: &str| {
@@ -87,7 +88,7 @@ async fn worker_cannot_report_on_the_cluster() {
 
 // Invariant: ACCESS-6
 #[tokio::test]
-async fn revocation_ends_an_operators_watch() {
+async fn revoking_an_operator_closes_their_open_watch_stream() {
     let fleet = fleet(0).await;
     let mut otto = Operator::connect(&log_in(&fleet, &["--operator", "otto"]).await).await.unwrap();
     fleet.cluster.add_unmanaged_pod("debug", "cp1");
@@ -102,7 +103,7 @@ async fn revocation_ends_an_operators_watch() {
 
 // Invariant: ACCESS-7
 #[tokio::test]
-async fn coordinator_reads_no_large_request_of_a_stranger() {
+async fn coordinator_refuses_a_large_request_from_a_client_without_a_certificate() {
     let fleet = Fleet::without_agents(&Shape::new(1, 0)).await.unwrap();
     let trust = Trust::CaPem(identity_in(&fleet.operator_identity()).ca_pem);
     let request = v1::EnrollRequest { csr_der: vec![0; 17 << 10], ..v1::EnrollRequest::default() };

@@ -1,4 +1,4 @@
-//! Files with secrets, and the addresses that the coordinator calls.
+//! Tests that files with secrets are protected, and that the coordinator calls only allowed URLs.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -41,7 +41,7 @@ async fn encrypted_backup_of_the_coordinator_opens_only_with_its_key() {
 
 // Invariant: HOST-8
 #[tokio::test]
-async fn export_of_a_replaced_host_is_encrypted() {
+async fn data_saved_before_a_host_is_replaced_is_encrypted() {
     let terms = Terms { redeploy: true, export_key: true, signatures: 1, ..Terms::default() };
     let mut fleet = Fleet::start_on(&Shape::new(1, 1), terms).await.unwrap();
     for node in fleet.nodes() {
@@ -67,7 +67,7 @@ async fn export_of_a_replaced_host_is_encrypted() {
 
 // Invariant: HOOK-5
 #[tokio::test]
-async fn document_cannot_name_a_url_that_the_configuration_does_not_allow() {
+async fn hook_url_in_an_upgradeplan_is_refused_unless_the_coordinator_allows_it() {
     let (fleet, webhook) = (small_fleet().await, Webhook::start().unwrap());
     let text = document(&format!("  hooks:\n    beforePlan: [{{url: \"{}\"}}]\n", webhook.url));
     let refused = fails_with(&fleet, 3, &["apply", "-f", "-", "--yes", "--detach"], &text).await;

@@ -31,7 +31,7 @@ async fn path_ends(fleet: &Fleet) {
 }
 
 #[tokio::test]
-async fn one_signature_covers_a_path_and_survives_crashes() {
+async fn one_signature_is_enough_for_all_stops_of_a_path_despite_crashes() {
     let mut fleet =
         Fleet::start_on(&two_stops(1, 2), Terms { signatures: 1, ..Terms::default() }).await.unwrap();
     let fault = pause_at(&fleet, "w1", &Point::KubeadmStarted);
@@ -48,7 +48,7 @@ async fn one_signature_covers_a_path_and_survives_crashes() {
 
 // Invariant: SIGN-2
 #[tokio::test]
-async fn plan_waits_for_the_second_of_two_operators() {
+async fn rollout_waits_until_both_required_operators_have_signed() {
     let fleet = fleet(2).await;
     let stranger = fleet.key_of("mallory").unwrap();
     fails(&fleet, 3, &[&APPLY[..], &["--sign", &stranger]].concat())
@@ -84,7 +84,7 @@ async fn rollback_of_upgraded_nodes_waits_for_its_own_signature() {
 }
 
 #[tokio::test]
-async fn rollback_on_failure_needs_no_further_signature() {
+async fn automatic_rollback_after_a_failure_needs_no_further_signature() {
     let fleet = fleet(1).await;
     fleet.cluster.add_unmanaged_pod("debug", "w2");
     sign(&fleet, "alice", &[&APPLY[..], &["--on-failure", "roll-back-cluster"]].concat()).await;
@@ -94,7 +94,7 @@ async fn rollback_on_failure_needs_no_further_signature() {
 }
 
 #[tokio::test]
-async fn signed_replacement_revokes_the_removed_node() {
+async fn old_node_loses_its_access_after_a_signed_node_replacement() {
     let fleet = fleet(1).await;
     sign(&fleet, "alice", &["replace", "w1", "--with", "n1", "--yes"]).await;
     assert!(is_member(&fleet, "n1") && !is_member(&fleet, "w1"));
@@ -102,9 +102,9 @@ async fn signed_replacement_revokes_the_removed_node() {
     see("the refusal of w1", || fleet.log_of("w1").contains("was revoked")).await;
 }
 
-/// w1 leaves the cluster, and joins again in place of w2.
+/// In this surge upgrade, n1 replaces w1. Then w1 joins the cluster again and replaces w2.
 #[tokio::test]
-async fn one_signature_covers_a_surge() {
+async fn one_signature_is_enough_for_a_whole_surge_upgrade() {
     let fleet = fleet(1).await;
     sign(&fleet, "alice", &[&APPLY[..], &["--strategy", "surge"]].concat()).await;
     path_ends(&fleet).await;
@@ -114,7 +114,7 @@ async fn one_signature_covers_a_surge() {
 
 // Invariant: SIGN-8
 #[tokio::test]
-async fn package_with_an_unsigned_digest_is_not_installed() {
+async fn package_is_not_installed_unless_the_signed_plan_lists_its_digest() {
     let fleet = fleet(1).await;
     let file = fleet.folder().join("SHA256SUMS");
     let write_digests = |without: &str| {
@@ -142,7 +142,7 @@ async fn package_with_an_unsigned_digest_is_not_installed() {
 }
 
 #[tokio::test]
-async fn unsigned_plans_are_reported_until_every_agent_has_keys() {
+async fn doctor_lists_the_agents_that_accept_unsigned_plans() {
     let mut fleet = fleet(0).await;
     fleet
         .cli(&["doctor"])

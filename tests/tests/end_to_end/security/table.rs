@@ -1,5 +1,6 @@
-//! One test for each cell of the table in SECURITY.md. Each test takes over one part, attacks with
-//! it, and compares the result with the cell.
+//! One test for each cell of the table "Who can do what" in SECURITY.md. Each test gives an
+//! attacker the access that the row names, and tries the attack that the column names. The attack
+//! must succeed only if the cell says yes.
 
 use camino::Utf8PathBuf;
 use liftlock_proto::encryption::SecretKey;
@@ -18,7 +19,7 @@ use crate::{Printed, TO, kubeadm_package, policy, run, until};
 
 const DOCUMENT: &str = include_str!("../../../../SECURITY.md");
 
-/// The columns of the table.
+/// What the attacker tries to do. Each variant is a column of the table in SECURITY.md.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Goal {
     /// Make the cluster issue a bootstrap token.
@@ -29,11 +30,12 @@ enum Goal {
     Remove,
 }
 
-/// What the attacker has.
+/// The credentials or the component that the attacker controls.
 #[derive(Debug, Clone, Copy)]
 enum Taken {
     Nothing,
-    /// The identity from `liftlock token create` with these options.
+    /// The identity of a user who has logged in with a token. The values are the options of
+    /// `liftlock token create` for this token.
     User(&'static [&'static str]),
     /// The identity of the agent on w2.
     Worker,
@@ -41,14 +43,16 @@ enum Taken {
     NetworkHalf,
     /// The coordinator's machine, and the private keys of these operators.
     Coordinator(&'static [&'static str]),
-    /// A backup of the coordinator, and its address in the network.
+    /// A backup of the coordinator. The attacker can also take over the coordinator's network
+    /// address.
     Backup {
         encrypted: bool,
     },
 }
 
-/// Makes a module with three tests for each row. The values are the row's first cell, the number of
-/// signatures that the agents require, what the attacker has, and words in every refusal.
+/// Generates a module with three tests for each row of the table in SECURITY.md. Each row has four
+/// arguments: the text of its first cell, the number of signatures that the agents require, what
+/// the attacker controls, and a text that the error must contain if the attack is refused.
 macro_rules! rows {
     ($($name:ident: $row:literal, $signatures:literal, $taken:expr, $refusal:literal;)+) => {
         const ROWS: &[&str] = &[$($row),+];
@@ -56,17 +60,17 @@ macro_rules! rows {
             use super::{Goal, Taken, check};
 
             #[tokio::test]
-            async fn join() {
+            async fn attacker_gets_join_credentials_only_if_the_table_says_so() {
                 check($row, $signatures, $taken, Goal::Join, $refusal).await;
             }
 
             #[tokio::test]
-            async fn change() {
+            async fn attacker_can_drain_or_upgrade_a_node_only_if_the_table_says_so() {
                 check($row, $signatures, $taken, Goal::Change, $refusal).await;
             }
 
             #[tokio::test]
-            async fn remove() {
+            async fn attacker_can_reset_a_node_only_if_the_table_says_so() {
                 check($row, $signatures, $taken, Goal::Remove, $refusal).await;
             }
         })+
@@ -94,7 +98,7 @@ rows! {
     all_keys: "signed plans: that machine, and all required keys", 2, Taken::Coordinator(&["alice", "bob"]), "";
 }
 
-/// The rows of the table, each as its cells.
+/// Parses the table in SECURITY.md. Returns the cells of each row.
 fn table() -> Vec<Vec<&'static str>> {
     let (_, rest) = DOCUMENT.split_once("| The attacker has").unwrap();
     let rows = rest.lines().skip(2).take_while(|line| line.starts_with('|'));
@@ -102,7 +106,7 @@ fn table() -> Vec<Vec<&'static str>> {
 }
 
 #[test]
-fn every_row_has_tests() {
+fn every_row_of_the_table_in_security_md_has_tests() {
     assert_eq!(table().iter().map(|row| row[0]).collect::<Vec<_>>(), ROWS);
     assert!(table().iter().all(|row| row.len() == 4));
 }
@@ -123,7 +127,8 @@ async fn check(row: &str, signatures: usize, taken: Taken, goal: Goal, refusal: 
     }
 }
 
-/// Returns why the attack was refused.
+/// Tries to reach `goal` as an attacker who controls `taken`. If the attack is refused, the error
+/// is the reason for the refusal.
 async fn attack(fleet: &mut Fleet, taken: Taken, goal: Goal) -> Result<(), String> {
     let (node, ca) = (if goal == Goal::Join { "cp1" } else { "w1" }, cluster_ca(fleet).await);
     let (state, keys) = match taken {
@@ -150,7 +155,8 @@ fn without_certificate(fleet: &Fleet) -> Channel {
     endpoint.tls_config(ClientTlsConfig::new().ca_certificate(ca)).unwrap().connect_lazy()
 }
 
-/// Restores a backup into a folder of the attacker, and returns this folder.
+/// Makes a backup of the coordinator, and restores it without a key into the attacker's folder.
+/// Returns this folder, or the error message if the restore fails.
 async fn stolen_backup(fleet: &Fleet, encrypted: bool) -> Result<Utf8PathBuf, String> {
     let (file, stolen) = (fleet.folder().join("saved"), fleet.folder().join("stolen"));
     let state = format!("--state-dir={}", fleet.coordinator_state());
@@ -165,7 +171,8 @@ async fn stolen_backup(fleet: &Fleet, encrypted: bool) -> Result<Utf8PathBuf, St
     Ok(stolen)
 }
 
-/// Attacks through the service for operators, with a valid plan.
+/// Tries to reach `goal` by applying a valid plan through the coordinator's gRPC service for
+/// operators. `channel` is the attacker's connection.
 async fn as_user(fleet: &Fleet, channel: Channel, goal: Goal) -> Result<(), String> {
     let mut attacker = OperatorServiceClient::new(channel);
     let invite = v1::Invite { node: "n1".to_owned(), role: Role::Worker.into(), ..v1::Invite::default() };
@@ -187,7 +194,8 @@ async fn as_user(fleet: &Fleet, channel: Channel, goal: Goal) -> Result<(), Stri
     if rollout.phase() == RolloutPhase::Raised { Ok(()) } else { Err(rollout.reason) }
 }
 
-/// Attacks in the session of an agent, with a plan that the attacker has written and signed.
+/// Tries to reach `goal` by posing as the coordinator of the agent `victim`. The attacker writes a
+/// plan, and signs it with the keys of the operators in `keys`.
 async fn as_coordinator(mut victim: Victim, ca: &[String], keys: &[&str], goal: Goal) -> Result<(), String> {
     let steps = match goal {
         Goal::Change => vec![drain()],
