@@ -75,6 +75,8 @@ async fn rollback_of_upgraded_nodes_waits_for_its_own_signature() {
     run(&fleet, &["rollback", "--cluster"]).await;
     until_reason(&fleet, "the rollback needs a valid signature").await;
     assert_eq!(fleet.cluster.kubelet_version("w1"), TO.to_string());
+    let shown = fleet.cli(&["approve", "--rollback", "--dry-run"]).await.unwrap().success().unwrap();
+    shown.stderr.must_contain(&["you allow nodes to undo this plan"]);
     sign(&fleet, "bob", &["approve", "--rollback", "--yes"]).await;
     ends(&fleet, RolloutPhase::RolledBack).await;
     assert_eq!(
@@ -167,7 +169,7 @@ async fn doctor_lists_the_agents_that_accept_unsigned_plans() {
 
 #[tokio::test]
 #[ignore = "it needs OpenSSH's ssh-agent; .ci/run runs it"]
-async fn key_in_ssh_agent_signs() {
+async fn operator_signs_with_a_key_in_ssh_agent() {
     let (fleet, binaries) = (fleet(1).await, Binaries::find().unwrap());
     let (socket, public) = (fleet.folder().join("ssh-agent"), fleet.folder().join("alice.pub"));
     fs::write(&public, keys::private_key("alice").public_key().to_openssh().unwrap()).unwrap();
