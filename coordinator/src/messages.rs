@@ -20,6 +20,7 @@ use crate::identity::token::TokenRecord;
 
 mod conduct;
 mod edits;
+mod restoration;
 
 /// The live status of a node, which the coordinator keeps in memory and does not store.
 #[derive(Debug, Clone, Default)]
@@ -373,6 +374,7 @@ pub fn token_entry(id: String, token: TokenRecord) -> v1::TokenEntry {
         id,
         subject: token.subject.to_message().into(),
         used: token.used_for.is_some() || token.revoked,
+        revoked: token.revoked,
         expires_at_ms: token.expires_at_ms,
         name: token.subject.name,
         scope: token.scope.to_string(),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use camino::{Utf8Path, Utf8PathBuf};
 
@@ -10,10 +10,11 @@ use crate::disk::{Appender, Disk};
 
 /// Files in memory. Clones share the files.
 #[derive(Clone, Default)]
-pub(crate) struct MemoryDisk(Arc<Mutex<State>>);
+pub struct MemoryDisk(Arc<Mutex<State>>);
 
+/// How an append to a file fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum AppendFault {
+pub enum AppendFault {
     /// The append that fails writes none of its bytes.
     Lost,
     /// The append that fails writes only a part of its bytes.
@@ -44,32 +45,38 @@ fn full() -> io::Error {
 }
 
 impl MemoryDisk {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Limits the number of bytes that can still be written. `None` removes the limit.
-    pub(crate) fn limit(&self, room: Option<usize>) {
-        self.0.lock().unwrap().room = room;
+    pub fn limit(&self, room: Option<usize>) {
+        self.state().room = room;
     }
 
     /// Makes one append fail, after `after` successful ones.
-    pub(crate) fn fail_append(&self, after: usize, fault: AppendFault) {
-        self.0.lock().unwrap().fault = Some((after, fault));
+    pub fn fail_append(&self, after: usize, fault: AppendFault) {
+        self.state().fault = Some((after, fault));
     }
 
-    pub(crate) fn put(&self, path: &Utf8Path, content: &[u8]) {
-        self.0.lock().unwrap().files.insert(path.to_owned(), content.to_vec());
+    /// Creates or replaces a file, even if the disk is full.
+    pub fn put(&self, path: &Utf8Path, content: &[u8]) {
+        self.state().files.insert(path.to_owned(), content.to_vec());
     }
 
-    pub(crate) fn content(&self, path: &Utf8Path) -> Vec<u8> {
-        self.read(path).unwrap().unwrap_or_default()
+    /// The content of a file; empty if the file does not exist.
+    pub fn content(&self, path: &Utf8Path) -> Vec<u8> {
+        self.state().files.get(path).cloned().unwrap_or_default()
     }
 }
 
 impl Disk for MemoryDisk {
     fn read(&self, path: &Utf8Path) -> io::Result<Option<Vec<u8>>> {
-        Ok(self.0.lock().unwrap().files.get(path).cloned())
+        Ok(self.state().files.get(path).cloned())
     }
 
     fn list(&self, folder: &Utf8Path) -> io::Result<Vec<String>> {
-        let state = self.0.lock().unwrap();
+        let state = self.state();
         let inside = state.files.keys().filter(|path| path.parent() == Some(folder));
         Ok(inside.filter_map(|path| path.file_name()).map(str::to_owned).collect())
     }
@@ -79,7 +86,7 @@ impl Disk for MemoryDisk {
     }
 
     fn replace(&self, path: &Utf8Path, content: &[u8]) -> io::Result<()> {
-        let mut state = self.0.lock().unwrap();
+        let mut state = self.state();
         if state.take(content.len()) < content.len() {
             return Err(full());
         }
@@ -88,21 +95,21 @@ impl Disk for MemoryDisk {
     }
 
     fn append_to(&self, path: &Utf8Path, length: u64) -> io::Result<Box<dyn Appender>> {
-        let mut state = self.0.lock().unwrap();
+        let mut state = self.state();
         let file = state.files.get_mut(path).ok_or(ErrorKind::NotFound)?;
-        file.resize(usize::try_from(length).unwrap(), 0);
+        file.resize(usize::try_from(length).map_err(io::Error::other)?, 0);
         Ok(Box::new(MemoryFile { disk: self.clone(), path: path.to_owned() }))
     }
 
     fn rename(&self, from: &Utf8Path, to: &Utf8Path) -> io::Result<()> {
-        let mut state = self.0.lock().unwrap();
+        let mut state = self.state();
         let content = state.files.remove(from).ok_or(ErrorKind::NotFound)?;
         state.files.insert(to.to_owned(), content);
         Ok(())
     }
 
     fn remove(&self, path: &Utf8Path) -> io::Result<()> {
-        self.0.lock().unwrap().files.remove(path);
+        self.state().files.remove(path);
         Ok(())
     }
 }
@@ -114,7 +121,7 @@ struct MemoryFile {
 
 impl Appender for MemoryFile {
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let mut state = self.disk.0.lock().unwrap();
+        let mut state = self.disk.state();
         let fault = match &mut state.fault {
             Some((0, fault)) => Some(*fault),
             Some((after, _)) => {
@@ -130,7 +137,7 @@ impl Appender for MemoryFile {
             Some(AppendFault::Unacknowledged) => bytes.len(),
         };
         let file = state.files.get_mut(&self.path).ok_or(ErrorKind::NotFound)?;
-        file.extend_from_slice(&bytes[..arrive]);
+        file.extend(bytes.iter().take(arrive));
         if fault.is_some() {
             state.fault = None;
             return Err(ErrorKind::Other.into());

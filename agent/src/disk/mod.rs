@@ -9,8 +9,8 @@ use std::io;
 use camino::Utf8Path;
 
 mod local;
-#[cfg(test)]
-pub(crate) mod memory;
+#[cfg(any(test, feature = "twin"))]
+pub mod memory;
 
 pub use local::LocalDisk;
 

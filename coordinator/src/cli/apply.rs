@@ -72,7 +72,7 @@ impl Planned {
         let mut answer = client.make_plan(asked.clone()).await?.into_inner();
         let (plan, onward, conduct) = (answer.plan.clone(), answer.onward.clone(), asked.conduct.clone());
         let (terms, signer_keys) = (answer.terms.take(), std::mem::take(&mut answer.signer_keys));
-        let view = plan::view(answer, conduct.clone())?;
+        let view = PlanAnswerView::new(answer, conduct.clone())?;
         Ok(Self { order: ApplyRequest { plan, onward, conduct, document }, view, asked, terms, signer_keys })
     }
 
@@ -89,8 +89,7 @@ impl Planned {
             plan.policy == policy && plan.to_version == target
         };
         if !proposal.plans.last().is_some_and(is_asked) {
-            let why =
-                "this plan cannot be signed: it has another version or other options than you asked for";
+            let why = "this plan cannot be signed: its version or its options differ from your request";
             return Err(CliError::Refused(why.to_owned()));
         }
         approve::review(&proposal)?;

@@ -12,7 +12,7 @@ use crate::cli::connect::{Client, newest_rollout};
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::{self, OutputArgs};
-use crate::core::restoration::{Loss, Member, Running, RunningMember, Situation, Snapshot, Tools};
+use crate::core::restoration::{Loss, Situation, Snapshot};
 use crate::view::counted;
 use crate::view::restoration::RestorationView;
 use crate::view::time::{clock, moment};
@@ -243,34 +243,4 @@ async fn situation(client: &mut Client) -> Result<Situation, CliError> {
         ));
     }
     Ok(situation)
-}
-
-impl Situation {
-    fn add(&mut self, node: NodeName, etcd: v1::EtcdDescription) {
-        // Older agents do not report the URL and the folder.
-        let or = |said: String, usual: &str| if said.is_empty() { usual.to_owned() } else { said };
-        self.members.push(Member {
-            node,
-            peer_urls: etcd.peer_urls,
-            client_url: or(etcd.client_url, "https://127.0.0.1:2379"),
-            data_dir: etcd.data_dir,
-            certificates: or(etcd.certificates_dir, "/etc/kubernetes/pki"),
-            tools: Tools::of(etcd.tool, etcd.image, or(etcd.version, &etcd.configured_version)),
-            control_plane: etcd.control_plane_version.parse().ok(),
-        });
-        if !etcd.unreachable.is_empty() {
-            return;
-        }
-        let revision = etcd.revision;
-        let members = etcd.members.into_iter().map(|member| RunningMember {
-            id: member.id,
-            healthy: !member.learner && member.flaw.is_empty(),
-            name: member.name,
-            peer_urls: member.peer_urls,
-        });
-        // Each member lists all members. The member with the highest revision has the newest list.
-        if self.running.as_ref().is_none_or(|running| running.revision <= revision) {
-            self.running = Some(Running { revision, members: members.collect() });
-        }
-    }
 }

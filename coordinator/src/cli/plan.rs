@@ -3,17 +3,14 @@
 use std::fmt::Write as _;
 
 use clap::Args;
-use liftlock_proto::plan::Plan;
-use liftlock_proto::v1::{self, MakePlanResponse};
 
 use crate::cli::Desk;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::{self, Format, OutputArgs};
 use crate::cli::wanted::WantedArgs;
-use crate::core::rollout::conduct::Conduct;
 use crate::view::paint::{Paint, Tone};
-use crate::view::plan::{PlanAnswerView, PlanView, RefusalView};
+use crate::view::plan::{PlanAnswerView, RefusalView};
 
 /// Options of `plan`.
 #[derive(Debug, Args)]
@@ -31,7 +28,7 @@ pub(crate) async fn run(desk: &Desk, args: PlanArgs) -> Result<Exit, CliError> {
     let (request, _) = args.wanted.request()?;
     let (to_version, conduct) = (request.to_version.clone(), request.conduct.clone());
     let answer = desk.whereabouts.connect().await?.make_plan(request).await?.into_inner();
-    let view = PlanAnswerView { with_commands: args.commands, ..view(answer, conduct)? };
+    let view = PlanAnswerView { with_commands: args.commands, ..PlanAnswerView::new(answer, conduct)? };
     if view.plan.is_none() {
         return refuse(desk, &upgrade_refused(&to_version), &view, args.output);
     }
@@ -47,33 +44,8 @@ pub(crate) fn show(desk: &Desk, view: &PlanAnswerView, args: OutputArgs) -> Resu
     Ok(Exit::Done)
 }
 
-/// Converts the coordinator's answer to a plan request into a printable form. The result contains
-/// either the plans of all stops or the reasons why the upgrade is refused.
-pub(crate) fn view(
-    answer: MakePlanResponse,
-    conduct: Option<v1::Conduct>,
-) -> Result<PlanAnswerView, CliError> {
-    let conduct = Conduct::try_from(conduct.unwrap_or_default())?;
-    let refusals: Vec<RefusalView> = answer.refusals.into_iter().map(Into::into).collect();
-    let Some(plan) = answer.plan.filter(|_| refusals.is_empty()) else {
-        return Ok(PlanAnswerView { conduct, refusals, ..PlanAnswerView::default() });
-    };
-    let view = |plan| Plan::try_from(plan).map(PlanView::from);
-    Ok(PlanAnswerView {
-        plan: Some(view(plan)?),
-        onward: answer.onward.into_iter().map(view).collect::<Result<_, _>>()?,
-        forecast: answer.forecast.map(Into::into),
-        addons: answer.addons.into_iter().map(Into::into).collect(),
-        edits: answer.edits.into_iter().map(Into::into).collect(),
-        raised_by_hand: answer.raised_by_hand,
-        conduct,
-        refusals,
-        with_commands: false,
-    })
-}
-
-/// Returns the heading which says that the upgrade to `to_version` is refused. [`refuse`] prints
-/// this heading before the reasons.
+/// Returns the heading for a refused upgrade to `to_version`. [`refuse`] prints this heading before
+/// the reasons.
 pub(crate) fn upgrade_refused(to_version: &str) -> String {
     format!("the cluster cannot be upgraded to {to_version}")
 }

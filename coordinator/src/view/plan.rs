@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 
 use liftlock_proto::argv::{Argv, commands, kubeadm_upgrade_apply_back};
 use liftlock_proto::blocked::{NodePolicy, OnBlocked};
+use liftlock_proto::convert::MessageError;
 use liftlock_proto::etcd_release::EtcdRelease;
 use liftlock_proto::name::NodeName;
 use liftlock_proto::packages::{PackageManager, PackageSource};
@@ -317,6 +318,28 @@ impl View for PlanAnswerView {
 }
 
 impl PlanAnswerView {
+    /// Converts the coordinator's answer. `conduct` is the one in the request. Fails if the answer
+    /// contains an invalid plan.
+    pub fn new(answer: v1::MakePlanResponse, conduct: Option<v1::Conduct>) -> Result<Self, MessageError> {
+        let conduct = Conduct::try_from(conduct.unwrap_or_default())?;
+        let refusals: Vec<RefusalView> = answer.refusals.into_iter().map(Into::into).collect();
+        let Some(plan) = answer.plan.filter(|_| refusals.is_empty()) else {
+            return Ok(Self { conduct, refusals, ..Self::default() });
+        };
+        let view = |plan| Plan::try_from(plan).map(PlanView::from);
+        Ok(Self {
+            plan: Some(view(plan)?),
+            onward: answer.onward.into_iter().map(view).collect::<Result<_, _>>()?,
+            forecast: answer.forecast.map(Into::into),
+            addons: answer.addons.into_iter().map(Into::into).collect(),
+            edits: answer.edits.into_iter().map(Into::into).collect(),
+            raised_by_hand: answer.raised_by_hand,
+            conduct,
+            refusals,
+            with_commands: false,
+        })
+    }
+
     fn left_out(&self) -> String {
         if self.raised_by_hand.is_empty() {
             return String::new();

@@ -919,7 +919,7 @@ fn token_list_hides_secrets() {
         name: name.to_owned(),
         expires_at_ms: NOON,
         used,
-        scope: String::new(),
+        ..Default::default()
     };
     let tokens = vec![
         entry("0a1b2c3d", v1::Subject::Node, "cp1", true),

@@ -31,6 +31,9 @@ pub struct TokenView {
     pub expires_at: Option<Timestamp>,
     /// Whether the token was exchanged for a certificate, or was revoked.
     pub used: bool,
+    /// Whether the token was revoked. Missing if it was not.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub revoked: bool,
     /// The role of the node, or the rights of the operator with commas between them. Missing if the
     /// token was created without `--role` or `--rights`.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -98,6 +101,7 @@ impl From<v1::TokenEntry> for TokenView {
             name: entry.name,
             expires_at: moment(entry.expires_at_ms),
             used: entry.used,
+            revoked: entry.revoked,
             scope: entry.scope,
         }
     }
@@ -116,7 +120,11 @@ impl View for TokensView {
         }
         let mut table = Table::new(&["ID", "FOR", "NAME", "EXPIRES", "STATE"]);
         for token in &self.0 {
-            let state = if token.used { Cell::new(Tone::Faint, "used") } else { Cell::plain("unused") };
+            let state = match (token.revoked, token.used) {
+                (true, _) => Cell::new(Tone::Faint, "revoked"),
+                (false, true) => Cell::new(Tone::Faint, "used"),
+                (false, false) => Cell::plain("unused"),
+            };
             table.row(vec![
                 Cell::plain(&token.id),
                 Cell::plain(if token.scope.is_empty() {

@@ -4,25 +4,29 @@
 #[expect(unreachable_pub, reason = "the file is also the library of the fuzzer")]
 mod targets;
 
-use std::{env, fs};
+use std::{env, fs, thread};
 
 use liftlock::core::approval::{Approved, Proposal, Received};
 use liftlock_proto::approval::{NAMESPACE, Signature, statement};
 use liftlock_proto::plan::Purpose;
 use liftlock_proto::v1::agent_message::Message as Said;
-use liftlock_proto::v1::{self, coordinator_message, from_network};
+use liftlock_proto::v1::asked::Kind as Asked;
+use liftlock_proto::v1::coordinator_message::Message as Order;
+use liftlock_proto::v1::{self, answer, from_network, join_answer};
 use liftlock_tests::fleet::keys;
 use liftlock_tests::standin::fault::Point;
 use liftlock_tests::standin::packages::sha256;
-use prost::Message as _;
+use prost::Message;
 use ssh_key::{HashAlg, LineEnding};
 
-use crate::{below, small_fleet, tree, upgrade_until};
+use crate::{TO, below, small_fleet, tree, upgrade_until};
 
 /// Runs a target, which must accept the input, and saves the input if the fuzzer needs it.
 #[track_caller]
 fn accepts(name: &str, target: fn(&[u8]) -> Option<()>, input: &[u8]) {
-    assert_eq!(target(input), Some(()), "{name}");
+    // A target starts a runtime of its own, so it needs a thread without one.
+    let result = thread::scope(|scope| scope.spawn(|| target(input)).join().unwrap());
+    assert_eq!(result, Some(()), "{name}, with the first byte {}", input[0]);
     if let Ok(corpus) = env::var("LIFTLOCK_FUZZ_CORPUS") {
         fs::create_dir_all(format!("{corpus}/{name}")).unwrap();
         fs::write(format!("{corpus}/{name}/{}", sha256(input)), input).unwrap();
@@ -40,49 +44,112 @@ fn lines(mut journal: &[u8]) -> Vec<u8> {
     records.join(&b'\n')
 }
 
-/// The messages of all agents up to the end of the first lease.
-fn conversation(nodes: &[v1::NodeEntry], plan_id: &str) -> Vec<u8> {
-    let (plan_id, fencing_token) = (|| plan_id.to_owned(), 1);
-    let greetings = nodes.iter().flat_map(|node| {
-        [Said::Hello(v1::Hello::default()), Said::Facts(Box::new(node.facts.clone().unwrap()))]
-            .map(|said| (node, said))
-    });
-    let prepared = Said::PrepareReport(v1::PrepareReport { plan_id: plan_id(), failure: String::new() });
-    let lease = [
-        Said::RenewLease(v1::RenewLease { plan_id: plan_id(), fencing_token }),
-        Said::StepReport(v1::StepReport {
-            plan_id: plan_id(),
-            fencing_token,
-            state: 1,
-            attempt: 1,
-            ..Default::default()
-        }),
-        Said::LeaseEnd(v1::LeaseEnd { plan_id: plan_id(), fencing_token, ..Default::default() }),
+/// One question of each kind.
+fn questions() -> Vec<v1::Asked> {
+    let all = [
+        Asked::ListBackups(v1::ListBackups::default()),
+        Asked::VerifyBackups(v1::VerifyBackups::default()),
+        Asked::PruneBackups(v1::PruneBackups { dry_run: true, ..Default::default() }),
+        Asked::RehearseSnapshot(v1::RehearseSnapshot::default()),
+        Asked::DescribeEtcd(v1::DescribeEtcd::default()),
+        Asked::ShowProtectedPaths(v1::ShowProtectedPaths::default()),
+        Asked::CompareProtectedPaths(v1::CompareProtectedPaths::default()),
+        Asked::PreviewAddons(v1::PreviewAddons { version: TO.to_string(), ..Default::default() }),
+        Asked::Invite(v1::Invite { node: "w9".to_owned(), role: 3, ..Default::default() }),
+        Asked::ListCommands(v1::ListCommands::default()),
+        Asked::ReadOutput(v1::ReadOutput::default()),
+        Asked::CheckMachine(v1::CheckMachine::default()),
+        Asked::DescribeAgent(v1::DescribeAgent::default()),
+        Asked::DescribeAgentPackage(v1::DescribeAgentPackage::default()),
+        Asked::UpgradeAgent(v1::UpgradeAgent::default()),
+        Asked::DescribeWorkloads(v1::DescribeWorkloads::default()),
     ];
-    let all = greetings
-        .chain(nodes.iter().map(|node| (node, prepared.clone())))
-        .chain(lease.map(|said| (&nodes[0], said)));
-    let message = |(node, said): (&v1::NodeEntry, Said)| v1::AgentMessage {
-        node: node.name.clone(),
-        message: Some(said),
-    };
-    all.flat_map(|said| message(said).encode_length_delimited_to_vec()).collect()
+    all.map(|kind| v1::Asked { kind: Some(kind) }).into()
 }
 
-/// The lease of cp1, with a signature.
-fn grant(proposal: v1::Proposal) -> v1::FromNetwork {
-    let steps = proposal.plans[0].nodes[0].steps.clone();
-    let mut approved = Approved::new(1, Proposal::try_from(proposal).unwrap());
+/// The input of `to_coordinator`: the agents connect, and an operator starts an upgrade. After the
+/// first lease, the operator sends an empty request of each kind.
+fn conversation(nodes: &[v1::NodeEntry], plan: &v1::Plan, replies: &[v1::Reply]) -> Vec<u8> {
+    fn frame(kind: u8, message: &impl Message) -> Vec<u8> {
+        [vec![kind], message.encode_length_delimited_to_vec()].concat()
+    }
+    let says = |node: &v1::NodeEntry, said| {
+        frame(0, &v1::AgentMessage { node: node.name.clone(), message: Some(said) })
+    };
+    let (plan_id, fencing_token) = (|| plan.id.clone(), 1);
+    let mut frames = Vec::new();
+    for node in nodes {
+        frames.push(says(node, Said::Hello(v1::Hello::default())));
+        frames.push(says(node, Said::Facts(Box::new(node.facts.clone().unwrap()))));
+    }
+    let outcome = replies.last().cloned().map(answer::Outcome::Reply);
+    frames.push(says(&nodes[0], Said::Answer(v1::Answer { id: 0, outcome })));
+    let request =
+        v1::MakePlanRequest { to_version: TO.to_string(), policy: plan.policy.clone(), conduct: None };
+    frames.push(frame(2, &request));
+    let prepared = Said::PrepareReport(v1::PrepareReport { plan_id: plan_id(), failure: String::new() });
+    frames.extend(nodes.iter().map(|node| says(node, prepared.clone())));
+    let step =
+        v1::StepReport { plan_id: plan_id(), fencing_token, state: 1, attempt: 1, ..Default::default() };
+    let lease = [
+        Said::RenewLease(v1::RenewLease { plan_id: plan_id(), fencing_token }),
+        Said::StepReport(step),
+        Said::LeaseEnd(v1::LeaseEnd { plan_id: plan_id(), fencing_token, ..Default::default() }),
+    ];
+    frames.extend(lease.map(|said| says(&nodes[0], said)));
+    frames.extend([1].into_iter().chain(3..28).map(|kind| frame(kind, &())));
+    frames.concat()
+}
+
+/// The input of `to_agent` without its first byte: a signed upgrade of cp1, and then one order of
+/// each other kind.
+fn orders(proposal: v1::Proposal) -> Vec<u8> {
+    let plan = proposal.plans[0].clone();
+    let mut proposal = Proposal::try_from(proposal).unwrap();
+    proposal.terms.cluster_ca = vec![targets::CLUSTER_CA.to_owned()];
+    let mut approved = Approved::new(1, proposal);
     let text = statement(&approved.root(), Purpose::Raise, 1);
     let pem = keys::private_key("alice").sign(NAMESPACE, HashAlg::Sha512, text.as_bytes()).unwrap();
     let signature =
         Signature { purpose: Purpose::Raise, expires_at_ms: 1, pem: pem.to_pem(LineEnding::LF).unwrap() };
     let signed = signature.verify(&approved.root()).unwrap();
     approved.signatures.push(Received { operator: "alice".to_owned(), signature, signed });
-    let grant =
-        v1::Grant { steps, approval: approved.approval(0, &"cp1".parse().unwrap()), ..v1::Grant::default() };
-    let message = Some(coordinator_message::Message::Grant(grant));
-    v1::FromNetwork { kind: Some(from_network::Kind::Message(v1::CoordinatorMessage { message })) }
+    let approval = approved.approval(0, &"cp1".parse().unwrap());
+    let v1::PlannedNode { prepare, steps, role, .. } = plan.nodes[0].clone();
+    let (plan_id, plan_hash, fencing_token, ttl_ms) = (plan.id, plan.hash, 1, u32::MAX);
+    let upgrade = [
+        Order::Welcome(v1::Welcome::default()),
+        Order::FactsRequest(v1::FactsRequest::default()),
+        Order::Prepare(v1::Prepare { plan_id: plan_id.clone(), steps: prepare, approval: approval.clone() }),
+        Order::Grant(v1::Grant {
+            plan_id,
+            plan_hash,
+            fencing_token,
+            ttl_ms,
+            role,
+            steps,
+            purpose: v1::Purpose::Raise.into(),
+            known: Vec::new(),
+            approval,
+        }),
+        Order::LeaseRenewed(v1::LeaseRenewed { fencing_token, ttl_ms }),
+    ];
+    let invitation = Some(join_answer::Outcome::Invitation(v1::Invitation::default()));
+    let others = [
+        Order::JoinAnswer(v1::JoinAnswer { fencing_token, outcome: invitation }),
+        Order::CertificatePem("certificate".to_owned()),
+        Order::MarkNodes(v1::MarkNodes { id: 1, nodes: vec!["w1".to_owned()], pause_ms: 0 }),
+        Order::LeaseEndRecorded(v1::LeaseEndRecorded { fencing_token }),
+        Order::LeaseRefused(v1::LeaseRefused { fencing_token, reason: "ended".to_owned() }),
+        Order::TidyBackups(v1::TidyBackups::default()),
+    ];
+    let questions =
+        questions().into_iter().map(|asked| Order::Question(v1::Question { id: 1, asked: Some(asked) }));
+    let frame = |order| {
+        let kind = Some(from_network::Kind::Message(v1::CoordinatorMessage { message: Some(order) }));
+        v1::FromNetwork { kind }.encode_length_delimited_to_vec()
+    };
+    upgrade.into_iter().chain(questions).chain(others).flat_map(frame).collect()
 }
 
 #[tokio::test]
@@ -92,6 +159,8 @@ async fn targets_accept_the_files_and_messages_of_an_upgrade() {
     let versions = operator.client.list_versions(v1::ListVersionsRequest {}).await.unwrap().into_inner();
     let gates = operator.client.list_gates(v1::ListGatesRequest::default()).await.unwrap().into_inner();
     let nodes = operator.nodes().await.unwrap();
+    let request = v1::MakePlanRequest { to_version: TO.to_string(), ..Default::default() };
+    let forecast = operator.client.make_plan(request).await.unwrap().into_inner();
     let _fault = upgrade_until(&fleet, "w1", &Point::KubeadmStarted).await;
     let proposal = operator.client.get_proposal(v1::GetProposalRequest {}).await.unwrap().into_inner();
 
@@ -103,9 +172,18 @@ async fn targets_accept_the_files_and_messages_of_an_upgrade() {
     let journal = fs::read(files.find(|path| path.extension() == Some("ended")).unwrap()).unwrap();
     accepts("journal", targets::journal, &journal);
     accepts("journal", targets::journal, &lines(&journal));
+    let mut replies = Vec::new();
+    for asked in questions() {
+        let request = v1::AskRequest { node: "cp1".to_owned(), asked: Some(asked) };
+        replies.extend(operator.client.ask(request).await.ok().and_then(|answer| answer.into_inner().reply));
+    }
+    assert!(replies.len() >= 10, "{replies:?}");
     let signed = proposal.proposal.clone().unwrap();
-    accepts("to_coordinator", targets::to_coordinator, &conversation(&nodes, &signed.plans[0].id));
-    accepts("to_agent", targets::to_agent, &grant(signed).encode_to_vec());
+    accepts("to_coordinator", targets::to_coordinator, &conversation(&nodes, &signed.plans[0], &replies));
+    let planned = v1::MakePlanResponse { plan: signed.plans.first().cloned(), ..Default::default() };
+    for needs_signature in [0, 1] {
+        accepts("to_agent", targets::to_agent, &[vec![needs_signature], orders(signed.clone())].concat());
+    }
     let answers = [
         operator.rollout().await.unwrap().encode_to_vec(),
         v1::ListNodesResponse { nodes }.encode_to_vec(),
@@ -114,8 +192,11 @@ async fn targets_accept_the_files_and_messages_of_an_upgrade() {
         operator.client.list_tokens(v1::ListTokensRequest {}).await.unwrap().into_inner().encode_to_vec(),
         versions.encode_to_vec(),
         proposal.encode_to_vec(),
+        planned.encode_to_vec(),
     ];
-    for (kind, answer) in (0..).zip(answers) {
+    let replies =
+        replies.into_iter().map(|reply| (8, v1::AskResponse { reply: Some(reply) }.encode_to_vec()));
+    for (kind, answer) in (0..).zip(answers).chain([(7, forecast.encode_to_vec())]).chain(replies) {
         accepts("to_operator", targets::to_operator, &[vec![kind], answer].concat());
     }
 }

@@ -83,7 +83,7 @@ async fn coordinator_ignores_cluster_facts_that_a_worker_reports() {
     }
     let stored = facts_of(&mut operator, "w1").await;
     assert!(!stored.control_plane && stored.cluster.is_none());
-    stored.errors[0].must_contain(&["is enrolled as that of a worker", "--role control-plane"]);
+    stored.errors[0].must_contain(&["was enrolled as a worker", "--role control-plane"]);
 }
 
 // Invariant: ACCESS-6
@@ -97,6 +97,8 @@ async fn revoking_an_operator_closes_their_open_watch_stream() {
     let mut watch = otto.client.watch(v1::GetRequest::default()).await.unwrap().into_inner();
     let tokens = otto.client.list_tokens(v1::ListTokensRequest {}).await.unwrap().into_inner().tokens;
     run(&fleet, &["token", "revoke", &tokens.iter().find(|token| token.name == "otto").unwrap().id]).await;
+    let listed = run(&fleet, &["token", "list"]).await;
+    assert!(listed.lines().any(|line| line.contains("otto") && line.ends_with("revoked")), "{listed}");
     let ended = async { while matches!(watch.message().await, Ok(Some(_))) {} };
     tokio::time::timeout(Duration::from_secs(5), ended).await.expect("the watch is still open");
 }

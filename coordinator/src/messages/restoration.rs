@@ -1,0 +1,37 @@
+//! Converts what control planes report about etcd for the restore of a snapshot.
+
+use liftlock_proto::name::NodeName;
+use liftlock_proto::v1;
+
+use crate::core::restoration::{Member, Running, RunningMember, Situation, Tools};
+
+impl Situation {
+    /// Adds the etcd member of a control plane, as the agent of this control plane describes it.
+    pub fn add(&mut self, node: NodeName, etcd: v1::EtcdDescription) {
+        // Older agents do not report the URL and the folder.
+        let or = |said: String, usual: &str| if said.is_empty() { usual.to_owned() } else { said };
+        self.members.push(Member {
+            node,
+            peer_urls: etcd.peer_urls,
+            client_url: or(etcd.client_url, "https://127.0.0.1:2379"),
+            data_dir: etcd.data_dir,
+            certificates: or(etcd.certificates_dir, "/etc/kubernetes/pki"),
+            tools: Tools::of(etcd.tool, etcd.image, or(etcd.version, &etcd.configured_version)),
+            control_plane: etcd.control_plane_version.parse().ok(),
+        });
+        if !etcd.unreachable.is_empty() {
+            return;
+        }
+        let revision = etcd.revision;
+        let members = etcd.members.into_iter().map(|member| RunningMember {
+            id: member.id,
+            healthy: !member.learner && member.flaw.is_empty(),
+            name: member.name,
+            peer_urls: member.peer_urls,
+        });
+        // Each member lists all members. The member with the highest revision has the newest list.
+        if self.running.as_ref().is_none_or(|running| running.revision <= revision) {
+            self.running = Some(Running { revision, members: members.collect() });
+        }
+    }
+}

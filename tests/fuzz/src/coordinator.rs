@@ -1,0 +1,208 @@
+//! The target for the messages that the coordinator gets. They go to a real keeper, and to the real
+//! service for operators.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock};
+
+use liftlock::clock::SystemClock;
+use liftlock::identity::authority::{Authority, CheckedRequest};
+use liftlock::identity::scope::Scope;
+use liftlock::identity::subject::Subject;
+use liftlock::keeper::{Keeper, SessionId};
+use liftlock::rpc::operators::Operators;
+use liftlock::store::{Batch, Store, StoreError};
+use liftlock::view::View as _;
+use liftlock::view::nodes::NodesView;
+use liftlock::view::paint::Paint;
+use liftlock::view::rollout::RolloutView;
+use liftlock_proto::enrollment::CertificateRequest;
+use liftlock_proto::name::NodeName;
+use liftlock_proto::step::STEP_LIST_VERSION;
+use liftlock_proto::v1;
+use liftlock_proto::v1::agent_message::Message as Said;
+use liftlock_proto::v1::coordinator_message::Message as Order;
+use liftlock_proto::v1::operator_service_server::OperatorService as _;
+use prost::Message;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::WebPkiClientVerifier;
+use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Builder;
+use tokio::sync::{mpsc, watch};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tonic::Request;
+use tonic::transport::server::{Connected as _, TcpConnectInfo, TlsConnectInfo};
+
+/// What tonic knows about a client, including the client's certificate.
+type Connection = TlsConnectInfo<TcpConnectInfo>;
+
+/// Reads a series of messages, each after its length and after a byte that selects its type:
+/// 0 is a message of an agent, 1 is a request to enrol, and the others are requests of an operator.
+/// Each plan that the coordinator makes is applied at once. Returns `Some` if a rollout has started.
+pub fn to_coordinator(mut bytes: &[u8]) -> Option<()> {
+    static SHARED: LazyLock<Option<(Arc<Authority>, Connection)>> = LazyLock::new(|| {
+        let folder = tempfile::tempdir().ok()?;
+        let authority = Authority::open(&folder.path().join("ca"), &SystemClock).ok()?;
+        let runtime = Builder::new_current_thread().enable_io().build().ok()?;
+        let connection = runtime.block_on(connect_operator(&authority, &folder.path().join("server")))?;
+        Some((Arc::new(authority), connection))
+    });
+    let (authority, connection) = SHARED.clone()?;
+    let keeper = Arc::new(Keeper::open(Box::new(Forgetful), authority, Box::new(SystemClock)).ok()?);
+    let operators = Operators::new(Arc::clone(&keeper));
+    let mut coordinator = Coordinator { keeper, operators, connection, agents: BTreeMap::new() };
+    // With a paused clock, a wait for a silent agent takes no real time.
+    Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build()
+        .ok()?
+        .block_on(async { while coordinator.read(&mut bytes).await.is_some() {} });
+    NodesView::from(v1::ListNodesResponse { nodes: coordinator.keeper.nodes() }).table(Paint::OFF);
+    RolloutView::from(coordinator.keeper.rollout(None).ok()?).table(Paint::OFF);
+    Some(())
+}
+
+struct Coordinator {
+    keeper: Arc<Keeper>,
+    operators: Operators,
+    connection: Connection,
+    agents: BTreeMap<NodeName, (SessionId, watch::Sender<Last>)>,
+}
+
+/// The last facts and the last answer of an agent. The agent repeats them whenever it is asked.
+#[derive(Clone, Default)]
+struct Last {
+    facts: Box<v1::NodeFacts>,
+    answer: v1::Answer,
+}
+
+impl Coordinator {
+    /// Processes the next message. Returns `None` if there is no valid one.
+    async fn read(&mut self, bytes: &mut &[u8]) -> Option<()> {
+        let kind = *bytes.split_off_first()?;
+        macro_rules! call {
+            ($($kind:literal $call:ident)*) => {
+                match kind {
+                    0 => self.hear(next(bytes)?),
+                    1 => self.enroll(&next(bytes)?),
+                    2 => self.upgrade(next(bytes)?).await,
+                    $($kind => self.operators.$call(self.request(next(bytes)?)).await.ok().map(drop),)*
+                    _ => return None,
+                }
+            };
+        }
+        // Most calls are refused. The series continues nevertheless.
+        _ = call! {
+            3 list_gates 4 apply 5 get_proposal 6 approve 7 get 8 watch 9 edit 10 pause 11 resume 12 abort
+            13 retry 14 rollback 15 preview 16 list_nodes 17 list_versions 18 create_token 19 create_tokens
+            20 list_tokens 21 revoke_token 22 history 23 ask 24 check_coordinator 25 notify 26 read_store
+            27 open_page
+        };
+        Some(())
+    }
+
+    fn request<M>(&self, message: M) -> Request<M> {
+        let mut request = Request::new(message);
+        request.extensions_mut().insert(self.connection.clone());
+        request
+    }
+
+    fn enroll(&self, request: &v1::EnrollRequest) -> Option<()> {
+        // The keeper parses this only if the request has the secret of a token.
+        _ = CheckedRequest::parse(&request.csr_der);
+        self.keeper.enroll(request).ok().map(drop)
+    }
+
+    async fn upgrade(&self, request: v1::MakePlanRequest) -> Option<()> {
+        let conduct = request.conduct.clone();
+        let answer = self.operators.make_plan(self.request(request)).await.ok()?.into_inner();
+        let order =
+            v1::ApplyRequest { plan: answer.plan, onward: answer.onward, conduct, document: String::new() };
+        self.operators.apply(self.request(order)).await.ok().map(drop)
+    }
+
+    fn hear(&mut self, message: v1::AgentMessage) -> Option<()> {
+        let (node, said) = (message.node.parse::<NodeName>().ok()?, message.message?);
+        if let Said::Hello(hello) = said {
+            return self.open_session(node, v1::Hello { step_list_version: STEP_LIST_VERSION, ..hello });
+        }
+        let (session, last) = self.agents.get(&node)?;
+        last.send_modify(|last| match &said {
+            Said::Facts(facts) => last.facts.clone_from(facts),
+            Said::Answer(answer) => last.answer.clone_from(answer),
+            _ => {}
+        });
+        self.keeper.hear(&node, *session, said).ok().map(drop)
+    }
+
+    fn open_session(&mut self, node: NodeName, hello: v1::Hello) -> Option<()> {
+        let (outbox, mut orders) = mpsc::channel(1024);
+        let session = self.keeper.open_session(&node, None, hello, outbox).ok()?;
+        let (sender, last) = watch::channel(Last::default());
+        self.agents.insert(node.clone(), (session, sender));
+        let keeper = Arc::clone(&self.keeper);
+        tokio::spawn(async move {
+            while let Some(Ok(order)) = orders.recv().await {
+                let Last { facts, answer } = last.borrow().clone();
+                let said = match order {
+                    // A request with a pause follows invalid facts. An answer would start an endless loop.
+                    Order::FactsRequest(asked) if asked.pause_ms == 0 => {
+                        Said::Facts(Box::new(v1::NodeFacts { answers: asked.number, ..*facts }))
+                    }
+                    Order::Question(question) => Said::Answer(v1::Answer { id: question.id, ..answer }),
+                    _ => continue,
+                };
+                _ = keeper.hear(&node, session, said);
+            }
+        });
+        Some(())
+    }
+}
+
+fn next<M: Message + Default>(bytes: &mut &[u8]) -> Option<M> {
+    M::decode_length_delimited(bytes).ok()
+}
+
+/// Lets an operator connect to a port of this process. Only a real TLS handshake can create a
+/// [`Connection`] with a certificate.
+async fn connect_operator(authority: &Authority, folder: &std::path::Path) -> Option<Connection> {
+    let chain = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).ok().map(|only| vec![only]);
+    let key = |pem: &str| PrivateKeyDer::from_pem_slice(pem.as_bytes()).ok();
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(chain(authority.certificate_pem())?);
+
+    let own = authority.server(folder, &["localhost".to_owned()], &SystemClock).ok()?;
+    let clients = WebPkiClientVerifier::builder(Arc::new(roots.clone())).build().ok()?;
+    let server = ServerConfig::builder().with_client_cert_verifier(clients);
+    let server = server.with_single_cert(chain(&own.certificate_pem)?, key(&own.key_pem)?).ok()?;
+
+    let request = CertificateRequest::new("fuzzer").ok()?;
+    let subject = Subject::requested(v1::Subject::Operator, "fuzzer").ok()?;
+    let checked = CheckedRequest::parse(&request.csr_der).ok()?;
+    let certificate = authority.sign(&checked, &subject, &Scope::Unset, 0..u32::MAX.into()).ok()?;
+    let client = ClientConfig::builder().with_root_certificates(roots);
+    let client = client.with_client_auth_cert(chain(&certificate)?, key(&request.key_pem)?).ok()?;
+
+    let listener = TcpListener::bind("127.0.0.1:0").await.ok()?;
+    let near = TcpStream::connect(listener.local_addr().ok()?).await.ok()?;
+    let (accepted, _client) = tokio::join!(
+        TlsAcceptor::from(Arc::new(server)).accept(listener.accept().await.ok()?.0),
+        TlsConnector::from(Arc::new(client)).connect("localhost".try_into().ok()?, near),
+    );
+    Some(accepted.ok()?.connect_info())
+}
+
+/// A store that keeps nothing.
+struct Forgetful;
+
+impl Store for Forgetful {
+    fn load(&self) -> Result<BTreeMap<String, Vec<u8>>, StoreError> {
+        Ok(BTreeMap::new())
+    }
+
+    fn commit(&self, _: &Batch) -> Result<(), StoreError> {
+        Ok(())
+    }
+}
