@@ -42,8 +42,8 @@ pub enum Verb {
         #[command(flatten)]
         node: NodeArgs,
     },
-    /// Connects to the coordinator and serves metrics on behalf of `run`. This process needs no
-    /// rights and no files. The service liftlock-agent-network runs it.
+    /// Runs the unprivileged half of the agent, which connects to the coordinator and serves
+    /// metrics. The service liftlock-agent-network starts it.
     Network {
         /// The Unix socket to create. By default, standard input is the listening socket.
         #[arg(long, value_name = "SOCKET")]
@@ -59,8 +59,9 @@ pub enum Verb {
     /// Prints what this node reports about itself and, on a control plane, about its cluster, as
     /// JSON. Changes nothing and needs no coordinator.
     Facts(NodeArgs),
-    /// Prints the values to compare before you sign a plan: this machine's key for a join, the CA of
-    /// its cluster, and the keys whose signatures it accepts.
+    /// Prints three values that you should check before you sign a plan: this machine's public key
+    /// for joining a cluster, the hash of its cluster's CA, and the operators' keys that it
+    /// accepts.
     Keys(NodeArgs),
     /// Restores this node's saved files after its operating system was replaced.
     #[command(subcommand)]
@@ -80,12 +81,13 @@ pub enum RedeployVerb {
     /// nothing if they are already restored. Run this command before the kubelet and the agent
     /// start. If the command is interrupted, run it again.
     Import {
-        /// The folder with the saved files. The default is `store` in the section [redeploy] of the
-        /// configuration file. If neither is set, the command does nothing.
+        /// The folder with the saved files. Without this option, the command uses the setting
+        /// `store` under [redeploy] in the configuration file. If that setting is missing too, the
+        /// command does nothing.
         #[arg(long, value_name = "DIR")]
         store: Option<Utf8PathBuf>,
-        /// The file with the age key to which the saved files are encrypted. The default is
-        /// `key-file` in the section [redeploy] of the configuration file.
+        /// The file with the age key that decrypts the saved files. Without this option, the
+        /// command uses the setting `key-file` under [redeploy] in the configuration file.
         #[arg(long, value_name = "FILE")]
         key_file: Option<Utf8PathBuf>,
         /// Options of every verb that works on this node.

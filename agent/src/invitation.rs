@@ -2,8 +2,9 @@
 //! its lease. A control plane that has no lease at that moment creates the data.
 //!
 //! The data is secret and exists only during the join. It passes through the coordinator,
-//! encrypted to a key that only the joining machine has. On that machine it is in a file of the
-//! agent while kubeadm reads it.
+//! encrypted with the public key of the joining machine. If an old agent has no such key, the data is
+//! not encrypted, and a signed plan refuses the join. On the joining machine, the data is in a file
+//! of the agent while kubeadm reads it.
 //!
 //! The agent creates the bootstrap token through the API, because `kubeadm token create` would
 //! print it. kubeadm uploads the certificates, because only kubeadm knows their format.
@@ -173,7 +174,7 @@ impl Invitation {
         let ca_cert_hashes = cluster_ca::among(&invitation.ca_cert_hashes, cluster_ca);
         if ca_cert_hashes.is_empty() {
             return Err(refused(format!(
-                "they are for a cluster with the CA {}, but this machine may only join the cluster with the CA {}. To \
+                "the credentials are for a cluster with the CA {}, but this machine may only join the cluster with the CA {}. To \
                  move the machine to another cluster, enrol it again",
                 invitation.ca_cert_hashes.join(", "),
                 cluster_ca.join(", ")

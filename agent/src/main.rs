@@ -223,7 +223,9 @@ async fn run(relay: Option<Relay>, args: NodeArgs) -> Result<()> {
 async fn network(listen: Option<Utf8PathBuf>) -> Result<()> {
     let listener = match &listen {
         Some(path) => UnixListener::bind(path).with_context(|| {
-            format!("cannot create the socket {path}; if it is left from a process that has ended, remove it")
+            format!(
+                "cannot create the socket {path}; if an earlier process has left this file behind, remove it"
+            )
         })?,
         None => io::stdin().as_fd().try_clone_to_owned()?.into(),
     };

@@ -38,10 +38,12 @@ impl TryFrom<Words> for Signing {
         let read = |(number, line): (usize, &String)| {
             // The parser would read a second key on the line as the comment of the first key.
             if line.matches(" AAAA").count() > 1 {
-                return Err(format!("key {number} in `keys` has several keys: give each key its own quotes"));
+                return Err(format!(
+                    "entry {number} of `keys` has several keys: put each key in its own string"
+                ));
             }
             let key = PublicKey::from_openssh(line.trim()).map_err(|_| {
-                "it is not a public key of SSH: copy the line in a file such as ~/.ssh/id_ed25519.pub"
+                "it is not an SSH public key: copy the content of a file such as ~/.ssh/id_ed25519.pub"
                     .to_owned()
             });
             key.and_then(|key| fingerprint(&key)).map_err(|why| format!("key {number} in `keys`: {why}"))

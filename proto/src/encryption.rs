@@ -38,7 +38,7 @@ impl FromStr for Recipient {
         let text = text.trim();
         let post_quantum = |_| text.parse().map(|key| Self::PostQuantum(Box::new(key)));
         text.parse().map(Self::Classic).or_else(post_quantum).map_err(
-            |_| "this is not a public key of age: such a key starts with age1, and `age-keygen -y FILE` prints it",
+            |_| "this is not an age public key: such a key starts with age1, and `age-keygen -y FILE` prints it",
         )
     }
 }
@@ -68,7 +68,7 @@ impl FromStr for SecretKey {
         line.parse()
             .map(Self::Classic)
             .or_else(post_quantum)
-            .map_err(|_| "it contains no private key of age: `age-keygen -o FILE` makes such a file")
+            .map_err(|_| "it contains no age private key: `age-keygen -o FILE` makes such a file")
     }
 }
 
@@ -122,7 +122,7 @@ impl SecretKey {
         decryptor.and_then(|decryptor| decryptor.decrypt([key].into_iter())).map_err(|error| match error {
             age::DecryptError::Io(error) => error,
             age::DecryptError::NoMatchingKeys => {
-                io::Error::new(io::ErrorKind::InvalidData, "it is encrypted to another key")
+                io::Error::new(io::ErrorKind::InvalidData, "it was encrypted for another key")
             }
             _ => io::Error::new(io::ErrorKind::InvalidData, "it is damaged, or not encrypted with age"),
         })
@@ -179,7 +179,7 @@ mod tests {
             assert!(encrypted.starts_with(AGE_HEADER));
             assert_eq!(key.decrypt(&encrypted).unwrap(), b"secret");
             let other = SecretKey::generate().decrypt(&encrypted).unwrap_err();
-            assert_eq!(other.to_string(), "it is encrypted to another key");
+            assert_eq!(other.to_string(), "it was encrypted for another key");
             *encrypted.last_mut().unwrap() ^= 1;
             assert_eq!(key.decrypt(&encrypted).unwrap_err().to_string(), "it is incomplete or was changed");
         }

@@ -100,7 +100,8 @@ pub struct Policy {
 pub struct Replacement {
     /// The node that leaves the cluster.
     pub old: NodeName,
-    /// The machine that joins. Its agent is enrolled, but the machine is not in a cluster yet.
+    /// The machine that joins the cluster. Its agent must already be enrolled, so that `liftlock
+    /// nodes` lists the machine as "not joined".
     pub with: NodeName,
 }
 

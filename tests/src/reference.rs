@@ -100,7 +100,7 @@ fn is_shared(argument: &Arg) -> bool {
 }
 
 fn verbs(page: &mut String, command: &Command) {
-    for verb in command.get_subcommands() {
+    for verb in command.get_subcommands().filter(|verb| !verb.is_hide_set()) {
         if verb.has_subcommands() {
             verbs(page, verb);
             continue;

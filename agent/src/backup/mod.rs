@@ -107,9 +107,9 @@ impl Folder {
         Ok(names.iter().map(|name| Self { path: backups.join(name) }).collect())
     }
 
-    /// Chooses the backup folder for this node and this plan, and returns its name. The newest
-    /// folder is used again unless a rollback has closed it. A new folder is named after the
-    /// current time, or after a later second if that name is taken.
+    /// Returns the name of the backup folder for this node and this plan. Uses the newest folder
+    /// again, unless a rollback has marked it as closed. The name of a new folder contains the
+    /// current time. If this name is taken, the time in it is increased until the name is free.
     pub async fn choose(cx: &Context) -> HostResult<String> {
         if let Some(folder) = Self::newest(cx).await? {
             return Ok(folder.name().to_owned());

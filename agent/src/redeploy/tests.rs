@@ -352,7 +352,7 @@ async fn encrypted_saved_files_can_be_read_only_with_the_right_key() {
     bench.replacement.key_file = None;
     assert!(bench.try_import().await.unwrap_err().to_string().contains("set `key-file`"));
     bench.new_key();
-    assert!(bench.try_import().await.unwrap_err().to_string().contains("encrypted to another key"));
+    assert!(bench.try_import().await.unwrap_err().to_string().contains("encrypted for another key"));
     fs::write(bench.at("usr/local/export.key"), right).unwrap();
     assert!(matches!(bench.import().await, Imported::Back { .. }));
     assert_eq!(fs::read_to_string(bench.at("root/large")).unwrap(), large);
@@ -374,7 +374,7 @@ async fn node_with_an_encryption_key_refuses_forged_saved_files() {
         fs::write(folder.join(format!("{name}.age")), encrypt(&public, &plain).unwrap()).unwrap();
     }
     assert!(
-        bench.try_import().await.unwrap_err().to_string().contains("not made by a node that has this key")
+        bench.try_import().await.unwrap_err().to_string().contains("not written with the key of this node")
     );
     assert!(!bench.at("root/authorized_keys").exists());
 }

@@ -42,7 +42,7 @@ pub(crate) enum Refused {
     )]
     Differs(String),
     #[error(
-        "this node has already run a plan that was signed later than this one: run `liftlock abort`, and apply the plan again"
+        "this plan is outdated, because the node has already run a plan that was signed later: run `liftlock abort`, and apply the plan again"
     )]
     Outdated,
     #[error(
@@ -51,7 +51,7 @@ pub(crate) enum Refused {
     )]
     OtherCluster { signed: String, own: String },
     #[error(
-        "the coordinator has ordered `kubeadm reset` without {0} before it. Check who has access to the coordinator's machine"
+        "the coordinator has ordered `kubeadm reset`, but did not order {0} first. Check who has access to the coordinator's machine"
     )]
     BareReset(&'static str),
     #[error("the key of the joining machine is invalid: {0}")]
@@ -190,7 +190,7 @@ async fn signed_lease(
         (Purpose::Raise, _) if lease.steps == share.steps => false,
         (Purpose::Raise, Some(steps)) if lease.steps == *steps => true,
         (Purpose::RollBack, None) if lease.steps == share.steps => true,
-        _ => return Err(Refused::Differs("the list of steps is another one".to_owned())),
+        _ => return Err(Refused::Differs("the list of steps does not match".to_owned())),
     };
     let last = read::<Last>(place, LAST)?.filter(|last| last.share.position == share.position);
     let is_done = last.is_some_and(|last| last.is_done);
@@ -208,8 +208,9 @@ async fn open(
     node: &NodeName,
     approval: Option<&Approval>,
 ) -> Result<(Share, Vec<Signed>), Refused> {
-    let (share, signed) = approval::open(approval.ok_or(Refused::NoApproval)?)
-        .map_err(|why| Refused::Differs(format!("the node's share of the plan cannot be read ({why})")))?;
+    let (share, signed) = approval::open(approval.ok_or(Refused::NoApproval)?).map_err(|why| {
+        Refused::Differs(format!("this node's part of the signed plan cannot be parsed ({why})"))
+    })?;
     same("the node", &share.node, node)?;
     let own = own_cluster(place).await?;
     if cluster_ca::among(&share.cluster_ca, &own).is_empty() {
@@ -222,7 +223,7 @@ async fn open(
 }
 
 fn same<T: PartialEq + ?Sized>(what: &str, signed: &T, ordered: &T) -> Result<(), Refused> {
-    if signed == ordered { Ok(()) } else { Err(Refused::Differs(format!("{what} is another one"))) }
+    if signed == ordered { Ok(()) } else { Err(Refused::Differs(format!("{what} does not match"))) }
 }
 
 /// Refuses a lease that runs `kubeadm reset` without a drain right before it. If this node runs

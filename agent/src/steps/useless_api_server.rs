@@ -130,7 +130,7 @@ async fn end(cx: &Context, why: Useless, old: &RunningContainer) -> Result<(), S
             "its etcd has stopped, and the kubelet starts the new etcd only after the API server answers or stops",
             Duration::ZERO,
         ),
-        Useless::Replaced => ("the new one starts when the old one has stopped", GRACE),
+        Useless::Replaced => ("the new API server starts only after the old one has stopped", GRACE),
     };
     cx.reporter.remark(cx.step, &format!("stopping this node's old API server early: {why}"));
     Ok(cx.host.runtime.stop(&cx.permit()?, &old.id, grace).await?)

@@ -35,8 +35,8 @@ const CLOCK_SKEW_MS: u64 = 10 * 60 * 1000;
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Signing")]
 pub(super) struct SignArgs {
-    /// Sign with this Ed25519 key of SSH. For a key with a passphrase or on a hardware token, add it to
-    /// ssh-agent; the file may then be the public key.
+    /// Sign with this SSH key (Ed25519). If the key has a passphrase or is on a hardware token, add it
+    /// to ssh-agent first. You can then also give its .pub file here.
     #[arg(long, value_name = "KEY")]
     sign: Option<PathBuf>,
     /// How long the signature is valid, from 1m to 90d. After that, no further node starts until
@@ -50,8 +50,8 @@ pub(super) struct SignArgs {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Signing")]
 pub(super) struct DigestArgs {
-    /// Sign the checksums in this file too. It has the format of sha256sum. Nodes then install only
-    /// packages of kubeadm, kubelet and kubectl that have one of these checksums.
+    /// Also sign the checksums in this file, which has the format of sha256sum. Nodes then install
+    /// a package of kubeadm, kubelet or kubectl only if its checksum is in the file.
     #[arg(long, value_name = "FILE", requires = "sign")]
     package_digests: Option<PathBuf>,
 }

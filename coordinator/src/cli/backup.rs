@@ -24,8 +24,8 @@ pub struct BackupArgs {
     /// File for the backup; `-` is standard output. An existing file is replaced.
     #[arg(short = 'o', long = "output", value_name = "FILE")]
     file: PathBuf,
-    /// Encrypt the backup with age to this public key, such as age1… from `age-keygen`. Repeatable;
-    /// each of the keys can decrypt the backup.
+    /// Encrypt the backup with this age public key, such as age1… from `age-keygen`. Repeatable;
+    /// the owner of any of the keys can decrypt the backup.
     #[arg(long, value_name = "KEY")]
     encrypt_to: Vec<String>,
     #[command(flatten)]

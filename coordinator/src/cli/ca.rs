@@ -80,7 +80,7 @@ async fn finish(desk: &Desk, state_dir: &Path, force: bool) -> Result<(), CliErr
         .behind;
     if !behind.is_empty() && !force {
         return Err(CliError::Refused(format!(
-            "these would lose their access, because they have only a certificate of the old CA: {}. An agent gets a new \
+            "these agents and users would lose their access, because they have only a certificate of the old CA: {}. An agent gets a new \
              certificate when it is connected and up to date, and a user with `liftlock login`. To finish anyway, give --force",
             behind.join(", ")
         )));

@@ -21,8 +21,8 @@ pub struct ReplaceArgs {
     /// The node that leaves the cluster.
     #[arg(value_name = "OLD")]
     old: NodeName,
-    /// The machine that joins. Its agent must be enrolled, and `liftlock nodes` shows it as "not
-    /// joined".
+    /// The machine that joins the cluster. Its agent must already be enrolled, so that `liftlock
+    /// nodes` lists the machine as "not joined".
     #[arg(long, value_name = "NEW")]
     with: NodeName,
     #[command(flatten)]

@@ -33,7 +33,7 @@ pub struct RestoreArgs {
     /// is damaged, this file does not change.
     #[arg(long, conflicts_with_all = ["replace", "print_config"])]
     write_config: bool,
-    /// File with the private key of age that decrypts the backup.
+    /// File with the age private key that decrypts the backup.
     #[arg(long, value_name = "FILE")]
     decrypt_with: Option<PathBuf>,
     #[command(flatten)]

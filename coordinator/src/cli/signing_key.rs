@@ -30,7 +30,7 @@ pub(super) struct SigningKey {
 }
 
 impl SigningKey {
-    /// Reads a file with a private or a public key of OpenSSH.
+    /// Reads a file with an OpenSSH private or public key.
     pub(super) fn read(file: &Path) -> Result<Self, CliError> {
         let unusable = |why: &str| CliError::Usage(format!("cannot sign with {}: {why}", file.display()));
         let text = files::read(file)?.ok_or_else(|| CliError::NoFile(file.to_owned()))?;
@@ -38,7 +38,7 @@ impl SigningKey {
         let public = match &private {
             Some(private) => private.public_key().clone(),
             None => PublicKey::from_openssh(text.trim())
-                .map_err(|_| unusable("it is not a key of OpenSSH; `ssh-keygen -t ed25519` makes one"))?,
+                .map_err(|_| unusable("it is not an OpenSSH key; `ssh-keygen -t ed25519` makes one"))?,
         };
         let fingerprint = fingerprint(&public).map_err(|why| unusable(&why))?;
         let private = private.filter(|key| !key.is_encrypted() && key.algorithm() == Algorithm::Ed25519);

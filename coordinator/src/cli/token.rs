@@ -48,13 +48,13 @@ struct CreateArgs {
     /// With --all-nodes: the kubeconfig with which this command lists the Nodes.
     #[arg(long, value_name = "FILE", default_value = "/etc/kubernetes/admin.conf", requires = "all_nodes")]
     kubeconfig: PathBuf,
-    /// The role of the nodes: control-plane or worker. Only control planes may report on the cluster
-    /// [default: the first report of each node decides].
+    /// The role of the nodes: control-plane or worker. The coordinator accepts facts about the
+    /// cluster only from control planes. [default: the role that each agent reports first]
     #[arg(long, value_name = "ROLE", conflicts_with_all = ["operator", "viewer", "all_nodes"])]
     role: Option<NodeRole>,
-    /// With --operator: what the operator may do. `rollouts` upgrades nodes in place and starts other
-    /// work on them, `membership` lets machines join and removes nodes, and `tokens` manages join
-    /// tokens [default: all three].
+    /// With --operator: the operator's rights. The right `rollouts` allows upgrades in place and
+    /// other tasks on nodes, such as verifying a backup. The right `membership` allows adding and
+    /// removing nodes. The right `tokens` allows managing join tokens. [default: all three]
     #[arg(long, value_name = "RIGHT,…", value_delimiter = ',', conflicts_with_all = ["node", "nodes", "nodes_file", "all_nodes", "viewer"])]
     rights: Vec<Right>,
     /// How long the token is valid, such as 30m or 2h; at most 7 days.

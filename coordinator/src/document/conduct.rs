@@ -37,8 +37,8 @@ pub struct AlertsSpec {
     /// Names of alerts to ignore.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ignore: Vec<String>,
-    /// Only alerts with all of these labels block the next node. A label needs one of the given
-    /// values.
+    /// Only alerts with all of these labels block the next node. Each label must have one of its
+    /// listed values.
     #[serde(skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "labels")]
     #[schemars(with = "BTreeMap<String, LabelValues>")]
     pub only_matching: BTreeMap<String, Vec<String>>,

@@ -68,8 +68,8 @@ pub enum HookSpec {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct HookWords {
-    /// The hook's name in the configuration of the coordinator or of the node's agent. The command
-    /// is there, never in a document.
+    /// The hook's name in the configuration of the coordinator or of the node's agent. A document
+    /// never contains the command itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String", extend(
         "maxLength" = LONGEST_NAME, "pattern" = NAME_PATTERN, "examples" = ["announce"],

@@ -71,7 +71,7 @@ impl Keeper {
         }
         let signed = signature.verify(&approved.root()).ok_or_else(|| {
             KeeperError::NotNow(
-                "the signature is not for the present rollout, or another operator has just signed other terms: run \
+                "the signature does not match the present rollout. Another operator may have just signed it first: run \
                  `liftlock approve` again"
                     .to_owned(),
             )

@@ -147,7 +147,10 @@ fn check_rotation(rotation: &v1::CaRotation) -> Check {
     }
     Check::warning(
         "ca",
-        format!("the CA is being rotated, and these still need the old CA: {}", first_few(&rotation.behind)),
+        format!(
+            "the CA is being rotated, and these agents and users still need the old CA: {}",
+            first_few(&rotation.behind)
+        ),
         "agents get a new certificate when they connect, and users when they log in; then run `liftlock ca finish`",
     )
 }

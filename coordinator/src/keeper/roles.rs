@@ -52,7 +52,7 @@ impl State {
             return facts;
         }
         let why = if self.role(node).is_some() {
-            "its agent is enrolled as that of a worker"
+            "it was enrolled as a worker"
         } else {
             self.unconfirmed.insert(node.clone(), facts.clone());
             "no other control plane has confirmed this"

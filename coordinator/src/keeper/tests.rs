@@ -1583,7 +1583,8 @@ fn failed_node_can_be_retried_while_it_is_not_ready() {
     assert_eq!(agents[0].grants().len(), 1);
 }
 
-/// The test also checks that the gate `quorum` cannot be accepted, although this gate exists.
+/// `--accept` refuses a misspelt name. It also refuses `quorum`, because operators may not override
+/// this gate.
 #[test]
 fn unknown_gate_cannot_be_accepted() {
     let coordinator = Coordinator::new();

@@ -26,7 +26,7 @@ pub(super) async fn call(socket: &Path, invocation: &impl Serialize) -> Result<(
     };
     exchange.await.unwrap_or_else(|error: io::Error| {
         Err(format!(
-            "cannot run the command through {}: {error}; see `systemctl status liftlock-hook.socket`",
+            "cannot start the hook through the socket {}: {error}; see `systemctl status liftlock-hook.socket`",
             socket.display()
         ))
     })
@@ -63,5 +63,6 @@ async fn send(stream: &mut UnixStream, value: &impl Serialize) -> io::Result<()>
 async fn receive<T: DeserializeOwned>(stream: &mut UnixStream) -> io::Result<T> {
     let mut line = String::new();
     BufReader::new(stream.take(LONGEST)).read_line(&mut line).await?;
-    serde_json::from_str(&line).map_err(|_| io::Error::other("the other process ended without an answer"))
+    serde_json::from_str(&line)
+        .map_err(|_| io::Error::other("the process that runs hooks ended without an answer"))
 }

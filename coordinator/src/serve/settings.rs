@@ -69,9 +69,9 @@ pub struct ServeOptions {
     /// [default: the node with the machine-id of this machine, if there is one]
     #[arg(long, value_name = "NODE")]
     pub on_node: Option<NodeName>,
-    /// Socket behind which the commands of hooks run as another user. The service liftlock sets
-    /// this option [default: none; the commands run as the coordinator's user, who can read the key
-    /// of the CA]
+    /// Socket of the service that runs the commands of hooks as a separate user. The unit
+    /// liftlock.service sets this option. [default: none; hooks run as the coordinator's user and
+    /// can read the key of the CA]
     #[arg(long, value_name = "SOCKET")]
     pub hook_socket: Option<PathBuf>,
     /// For tests: the number of seconds after which a lease expires unless it is renewed. On a slow

@@ -1,9 +1,8 @@
 //! The exact commands that steps run. The plan shows them and the agent runs them. No other code
 //! makes commands for steps.
 //!
-//! Every argument is either a fixed text or a validated version. No argument comes from a shell or
-//! from free text. Names of preflight checks are the only exception, and [`preflight_check_name`]
-//! validates them.
+//! A command is a list of arguments, so no shell splits or expands a value. The names of preflight
+//! checks are free text from the operator, and [`preflight_check_name`] validates them.
 
 mod apt;
 mod dnf;

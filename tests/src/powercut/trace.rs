@@ -284,7 +284,8 @@ struct OpenFile {
 /// `AT_FDCWD` as the argument of a call.
 const HERE: u64 = libc::AT_FDCWD.cast_unsigned() as u64;
 
-/// The path that a call names with two arguments: a folder's descriptor, and a path relative to it.
+/// Returns the path that a system call such as `openat` refers to. The call passes the descriptor
+/// of a folder and a path relative to this folder.
 fn path_at(thread: Pid, folder: u64, path: u64) -> Result<PathBuf> {
     let path = text(thread, path)?;
     if path.is_absolute() {

@@ -31,7 +31,7 @@ impl Proposal {
                 let mut steps = planned.prepare.iter().chain(&planned.steps);
                 if let Some(step) = steps.find(|step| !follows(step, planned, plan)) {
                     return Some(format!(
-                        "the step {} on {} does not follow from the version and the options of plan {}",
+                        "the step {} on {} is not justified by the version and the options of plan {}",
                         step.name(),
                         planned.name,
                         plan.id
@@ -49,7 +49,7 @@ impl Proposal {
         };
         let keyless = self.joining().find(|node| !has_key(node))?;
         Some(format!(
-            "{keyless} joins the cluster, but has reported no key: check that its agent is connected and up to date"
+            "{keyless} will join the cluster, but has not reported its public key: check that its agent is connected and up to date"
         ))
     }
 }

@@ -35,8 +35,8 @@ pub struct Minor {
     /// The flags, APIs and other features that the previous minor still had and this minor lacks.
     #[serde(default)]
     pub removed: Vec<Removal>,
-    /// The kinds of features, such as kubelet flags, from which this minor is known to remove
-    /// nothing. Each entry names its source.
+    /// Records that this minor removes no feature of certain kinds, for example no kubelet flag.
+    /// Each entry has the URL at which this was checked.
     #[serde(default, rename = "nothing-removed")]
     pub nothing_removed: Vec<NothingRemoved>,
     /// Values of flags that this minor refuses, although the previous minor accepted them.
@@ -96,7 +96,8 @@ pub struct Removal {
 pub struct NothingRemoved {
     /// The kinds of features from which the minor removed nothing.
     pub what: Vec<Removed>,
-    /// The source that was searched for removals.
+    /// The URL that shows that this minor removes no such feature, for example a comparison of two
+    /// release branches.
     pub source: String,
 }
 
@@ -233,8 +234,9 @@ mod tests {
 
     use super::*;
 
-    /// The first minor that the tests check for gaps in minors.toml. The check compares a minor's
-    /// removed features with those of the previous and the next minor.
+    /// The oldest minor that the tests check for forgotten entries in minors.toml. If the previous
+    /// and the next minor both remove a kind of feature, the minor between them needs an entry for
+    /// this kind too.
     const FIRST_COMPARED: u16 = 31;
 
     fn read() -> Minors {

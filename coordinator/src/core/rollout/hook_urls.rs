@@ -34,7 +34,7 @@ impl HookUrls {
             let is_web =
                 |uri: &Uri| matches!(uri.scheme_str(), Some("http" | "https")) && uri.query().is_none();
             parsed.filter(is_web).ok_or_else(|| {
-                format!("{url:?} is not the start of a URL: write it like \"https://chat.example/hooks/\", without a query")
+                format!("{url:?} is not a valid URL prefix: use an http or https URL without a query, such as \"https://chat.example/hooks/\"")
             })
         };
         urls.into_iter().map(|url| read(url.as_ref())).collect::<Result<_, _>>().map(Self)
@@ -46,7 +46,7 @@ impl HookUrls {
             return Ok(());
         }
         Err(format!(
-            "the coordinator's configuration does not allow this URL of {}: add the URL or its start to hook-urls in \
+            "the coordinator's configuration does not allow this URL on {}: add the URL or a prefix of it to hook-urls in \
              /etc/liftlock/coordinator.toml and restart liftlock",
             origin(url)
         ))

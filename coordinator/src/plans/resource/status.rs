@@ -23,7 +23,8 @@ pub(super) struct Status {
     /// The hash of the plan in `planId`.
     #[serde(skip_serializing_if = "Option::is_none")]
     plan_hash: Option<String>,
-    /// The version to which the plan in `planId` upgrades. A longer upgrade has several such plans.
+    /// The version to which the plan in `planId` upgrades. An upgrade over several minor versions
+    /// has one plan for each of them.
     #[serde(skip_serializing_if = "Option::is_none")]
     plan_version: Option<String>,
     /// How many nodes are upgraded, and which node is being upgraded.

@@ -168,7 +168,7 @@ fn lease_during_the_pause_between_pools_breaks_an_invariant() {
 }
 
 #[test]
-fn lease_breaks_an_invariant_if_the_failure_budget_is_exceeded() {
+fn ledger_reports_a_lease_granted_after_too_many_failures() {
     let mut forged = Forged::under(bounds());
     assert_eq!(forged.then(3, failed()), []);
     assert_eq!(forged.would(1, leased(2)), [Law::FailuresBorne], "the budget allows no failure");

@@ -54,10 +54,10 @@ async fn agent_runs_only_steps_that_were_signed_for_its_node() {
     let with = |approval| Forged { approval: Some(approval), ..good.clone() };
     for (lease, why) in [
         (Forged { approval: None, ..good.clone() }, "sent no signature"),
-        (Forged { steps: worse.steps.clone(), ..good.clone() }, "the list of steps is another one"),
+        (Forged { steps: worse.steps.clone(), ..good.clone() }, "the list of steps does not match"),
         (Forged { steps: worse.steps, ..with(rewritten) }, "but has 0"),
-        (Forged { plan: "cd".repeat(32), ..good.clone() }, "the plan is another one"),
-        (signed(&share(&ca, "w2", vec![drain()]), ALICE), "the node is another one"),
+        (Forged { plan: "cd".repeat(32), ..good.clone() }, "the plan does not match"),
+        (signed(&share(&ca, "w2", vec![drain()]), ALICE), "the node does not match"),
         (signed(&share(&foreign_ca(), "w1", vec![drain()]), ALICE), "signed for a cluster with the CA"),
         (signed(&own, &["mallory"]), "but has 0"),
         (with(expired), "a signature has expired"),
@@ -68,7 +68,7 @@ async fn agent_runs_only_steps_that_were_signed_for_its_node() {
         assert!(!fleet.cluster.is_cordoned("w1"), "{why}");
     }
     let fetch = Forged { steps: vec![Step::FetchPackages { version: TO }], ..good.clone() };
-    w1.prepare(&fetch).await.unwrap().unwrap_err().must_contain(&["the list of steps is another one"]);
+    w1.prepare(&fetch).await.unwrap().unwrap_err().must_contain(&["the list of steps does not match"]);
     runs(&mut w1, &good).await;
     assert!(fleet.cluster.is_cordoned("w1"));
 }
@@ -118,7 +118,7 @@ async fn only_the_machine_named_in_the_signed_plan_gets_usable_join_credentials(
     let upgrade = signed(&share(&ca, "n1", vec![drain()]), ALICE).approval;
     for (invite, why) in [
         (v1::Invite { approval: None, ..good.clone() }, "sent no signature"),
-        (v1::Invite { node: "evil".to_owned(), ..good.clone() }, "the node is another one"),
+        (v1::Invite { node: "evil".to_owned(), ..good.clone() }, "the node does not match"),
         (v1::Invite { role: Role::ControlPlane.into(), ..good.clone() }, "the role of the joining machine"),
         (v1::Invite { approval: upgrade, ..good.clone() }, "the role of the joining machine"),
     ] {
@@ -163,9 +163,13 @@ async fn machine_refuses_to_join_a_cluster_with_a_different_ca() {
 async fn agent_refuses_to_reset_its_node_if_the_drain_or_etcd_check_is_missing() {
     let (fleet, mut impostor, ca) = taken(0).await;
     let (mut cp1, mut w1) = (impostor.victim("cp1").await.unwrap(), impostor.victim("w1").await.unwrap());
-    refuses(&mut w1, &signed(&share(&ca, "w1", vec![reset()]), &[]), "without a drain").await;
+    refuses(&mut w1, &signed(&share(&ca, "w1", vec![reset()]), &[]), "did not order a drain").await;
     // The lease says that cp1 is a worker.
-    refuses(&mut cp1, &signed(&share(&ca, "cp1", vec![drain(), reset()]), &[]), "without a check of etcd")
-        .await;
+    refuses(
+        &mut cp1,
+        &signed(&share(&ca, "cp1", vec![drain(), reset()]), &[]),
+        "did not order a check of etcd",
+    )
+    .await;
     assert!(is_member(&fleet, "cp1") && is_member(&fleet, "w1") && !fleet.cluster.is_cordoned("cp1"));
 }

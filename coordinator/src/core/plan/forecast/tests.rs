@@ -361,7 +361,7 @@ fn pending_pod_starts_again_when_its_node_is_back() {
 }
 
 #[test]
-fn forecast_reports_a_problem_only_once_for_all_stops() {
+fn forecast_does_not_repeat_a_problem_at_later_stops_of_a_path() {
     let pods = PodGroup { budgets: vec![0], ..shop(&["w1", "w2"]) };
     let workloads = on_two_workers(vec![budget(2, 2)], vec![pods]);
     let onward = plan(&["w1", "w2"], KubernetesVersion::new(1, 32, 1), &Policy::default());
