@@ -107,7 +107,9 @@ fn fill(tree: &Utf8Path, files: usize, bytes: usize) -> Result<Vec<Utf8PathBuf>>
         // Two consecutive files together have twice the mean size.
         let share = mean * (number / 2 % 9 + 1) / 10;
         let size = if number % 2 == 0 { share } else { 2 * mean - share };
-        File::create(&path)?.write_all(block.get(..size).context("the block is too short")?)?;
+        File::create(&path)?.write_all(
+            block.get(..size).context("the block of test data is smaller than the file to write")?,
+        )?;
         paths.push(path);
     }
     Ok(paths)

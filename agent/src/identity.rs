@@ -235,7 +235,7 @@ impl IdentityStore {
     pub fn trust(&self, old: &Enrolled, ca_pem: String) -> Result<Enrolled, IdentityError> {
         if ca_pem != old.identity.ca_pem {
             if CertificateDer::from_pem_slice(ca_pem.as_bytes()).is_err() {
-                return Err(IdentityError::Renewal("its CA cannot be parsed".to_owned()));
+                return Err(IdentityError::Renewal("the CA certificate cannot be parsed".to_owned()));
             }
             self.write(CA, &ca_pem)?;
         }
@@ -319,7 +319,7 @@ fn enrolled(identity: Identity, coordinator: CoordinatorUrl) -> Result<Enrolled,
         .map_err(|error| unread(&error))?;
     let (_, certificate) = X509Certificate::from_der(&der).map_err(|error| unread(&error))?;
     if certificate.public_key().raw != key.subject_public_key_info() {
-        return Err("the certificate is for another key".to_owned());
+        return Err("the certificate does not match the private key".to_owned());
     }
     let name = certificate.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
     let node = name.unwrap_or_default().parse();
@@ -388,7 +388,7 @@ mod tests {
         let (_, other) = identity("cp1");
         disk.put("/identity/cert.pem".into(), other.certificate_pem.as_bytes());
         let error = store.load().unwrap_err().to_string();
-        assert!(error.contains("another key"), "{error}");
+        assert!(error.contains("does not match the private key"), "{error}");
     }
 
     fn renewed_key(disk: &MemoryDisk) -> KeyPair {

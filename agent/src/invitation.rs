@@ -112,7 +112,8 @@ impl TryFrom<v1::Invitation> for Invitation {
     /// Validates every field, because the agent writes the values to kubeadm's configuration.
     fn try_from(message: v1::Invitation) -> HostResult<Self> {
         let malformed = |why: &str| HostError::Malformed {
-            what: "a control plane sent invalid data for the join of this machine".to_owned(),
+            what: "this machine cannot join the cluster, because a control plane sent invalid data"
+                .to_owned(),
             why: why.to_owned(),
         };
         let token = BootstrapToken::parse(&message.token);
@@ -159,7 +160,7 @@ impl Invitation {
     /// cluster with this CA.
     pub fn open(message: v1::Invitation, key: Option<&SecretKey>, cluster_ca: &[String]) -> HostResult<Self> {
         let refused = |why: String| HostError::Malformed {
-            what: "this machine refuses the credentials for its join".to_owned(),
+            what: "this machine refuses the credentials that it received for joining the cluster".to_owned(),
             why,
         };
         let message = match key.filter(|_| !message.encrypted.is_empty()) {
@@ -235,9 +236,9 @@ pub async fn make(host: &Host, idle: &Idle, node: &NodeName, role: Role) -> Resu
 async fn refusal(host: &Host, node: &NodeName, role: Role) -> HostResult<Option<String>> {
     if host.kube.nodes().await?.iter().any(|one| one.name == node.as_str() && one.ready) {
         return Ok(Some(format!(
-            "the cluster already has a Ready Node {node}. If another machine has this name, enrol the new \
-             machine with another name. If the Node is left from an interrupted join, it stops being Ready \
-             within a minute, and the agent then tries again"
+            "the new machine cannot join: the cluster already has a Ready Node {node}. If an existing machine has \
+             this name, enrol the new machine with a different name. If the Node is left over from an interrupted \
+             join, it stops being Ready within a minute, and the agent then tries again"
         )));
     }
     let members = if role.is_control_plane() { host.etcd.members().await? } else { Vec::new() };
@@ -246,8 +247,8 @@ async fn refusal(host: &Host, node: &NodeName, role: Role) -> HostResult<Option<
     };
     let etcdctl = etcdctl::command(host, &host.kube.node().await?.name).await;
     Ok(Some(format!(
-        "etcd already has a member {node}, left from an earlier machine or an interrupted join: remove this member \
-         with `{etcdctl} member remove {:x}`",
+        "the new machine cannot join: etcd already has a member {node}, left over from an earlier machine or an \
+         interrupted join; remove this member with `{etcdctl} member remove {:x}`",
         member.id
     )))
 }

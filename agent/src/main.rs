@@ -154,9 +154,9 @@ impl Start {
             && *node != enrolled.node
         {
             bail!(
-                "the agent's configuration has the node name {node}, but the agent's certificate is for {}: correct the \
-                 name, or run `liftlock token create --nodes {node}` on the coordinator's machine and then the printed \
-                 command here",
+                "the agent's configuration has the node name {node}, but the agent's certificate is for {}: correct \
+                 the name in the configuration, or enrol this node again. To enrol it, run `liftlock token create \
+                 --nodes {node}` on the coordinator's machine, then run the printed command here",
                 enrolled.node
             );
         }
@@ -177,7 +177,8 @@ async fn run(relay: Option<Relay>, args: NodeArgs) -> Result<()> {
         Arc::new(relay)
     } else {
         tracing::warn!(
-            "this process runs as root and connects to the coordinator itself, because it has no --network-socket"
+            "this process runs as root and connects to the coordinator itself, because it was started without \
+             --network-socket"
         );
         Arc::new(TlsLine)
     };
@@ -231,7 +232,7 @@ async fn network(listen: Option<Utf8PathBuf>) -> Result<()> {
     };
     listener.local_addr().context("standard input is not a Unix socket: give --listen SOCKET")?;
     listener.set_nonblocking(true)?;
-    half::serve(listener.try_into()?).await.context("cannot accept the connections of the agent's root half")
+    half::serve(listener.try_into()?).await.context("cannot accept connections from the agent's root half")
 }
 
 async fn enroll(args: NodeArgs) -> Result<()> {
@@ -335,7 +336,7 @@ async fn keys(args: NodeArgs) -> Result<()> {
     let config = start.config.host(start.config.node_name(start.disk.as_ref())?);
     let key = invitation::own_key(start.disk.as_ref(), &config.layout.state_dir).with_context(|| {
         format!(
-            "cannot read or create the key for a join in {}, which only root may do",
+            "cannot read or create this machine's key for joining a cluster (folder {}; only root may access the key)",
             config.layout.state_dir
         )
     })?;
@@ -374,7 +375,7 @@ async fn import(store: Option<Utf8PathBuf>, key_file: Option<Utf8PathBuf>, args:
     let key_file = key_file.or_else(|| start.config.redeploy()?.key_file.clone());
     match liftlock_agent::redeploy::import::import(&host, &node, &store, key_file.as_deref()).await? {
         Imported::Nothing(why) => {
-            tracing::info!(why, "restored no saved files");
+            tracing::info!(why, "did not restore any saved files");
         }
         Imported::Back { plan, token, entries } => {
             tracing::info!(%plan, %token, entries, "restored the files that were saved before this node's operating system was replaced");

@@ -56,7 +56,7 @@ async fn metrics(source: &Source) -> Metrics {
     let certificate = source.store.load().ok().flatten();
     metrics.gauge(
         "liftlock_agent_certificate_expiry_timestamp_seconds",
-        "When the certificate with which the agent connects expires",
+        "When the agent's client certificate expires",
         certificate.map(|enrolled| unlabelled(enrolled.ends_at_ms)),
     );
     // Ignore errors here, because `liftlock backups` reports them.

@@ -65,7 +65,8 @@ impl TryFrom<Words> for Signing {
             cluster_ca.iter().find(|hash| !hash.strip_prefix("sha256:").is_some_and(is_sha256))
         {
             return Err(format!(
-                "{hash:?} in `cluster-ca` is not the hash of a CA: `liftlock-agent keys` on a control plane prints it"
+                "{hash:?} in `cluster-ca` is not the hash of a CA: to get the correct hash, run `liftlock-agent keys` \
+                 on a control plane"
             ));
         }
         Ok(Self { signers: Some(Signers { keys, required }), cluster_ca })

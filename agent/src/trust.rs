@@ -24,8 +24,8 @@ pub async fn distrust(trees: &dyn Trees, layout: &Layout, place: &Utf8Path) -> H
         let sticky = path != place && entry.mode & 0o1000 != 0;
         if entry.uid != uid || (entry.mode & others != 0 && !sticky) {
             return Ok(Some(format!(
-                "{path} is writable by users other than root, who could change what root uses: run `chown root:root {path}` \
-                 and `chmod go-w {path}`"
+                "{path} is writable by users other than root, so they could tamper with files that root relies on: \
+                 run `chown root:root {path}` and `chmod go-w {path}`"
             )));
         }
     }

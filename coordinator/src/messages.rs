@@ -139,8 +139,8 @@ fn finishes_first(rollout: &Rollout) -> Option<String> {
     let names: Vec<&str> = rollout.leased().map(|(planned, _)| planned.name.as_str()).collect();
     match names.as_slice() {
         [] => None,
-        [name] => Some(format!("Liftlock first finishes {name}")),
-        names => Some(format!("Liftlock first finishes {}", names.join(", "))),
+        [name] => Some(format!("Liftlock first finishes its work on {name}")),
+        names => Some(format!("Liftlock first finishes its work on {}", names.join(", "))),
     }
 }
 
@@ -311,8 +311,8 @@ pub fn forecast(met: Result<Forecast, String>, durations: Durations) -> v1::Fore
 fn unmeasured(machines: &[NodeName]) -> String {
     let names: Vec<&str> = machines.iter().map(NodeName::as_str).collect();
     format!(
-        "the CPUs and memory of {} are unknown, so the coordinator cannot say whether pods fit there (see \
-         `liftlock-agent facts` there, and install the same version of Liftlock everywhere)",
+        "the CPUs and memory of {} are unknown, so the coordinator cannot say whether pods fit there. Check the output \
+         of `liftlock-agent facts` on each named machine, and install the same version of Liftlock everywhere",
         names.join(", ")
     )
 }

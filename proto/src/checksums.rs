@@ -23,7 +23,7 @@ pub fn parse(text: &str) -> Result<BTreeMap<String, String>, String> {
         }
         let stays = |part: Component<'_>| matches!(part, Component::Normal(_));
         if name.is_empty() || !Path::new(name).components().all(stays) {
-            return Err(refuse("the name must be that of a file in this folder or below it"));
+            return Err(refuse("the file name must be a relative path that stays in this folder"));
         }
         let sum = sum.to_ascii_lowercase();
         if listed.insert(name.to_owned(), sum.clone()).is_some_and(|earlier| earlier != sum) {

@@ -25,7 +25,8 @@ pub fn certificate_sha256(der: &[u8]) -> String {
 /// The coordinator's certificate was not signed by the CA whose hash is in the join token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the coordinator's CA is not the CA that the join token names (SHA-256 {expected}): check the address, because another coordinator may answer there, or something may intercept the connection"
+    "the coordinator's CA is not the CA that the join token names (SHA-256 {expected}): another coordinator may be \
+     answering at this address, or something may be intercepting the connection; check the address"
 )]
 pub struct ForeignCa {
     /// The hash in the join token.

@@ -185,8 +185,8 @@ impl Role {
 }
 
 same_variants! {
-    Role { FirstControlPlane, ControlPlane, Worker }, or "a node in the message has an unknown role"
-    Purpose { Raise, RollBack }, or "a lease in the message has an unknown purpose"
+    Role { FirstControlPlane, ControlPlane, Worker }, or "the gRPC message gives a node an unknown role"
+    Purpose { Raise, RollBack }, or "the gRPC message gives a lease an unknown purpose"
     OnFailure { Halt, RollBackNode, RollBackCluster }
 }
 

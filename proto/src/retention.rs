@@ -62,7 +62,7 @@ impl FromStr for Age {
     type Err = AmountError;
 
     fn from_str(text: &str) -> Result<Self, AmountError> {
-        let what = "a time: write a whole number and its unit, such as 30d, 12h or 90m";
+        let what = "a duration: write a whole number and its unit, such as 30d, 12h or 90m";
         amount(text, &AGES, what).map(|seconds| Self(Duration::from_secs(seconds)))
     }
 }

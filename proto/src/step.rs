@@ -289,7 +289,8 @@ impl Step {
 }
 
 /// The error if a message has a step that only a newer version of Liftlock knows.
-pub(crate) const UNKNOWN_STEP: &str = "the message has a step that this version of Liftlock does not know";
+pub(crate) const UNKNOWN_STEP: &str =
+    "the gRPC message contains a step that this version of Liftlock does not know";
 
 /// Converts steps to and from messages. Each step has a message with the same name and fields. List
 /// the fields in the same syntax as for [`same_fields`](crate::same_fields).

@@ -137,7 +137,8 @@ pub struct Place {
 /// The value is not a valid number or percentage of workers.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{given} is not a valid number of workers: write a whole number from 1, such as 2, or \"1%\" to \"100%\""
+    "{given} is not a valid number of workers: write a whole number of at least 1, such as 2, or a percentage from \
+     \"1%\" to \"100%\""
 )]
 pub struct ShareError {
     /// The value that is not a valid share.
@@ -224,7 +225,7 @@ impl<'de> Deserialize<'de> for Share {
             type Value = Share;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a whole number from 1, or \"1%\" to \"100%\"")
+                f.write_str("a whole number of at least 1, or a percentage from \"1%\" to \"100%\"")
             }
 
             fn visit_i64<E: de::Error>(self, number: i64) -> Result<Share, E> {

@@ -82,12 +82,15 @@ async fn of_one(
     };
     let Some(resource) = host.objects.resource(&name.api_version, &name.kind).await? else {
         let (kind, why) = if set.defines(&name.api_version, &name.kind) {
-            (AddonChangeKind::Created, "its CustomResourceDefinition is created first".to_owned())
+            (
+                AddonChangeKind::Created,
+                "Liftlock first creates the object's CustomResourceDefinition".to_owned(),
+            )
         } else {
             let ObjectName { kind, api_version, .. } = name;
             let why = format!(
-                "the API server does not serve {kind} of {api_version} yet; Liftlock can apply the object only if \
-                 the API server of {version} serves this kind"
+                "the API server does not serve the kind {kind} ({api_version}) yet; Liftlock can apply the object \
+                 only if the API server serves this kind after the upgrade to {version}"
             );
             (AddonChangeKind::Unknown, why)
         };
@@ -112,7 +115,7 @@ async fn of_one(
         Applied::Refused { code: 404, .. }
             if resource.namespace_of(name).is_some_and(|namespace| set.makes_namespace(namespace)) =>
         {
-            told(AddonChangeKind::Created, "its namespace is created first".to_owned())
+            told(AddonChangeKind::Created, "Liftlock first creates the object's namespace".to_owned())
         }
         Applied::Refused { code: 400, why } if why.contains("dry run") => told(AddonChangeKind::Unknown, why),
         Applied::Refused { why, .. } => told(AddonChangeKind::Refused, why),

@@ -28,11 +28,12 @@ pub fn missing(object: &Value) -> Option<String> {
     if !seen {
         return Some("its controller has not processed the change yet".to_owned());
     }
-    (updated < wanted || available < wanted || all > updated).then(|| {
-        format!(
+    if updated < wanted || available < wanted {
+        return Some(format!(
             "{updated} of {wanted} pods have the new template, and {available} of {wanted} pods are available"
-        )
-    })
+        ));
+    }
+    (all > updated).then(|| "pods with the old template have not stopped yet".to_owned())
 }
 
 #[cfg(test)]
@@ -52,7 +53,7 @@ mod tests {
         assert_eq!(deployment(counts(2, 2, 2)), None);
         assert!(deployment(counts(1, 2, 2)).is_some());
         assert!(deployment(counts(2, 1, 2)).is_some());
-        assert!(deployment(counts(2, 2, 3)).is_some());
+        assert!(deployment(counts(2, 2, 3)).unwrap().contains("old template"));
         assert!(
             deployment(json!({"observedGeneration": 1, "updatedReplicas": 2, "availableReplicas": 2}))
                 .is_some()

@@ -99,8 +99,8 @@ impl Set {
             }
         }
         if manifests.is_empty() {
-            return Err(": it contains no objects, so all add-ons that Liftlock applied earlier would be deleted; to keep \
-                        them, remove the folder, or add their manifests"
+            return Err(": it contains no objects, so all add-ons that Liftlock applied earlier would be deleted. To \
+                 keep these add-ons, put their manifests into this folder, or remove the folder"
                 .to_owned());
         }
         if manifests.len() > MOST {

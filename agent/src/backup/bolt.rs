@@ -95,7 +95,7 @@ impl Store {
             KeyValue::decode(value).map_err(|error| format!("revision {main} cannot be parsed: {error}"))?;
         if !deleted && u64::try_from(change.mod_revision) != Ok(main) {
             return Err(format!(
-                "the entry with revision {main} contains a change with revision {}",
+                "the entry with revision {main} is inconsistent: it contains a change with revision {}",
                 change.mod_revision
             ));
         }
@@ -164,7 +164,7 @@ impl<'a> Database<'a> {
         let meta = newest.ok_or("it has no valid meta page, so it is not a bbolt database")?;
         let (size, needed) = (file.size(), meta.end.saturating_mul(meta.page_size));
         if size < needed {
-            return Err(format!("it has {size} bytes, but its pages need {needed}: it is truncated"));
+            return Err(format!("it has {size} bytes, but its pages need {needed} bytes: it is truncated"));
         }
         Ok(Self { file, page_size: meta.page_size, root: meta.root, end: meta.end, seen: HashSet::new() })
     }
@@ -310,7 +310,7 @@ impl<'a> Page<'a> {
     fn slice(&self, element: usize, position: usize, length: usize) -> Result<&'a [u8], String> {
         let start = element.saturating_add(position);
         let slice = self.bytes.get(start..start.saturating_add(length));
-        slice.ok_or_else(|| self.flaw("an element ends after the end of the page"))
+        slice.ok_or_else(|| self.flaw("an element extends past the end of the page"))
     }
 
     fn flaw(&self, why: &str) -> String {

@@ -104,7 +104,8 @@ impl SnapshotProof {
         let Self { size, body, tail } = self;
         if size <= TRAILER as u64 || size % SECTOR != TRAILER as u64 {
             return Err(format!(
-                "it has {size} bytes, but a complete snapshot consists of blocks of {SECTOR} bytes and a digest of 32 bytes"
+                "it has {size} bytes, but the size of a complete snapshot is a multiple of {SECTOR} bytes, plus 32 \
+                 bytes for the digest"
             ));
         }
         let found = hex(&body.finalize());

@@ -111,7 +111,7 @@ impl Index {
         if index.format != FORMAT {
             return Err(malformed(
                 folder,
-                &format!("its format is {}, but this agent supports only {FORMAT}", index.format),
+                &format!("its format is {}, but this agent supports only format {FORMAT}", index.format),
             ));
         }
         if index.sha256() != sha256 {
@@ -130,9 +130,10 @@ fn malformed(folder: &Folder, why: &str) -> HostError {
     HostError::Malformed {
         what: format!("the index of the backup {}", folder.path()),
         why: format!(
-            "{why}. Restore this folder from a copy. If there is no copy, the node can no longer be rolled back. To \
-             continue its upgrade, move this folder away and run `liftlock retry` for this node. If its rollback has \
-             started, run `liftlock abort` and `liftlock apply VERSION` instead. The agent then makes a new backup"
+            "{why}. Restore this folder from a copy. If there is no copy, the node can no longer be rolled back, but \
+             you can continue its upgrade: move this folder away, then run `liftlock retry` for this node. If the \
+             node's rollback has already started, run `liftlock abort` and `liftlock apply VERSION` instead of \
+             `liftlock retry`. In both cases, the agent makes a new backup"
         ),
     }
 }

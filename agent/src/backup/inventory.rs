@@ -98,10 +98,9 @@ impl Stored {
         let bytes = host.files.size_of_tree(folder.path()).await?;
         let index = match Index::read(host, &folder).await {
             Ok(Some(index)) if (&index.plan, &index.node) == (&name.plan, &name.node) => Ok(index),
-            Ok(Some(index)) => Err(format!(
-                "its index belongs to another backup, that of {} for plan {}",
-                index.node, index.plan
-            )),
+            Ok(Some(index)) => {
+                Err(format!("its index belongs to another backup (node {}, plan {})", index.node, index.plan))
+            }
             Ok(None) => Err("it was never finished: it has no index".to_owned()),
             Err(error) => Err(error.to_string()),
         };

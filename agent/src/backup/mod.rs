@@ -132,7 +132,7 @@ impl Folder {
         } else {
             Err(HostError::Malformed {
                 what: format!("the backup folder \"{name}\""),
-                why: format!("its name is not that of a backup of {} for plan {}", cx.node, cx.plan),
+                why: format!("its name is not a valid backup name for node {} and plan {}", cx.node, cx.plan),
             })
         }
     }
@@ -212,10 +212,10 @@ impl Backup {
     pub async fn require(cx: &Context) -> Result<Self, StepFailure> {
         Self::find(cx).await?.ok_or_else(|| {
             StepFailure::Refused(format!(
-                "{0} has no complete backup for plan {1} in {2}, so the agent cannot run this step. Restore \
-                 the folder of the backup, then run `liftlock retry {0}`. If the folder is lost and no \
-                 rollback of {0} has started, this command makes a new backup. If the upgrade has already \
-                 changed {0}, a rollback of {0} is then no longer possible",
+                "{0} has no complete backup for plan {1} in {2}, so the agent cannot run this step. Restore the \
+                 folder of the backup, then run `liftlock retry {0}`. If the folder is lost and no rollback of {0} \
+                 has started, `liftlock retry {0}` makes a new backup. But the new backup cannot be used for a \
+                 rollback if the upgrade has already changed {0}",
                 cx.node,
                 cx.plan,
                 cx.host.layout.backups()
@@ -275,8 +275,8 @@ impl Backup {
             return Ok(Some(content));
         }
         Err(StepFailure::Unproven(format!(
-            "the backup file {file} is damaged: its checksum is wrong. So the agent cannot restore the data \
-             in this file: restore the data by hand"
+            "the backup file {file} is damaged: its checksum is wrong. The agent cannot restore the data from this \
+             file, so you must restore the data by hand"
         )))
     }
 

@@ -76,7 +76,8 @@ pub async fn rehearse<C: Clearance>(
         return Err(malformed(
             &path,
             &format!(
-                "{} restores revision {} with {} keys, but the snapshot contains revision {} with {} keys",
+                "a trial restore with {} produced revision {} with {} keys, but the snapshot contains revision {} \
+                 with {} keys",
                 tool.name(),
                 found.revision,
                 found.keys,
@@ -106,7 +107,7 @@ async fn read(host: &Host, path: &Utf8Path) -> HostResult<Contents> {
 }
 
 fn malformed(path: &Utf8Path, why: &str) -> HostError {
-    HostError::Malformed { what: format!("the snapshot of etcd {path}"), why: why.to_owned() }
+    HostError::Malformed { what: format!("the etcd snapshot {path}"), why: why.to_owned() }
 }
 
 /// A program of etcd that can restore snapshots.

@@ -60,7 +60,7 @@ fn certificate(host: &Host, node: &NodeName, disk: &Arc<dyn Disk>) -> Check {
         return Check::warning(
             NAME,
             format!("the agent's certificate expires on {end}, and the agent could not renew it"),
-            format!("`journalctl -u liftlock-agent` on {node} shows why"),
+            format!("to see why the renewal failed, run `journalctl -u liftlock-agent` on {node}"),
         );
     }
     Check::passed(NAME, format!("the agent's certificate is valid until {end}"))
@@ -182,7 +182,8 @@ async fn api_server(host: &Host, node: &NodeName) -> Check {
 /// administrator.
 async fn own_api_server(host: &Host, node: &NodeName) -> Check {
     const NAME: &str = "own-api-server";
-    let fix = || format!("`crictl ps -a --name kube-apiserver` on {node} shows the API server's container");
+    let fix =
+        || format!("to check the API server's container, run `crictl ps -a --name kube-apiserver` on {node}");
     match host.kube.own_api_server().await {
         Ok(own) if own.unready.is_empty() => {
             Check::passed(NAME, format!("the API server at {} is ready", own.address))

@@ -34,9 +34,9 @@ pub struct Difference {
 pub fn unseen(kubeadm: KubernetesVersion, running: KubernetesVersion) -> Option<String> {
     (kubeadm.minor != running.minor).then(|| {
         format!(
-            "its kubeadm is {kubeadm}, but its API server runs {running}. Only a kubeadm of the same minor version can \
-             find changes in the manifests: install kubeadm of {} again, or check /etc/kubernetes/manifests on this \
-             node yourself",
+            "its kubeadm is {kubeadm}, but its API server runs {running}. To find changes in the manifests, kubeadm \
+             must have the same minor version as the API server: install kubeadm {} again, or check \
+             /etc/kubernetes/manifests on this node yourself",
             running.minor_name()
         )
     })
@@ -120,7 +120,7 @@ mod tests {
     fn manifests_are_not_compared_if_kubeadm_has_another_minor_version() {
         let [older, newer] = ["v1.30.4", "v1.31.2"].map(|version| version.parse().unwrap());
         let why = unseen(newer, older).unwrap();
-        for part in ["its kubeadm is v1.31.2", "runs v1.30.4", "install kubeadm of v1.30 again"] {
+        for part in ["its kubeadm is v1.31.2", "runs v1.30.4", "install kubeadm v1.30 again"] {
             assert!(why.contains(part), "{part}: {why}");
         }
         assert_eq!(unseen(newer, KubernetesVersion::new(1, 31, 0)), None);

@@ -22,8 +22,8 @@ pub struct Fence {
 pub enum FenceError {
     /// The lease is older than one that this node has seen.
     #[error(
-        "lease {offered} is older than lease {highest}, which this node already had. So the agent refused lease \
-         {offered} and started nothing. If the coordinator was restored from an old backup, restore a newer one"
+        "the agent refused lease {offered} and started nothing: lease {offered} is older than lease {highest}, which \
+         this node already had. If the coordinator was restored from an old backup, restore a newer backup"
     )]
     Stale {
         /// The token of the refused lease.
@@ -37,16 +37,18 @@ pub enum FenceError {
     /// The file with the highest fencing token is damaged. The node also has no journal from which
     /// the agent could recover that token.
     #[error(
-        "the file {0} with the number of this node's newest lease is damaged, and this node has no journal that shows \
-         the number, so the agent does not start. If the coordinator was restored from a backup, make sure first that \
-         this was its newest backup. If the section [redeploy] in /etc/liftlock/agent.toml names a `store`, move this \
-         node's folders out of the store; otherwise the agent could replace newer files with the old copies in these \
-         folders. Then run `echo '0 f4dbdf21' > {0}`, which resets the number, and `systemctl start liftlock-agent`"
+        "the agent cannot start: the file {0} is damaged. This file stores the number of this node's newest lease, \
+         and this node has no journal that shows the number. If the coordinator was restored from a backup, first \
+         make sure that the newest backup was used. If the section [redeploy] in /etc/liftlock/agent.toml names a \
+         `store`, move this node's folders out of the store; otherwise the agent could replace newer files with the \
+         old copies in these folders. Then reset the number with `echo '0 f4dbdf21' > {0}`. Finally, run `systemctl \
+         start liftlock-agent`"
     )]
     Damaged(Utf8PathBuf),
     /// Reading or writing the file failed.
     #[error(
-        "cannot {doing} the file {path} with the number of this node's newest lease: {source}; nothing was started"
+        "cannot {doing} the file {path}, which stores the number of this node's newest lease: {source}; nothing was \
+         started"
     )]
     Io {
         /// What failed: `read` or `write`.

@@ -125,9 +125,9 @@ pub enum JournalError {
     Unusable(Utf8PathBuf),
     /// The file was damaged after it was written.
     #[error(
-        "the journal {path} is damaged at byte {offset}: {why}. Nothing was started: check by hand how far the upgrade \
-         of this node has come, move the journal to another folder, restart liftlock-agent, then run `liftlock retry` \
-         for this node"
+        "the journal {path} is damaged at byte {offset}: {why}. Nothing was started. Check by hand how far the \
+         upgrade of this node has come. Then move the journal to another folder and restart liftlock-agent. Finally, \
+         run `liftlock retry` for this node"
     )]
     Damaged {
         /// The journal's path.
@@ -140,9 +140,10 @@ pub enum JournalError {
     /// The plan cannot be rolled back, because a journal with the plan's changes to this node is
     /// missing.
     #[error(
-        "{folder} does not have all journals of plan {plan}, so it is unknown what the plan changed on this node, and \
-         nothing is rolled back: restore the journals and roll back again, or repair the node by hand from the plan's \
-         backup in /etc/kubernetes/tmp, move that backup and the plan's journals away, and run `liftlock abort`"
+        "cannot roll back this node: {folder} does not have all journals of plan {plan}, so the agent does not know \
+         what the plan changed here. If you have a copy, restore the journals and roll back again. Otherwise, repair \
+         the node by hand from the plan's backup in /etc/kubernetes/tmp. After the repair, move that backup and the \
+         plan's journals away, and run `liftlock abort`"
     )]
     NothingKnown {
         /// The plan to roll back.
@@ -266,7 +267,7 @@ fn scan(disk: &dyn Disk, path: &Utf8Path, mut each: impl FnMut(Entry)) -> Result
     if format.format != FORMAT {
         let why = format!(
             "it has format {}, but this agent supports only format {FORMAT}. Install the version of liftlock-agent \
-             that started this lease, so that it can finish the lease",
+             that started this lease, and let that version finish the lease",
             format.format
         );
         return Err(JournalError::Foreign { path: path.to_owned(), why });
@@ -291,9 +292,9 @@ struct Format {
 fn start(path: &Utf8Path, header: &Header) -> Result<State, JournalError> {
     if header.step_list != STEP_LIST_VERSION {
         let why = format!(
-            "it was created with version {} of the list of steps, but this agent supports only \
-             version {STEP_LIST_VERSION}. Install the version of liftlock-agent that started this lease, so that it \
-             can finish the lease",
+            "it was created with version {} of the list of steps, but this agent supports only version \
+             {STEP_LIST_VERSION}. Install the version of liftlock-agent that started this lease, and let that \
+             version finish the lease",
             header.step_list
         );
         return Err(JournalError::Foreign { path: path.to_owned(), why });

@@ -72,11 +72,8 @@ pub(crate) fn lease_of(name: &str) -> Option<(FencingToken, bool)> {
 impl Journals {
     /// Opens the folder of the journals. Creates it if it is missing.
     pub fn new(disk: Arc<dyn Disk>, folder: Utf8PathBuf, node: NodeName) -> Result<Self, JournalError> {
-        let failed = |source| JournalError::Io {
-            doing: "create the folder for journals",
-            path: folder.clone(),
-            source,
-        };
+        let failed =
+            |source| JournalError::Io { doing: "create the journal folder", path: folder.clone(), source };
         disk.create_folder(&folder).map_err(failed)?;
         Ok(Self { disk, folder, node })
     }
@@ -257,11 +254,8 @@ impl Journals {
     }
 
     fn entries(&self) -> Result<Vec<Entry>, JournalError> {
-        let failed = |source| JournalError::Io {
-            doing: "list the folder with journals",
-            path: self.folder.clone(),
-            source,
-        };
+        let failed =
+            |source| JournalError::Io { doing: "list the journal folder", path: self.folder.clone(), source };
         let names = self.disk.list(&self.folder).map_err(failed)?;
         Ok(names.iter().filter_map(|name| Entry::parse(name)).collect())
     }

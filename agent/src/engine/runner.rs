@@ -210,8 +210,7 @@ impl Engine {
         };
         let Some(pre) = cx.captured.get(cx.step) else {
             return Ok(Err(format!(
-                "the journal does not say how the node was before the step {}, so the agent cannot undo this \
-                 step",
+                "the journal has no record of the node's state before the step {}, so the agent cannot undo this step",
                 cx.step
             )));
         };
@@ -277,7 +276,8 @@ impl Engine {
         let step = step.ok_or_else(|| format!("the lease has no step {index}"))?;
         let runner = (self.gear.steps)(step).ok_or_else(|| {
             format!(
-                "step {} prepares a node and needs no lease, but the plan lists it as a step that needs one",
+                "the agent cannot run step {} under a lease: this step only prepares a node, but the plan lists it \
+                 among the steps that need a lease",
                 step.name()
             )
         })?;

@@ -208,7 +208,8 @@ impl State {
                 if captured.or_insert_with(|| pre.clone()) != pre {
                     return Err(self.refuse(
                         *index,
-                        "has started again, but has saved another state than at its first start",
+                        "has started again, but the state that it saved now differs from the state that it saved at \
+                         its first start",
                     ));
                 }
                 (*index, StepState::Started(Runs { started: *attempt, ..runs }))
@@ -416,7 +417,8 @@ mod tests {
         );
         let (early, other) = (
             "step second cannot run before the earlier steps are done",
-            "step first has started again, but has saved another state than at its first start",
+            "step first has started again, but the state that it saved now differs from the state that it saved at \
+             its first start",
         );
         for (events, why) in [
             (vec![started(1, 1)], early),

@@ -30,7 +30,7 @@ async fn find(host: &Host) -> HostResult<CertificateFacts> {
     found.extend(authorities(host).await?.into_iter().map(of_authority));
     found.extend(leaves(host).await?.into_iter().filter_map(|leaf| {
         let why = format!(
-            "the key of its CA, {}, is not on this node, so kubeadm cannot renew it",
+            "the key of its CA, {}, is not on this node, so kubeadm cannot renew the certificate",
             leaf.missing_key?
         );
         Some((leaf.path, leaf.ends, why))

@@ -52,7 +52,7 @@ pub enum HostError {
         /// The program and its arguments.
         argv: Argv,
         /// How the command exceeded the limit: `ran longer than its limit` or `printed nothing for
-        /// that long`.
+        /// too long`.
         what: &'static str,
         /// The limit that the command exceeded.
         limit: Duration,

@@ -120,7 +120,7 @@ impl Access {
             }
             Ok(())
         };
-        let unread = || Refusal::Other(format!("the answer did not end within {REQUEST:?}"));
+        let unread = || Refusal::Other(format!("the response was not complete within {REQUEST:?}"));
         tokio::time::timeout(REQUEST, reading).await.unwrap_or_else(|_| Err(unread()))
     }
 

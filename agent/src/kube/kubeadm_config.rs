@@ -60,7 +60,7 @@ pub(super) fn pin_etcd(map: &Value, tag: Option<&str>) -> HostResult<Option<Valu
     // The rest of the configuration belongs to the operator and must not change.
     if serde_saphyr::from_str::<Value>(&text).ok().as_ref() != Some(&configuration) {
         return Err(malformed(
-            "the agent cannot change etcd's image tag there without changing other settings too",
+            "the agent cannot change etcd's image tag in this configuration without changing other settings too",
         ));
     }
     Ok(Some(json!({

@@ -204,7 +204,7 @@ impl Kube for RealKube {
 
     async fn name_cri_socket(&self, _: &Permit, socket: &str) -> HostResult<()> {
         let patch = json!({"metadata": {"annotations": {CRI_SOCKET: socket}}});
-        self.patch_node("cannot write the container runtime's socket to the Node", &patch).await
+        self.patch_node("cannot annotate the Node with the container runtime's socket", &patch).await
     }
 
     async fn pods(&self) -> HostResult<Vec<PodState>> {
@@ -595,7 +595,7 @@ fn secret_of(token: &BootstrapToken, node: &NodeName, ends_at_ms: u64) -> Value 
         "type": "bootstrap.kubernetes.io/token",
         "metadata": {"name": format!("bootstrap-token-{}", token.id), "namespace": "kube-system"},
         "stringData": {
-            "description": format!("Liftlock lets {node} join"),
+            "description": format!("Created by Liftlock so that {node} can join the cluster"),
             "token-id": token.id,
             "token-secret": token.secret.expose_secret(),
             "expiration": ends.unwrap_or_default().strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),

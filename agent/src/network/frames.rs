@@ -61,7 +61,10 @@ async fn next<M: Message + Default>(socket: &mut (impl AsyncRead + Unpin)) -> io
     loop {
         let length = usize::try_from(timeout(SILENCE, socket.read_u32()).await??).unwrap_or(usize::MAX);
         if length > LARGEST {
-            return Err(io::Error::other(format!("a message of {length} bytes is too large")));
+            return Err(io::Error::other(format!(
+                "the other half of the agent sent a message of {length} bytes, which \
+                is too large"
+            )));
         }
         if length > 0 {
             let mut bytes = vec![0; length];

@@ -88,7 +88,11 @@ async fn certificate(RequestCertificate { coordinator, trust, request }: Request
     let trust = match trust {
         Some(TrustMessage::CaSha256(hash)) => Trust::CaSha256(hash),
         Some(TrustMessage::CaPem(pem)) => Trust::CaPem(pem),
-        None => return Answer::Unreachable("the request names no CA".to_owned()),
+        None => {
+            return Answer::Unreachable(
+                "the request for a certificate does not say which CA to trust".to_owned(),
+            );
+        }
     };
     let coordinator = match address(&coordinator) {
         Ok(coordinator) => coordinator,

@@ -50,8 +50,8 @@ impl Apt {
         serde_json::from_slice(&note).map_err(|error| HostError::Malformed {
             what: self.note().to_string(),
             why: format!(
-                "{error}; if the packages of Kubernetes should stay on hold, run `apt-mark hold kubeadm \
-                 kubelet kubectl`. Then remove this file"
+                "this list of the packages to put on hold again is damaged ({error}). If the packages of Kubernetes \
+                 should stay on hold, run `apt-mark hold kubeadm kubelet kubectl`. In any case, remove this file"
             ),
         })
     }
@@ -184,8 +184,8 @@ impl Manager for Apt {
         match expected.of_same_kind(self.machine.files.as_ref(), &path).await? {
             Some(found) if found == expected => Ok(path),
             Some(found) => Err(malformed(format!(
-                "its {found} differs from the repository's {expected}; remove this damaged copy, or replace \
-                 it if it belongs to a local repository"
+                "its {found} differs from the repository's {expected}; remove this damaged copy. If the file belongs \
+                 to a local repository, replace it instead"
             ))),
             None => Err(malformed(
                 "it is missing: apt did not download it, or a setting in /etc/apt/apt.conf.d deletes \

@@ -235,7 +235,7 @@ impl Packages for NodePackages {
             Some(directory) => directory.take_file(archive).await,
             None => Err(HostError::Malformed {
                 what: format!("the archive {archive}"),
-                why: "this node gets its images from registries and not from archives".to_owned(),
+                why: "the agent cannot use it, because this node gets its images from registries and not from archives".to_owned(),
             }),
         }
     }

@@ -297,7 +297,7 @@ impl Directory {
 fn no_list(list: &Utf8Path) -> HostError {
     HostError::Malformed {
         what: format!("the list {list}"),
-        why: "it is missing; put packages and images into the folder and list them with `sha256sum`"
+        why: "it is missing; put packages and images into the folder, then create the list with `sha256sum`"
             .to_owned(),
     }
 }

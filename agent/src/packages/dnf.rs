@@ -33,8 +33,8 @@ fn admit(version: &str) -> HostResult<()> {
     Err(HostError::Malformed {
         what: "the dnf of this node".to_owned(),
         why: format!(
-            "`dnf --version` prints {said:?}, but Liftlock supports only dnf 4 and 5; create a link named `dnf` to \
-             one of these, and put the folder of the link first in `path` in /etc/liftlock/agent.toml"
+            "`dnf --version` prints {said:?}, but Liftlock supports only dnf 4 and 5; create a link named `dnf` that \
+             points to dnf 4 or 5. Then make the link's folder the first entry of `path` in /etc/liftlock/agent.toml"
         ),
     })
 }

@@ -103,8 +103,10 @@ pub(super) fn in_all<'a>(
 
 /// `gitVersion` in the output of `kubectl version --client --output=json`.
 pub(super) fn kubectl_version(text: &str) -> HostResult<KubernetesVersion> {
-    let malformed =
-        |why: String| HostError::Malformed { what: "the version that kubectl reports".to_owned(), why };
+    let malformed = |why: String| HostError::Malformed {
+        what: "cannot parse the version that kubectl reports".to_owned(),
+        why,
+    };
     let said: Value = serde_json::from_str(text).map_err(|error| malformed(error.to_string()))?;
     let version = said.pointer("/clientVersion/gitVersion").and_then(Value::as_str).unwrap_or_default();
     version.parse().map_err(|error| malformed(format!("{error}")))
@@ -156,8 +158,8 @@ pub(super) fn package_file(text: &str) -> HostResult<PackageFile> {
         .ok_or_else(|| malformed(format!("it contains no package with a checksum: {text:?}")))?;
     let checksum = Checksum::from_apt(&sum).ok_or_else(|| {
         malformed(format!(
-            "the repository lists {name} only with {sum}, which apt does not trust; \
-             add SHA256 or SHA512 to the repository's index"
+            "the repository lists {name} only with {sum}, and apt does not trust this kind of checksum; add SHA256 or \
+             SHA512 to the repository's index"
         ))
     })?;
     Ok(PackageFile { local, name, checksum })
@@ -167,7 +169,7 @@ pub(super) fn package_file(text: &str) -> HostResult<PackageFile> {
 pub(super) fn binary_version(program: &str, text: &str) -> HostResult<KubernetesVersion> {
     let text = text.trim();
     text.strip_prefix("Kubernetes ").unwrap_or(text).parse().map_err(|error| HostError::Malformed {
-        what: format!("the version that {program} reports"),
+        what: format!("cannot parse the version that {program} reports"),
         why: format!("{error}"),
     })
 }

@@ -89,7 +89,8 @@ impl Own {
         };
         if by_dpkg.is_empty() && by_rpm.is_empty() {
             return Err(malformed(
-                "no package manager has installed it, so none can upgrade it; install the package once by hand",
+                "Liftlock cannot upgrade the agent, because no package manager has installed it; install the package \
+                 once by hand",
             ));
         }
         let (installer, mut versions) = if by_rpm.is_empty() {
@@ -100,8 +101,8 @@ impl Own {
         };
         let version = versions.remove(NAME).ok_or_else(|| {
             malformed(
-                "its installation has not ended; if no package manager is running on this node, complete the \
-                 installation there: with apt, run `dpkg --configure -a`",
+                "its installation has not ended. If no package manager is still running on this node, complete the \
+                 installation yourself; on a node with apt, run `dpkg --configure -a`",
             )
         })?;
         Ok(Self { commands, installer, version })

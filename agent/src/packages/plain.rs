@@ -59,8 +59,9 @@ impl PlainFiles {
                 return Err(HostError::Malformed {
                     what: format!("the program {place}"),
                     why: format!(
-                        "it is a symbolic link to {target}; put the folder of the real program first in \
-                         `path` in /etc/liftlock/agent.toml, and restart liftlock-agent"
+                        "it is a symbolic link to {target}, and the agent does not replace links; make the folder of \
+                         the real program the first entry of `path` in /etc/liftlock/agent.toml, and restart \
+                         liftlock-agent"
                     ),
                 });
             }

@@ -27,7 +27,7 @@ const DONE: [(&str, &str); 4] = [
     ("exit status 102", "the machine should be restarted"),
     ("exit status 103", "zypper itself should be restarted"),
     ("exit status 106", "a repository was skipped"),
-    ("exit status 107", "a script of a package failed"),
+    ("exit status 107", "the installation script of a package failed"),
 ];
 
 /// The repository name that zypper shows for an installed package if no repository offers this

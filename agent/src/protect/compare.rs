@@ -51,7 +51,7 @@ impl fmt::Display for Difference {
             Self::Links => "hard links",
             Self::Mount => "another mount",
             Self::Replaced => "another folder",
-            Self::Rewritten => "the log begins otherwise",
+            Self::Rewritten => "earlier content of the log changed",
         })
     }
 }

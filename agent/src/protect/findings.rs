@@ -53,8 +53,8 @@ pub enum Cure {
     Left,
 }
 
-const TOO_LARGE: &str = "its folder is too large, so it was not copied";
-const CAME: &str = "its folder was not copied, so new files there are not removed";
+const TOO_LARGE: &str = "the backup contains no copy, because the protected folder is too large";
+const CAME: &str = "the agent does not remove new files from a folder that it has not backed up";
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -168,7 +168,7 @@ async fn in_use(host: &Host, rules: &Rules, tree: &Protected, moved: bool) -> Ho
         path: tree.path.clone(),
         place,
         differences: [difference].into(),
-        cure: Cure::None("programs write there, so the backup contains no copy"),
+        cure: Cure::None("the backup contains no copy, because running programs write to this path"),
     }))
 }
 

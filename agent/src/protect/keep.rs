@@ -67,7 +67,7 @@ pub async fn pack(cx: &Context, folder: &Folder, manifest: &mut Manifest) -> Res
     let path = folder.path().join(NAME);
     FileDigest::of_file(&cx.host, &path).await?.ok_or_else(|| {
         StepFailure::Unproven(format!(
-            "the agent wrote {path}, but then this file disappeared; find out what removes files there"
+            "the agent wrote {path}, but then this file disappeared; find out what removes files from its folder"
         ))
     })
 }
@@ -80,7 +80,7 @@ impl Contents {
     pub async fn open(cx: &Context, backup: &Backup) -> HostResult<Self> {
         let path = backup.folder.path().join(NAME);
         let bytes = cx.host.files.read(&path).await?.ok_or_else(|| HostError::Malformed {
-            what: format!("the file {path} with the copies of protected files"),
+            what: format!("the file {path}, which holds the copies of protected files"),
             why: "it is missing; restore the changed files by hand".to_owned(),
         })?;
         Ok(Self(bytes))

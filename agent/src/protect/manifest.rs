@@ -119,7 +119,7 @@ impl Manifest {
         };
         let path = folder.path().join(NAME);
         let malformed = |why: String| HostError::Malformed {
-            what: format!("the file {path} with the state of the protected paths"),
+            what: format!("the file {path}, which records the state of the protected paths"),
             why,
         };
         let json = host.files.read(&path).await?.ok_or_else(|| malformed("it is missing".to_owned()))?;

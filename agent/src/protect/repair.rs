@@ -85,9 +85,9 @@ fn verdict(cx: &Context, left: &[Finding]) -> Result<(), StepFailure> {
         cx.reporter.line(cx.step, &format!("a protected path changed and cannot be restored: {finding}"));
     }
     Err(StepFailure::Unproven(format!(
-        "protected paths of {} changed and cannot be restored: {}. Correct them by hand. If something other \
-         than the upgrade may write there, add the line `except PATH` to a .conf file in \
-         /etc/liftlock/protect.d on {}. Then run `liftlock retry {}`",
+        "protected paths of {} changed and cannot be restored: {}. Correct them by hand. If something other than the \
+         upgrade is allowed to change a path, add the line `except PATH` to a .conf file in /etc/liftlock/protect.d on \
+         {}. Then run `liftlock retry {}`",
         cx.node,
         named(&left),
         cx.node,
@@ -104,7 +104,7 @@ pub fn report_others(cx: &Context, findings: &[Finding]) {
     for finding in &theirs {
         tracing::warn!(%finding, "a protected path was changed, but not by the upgrade; the agent keeps the change");
     }
-    let what = "something other than the upgrade changed protected paths, and the changes stay";
+    let what = "something other than the upgrade changed protected paths, and the agent keeps these changes";
     cx.reporter.remark(cx.step, &format!("{what}: {}", named(&theirs)));
 }
 
@@ -113,7 +113,7 @@ fn named(findings: &[&Finding]) -> String {
     let named: Vec<String> = findings.iter().take(NAMED).map(ToString::to_string).collect();
     match findings.len().saturating_sub(NAMED) {
         0 => named.join(", "),
-        more => format!("{} and {more} more, which are in the agent's log", named.join(", ")),
+        more => format!("{} and {more} more (the agent's log lists all of them)", named.join(", ")),
     }
 }
 

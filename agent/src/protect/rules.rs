@@ -212,7 +212,10 @@ fn class(word: &str) -> Result<Class, String> {
         "sealed" => Ok(Class::Sealed),
         "live" => Ok(Class::Live),
         "except" => Ok(Class::Except),
-        "managed" => Err(format!("only {KUBERNETES} can have the class `managed`, and has it by default")),
+        "managed" => Err(format!(
+            "only {KUBERNETES} can have the class `managed`, and that folder already has this \
+            class by default"
+        )),
         other => Err(format!(
             "{other:?} is not a class; write `sealed`, `live` or `except` before the path, or write only the path"
         )),

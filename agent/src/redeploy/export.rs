@@ -148,10 +148,10 @@ async fn require_space(cx: &Context, store: &Utf8Path, index: &Index) -> Result<
     let largest: Vec<String> =
         largest.iter().take(3).map(|(size, path)| format!("{path} {} MiB", mebibytes(*size))).collect();
     Err(StepFailure::Refused(format!(
-        "the files that the agent must save need {} MiB in {store}, but only {} MiB are free (the largest \
-         folders are {}); free some space, or mount these folders from file systems that survive when this \
-         node's system is replaced, and add them to `keeps` in /etc/liftlock/agent.toml. Then restart \
-         liftlock-agent, and run `liftlock retry {}`",
+        "the files that the agent must save need {} MiB in {store}, but only {} MiB are free (the largest folders are \
+         {}); free some space. Or exclude these folders from the saved files: put them on file systems that survive \
+         the replacement of this node's system, add the folders to `keeps` in /etc/liftlock/agent.toml, and restart \
+         liftlock-agent. Then run `liftlock retry {}`",
         mebibytes(need),
         mebibytes(free),
         largest.join(", "),

@@ -65,9 +65,9 @@ pub enum ImportError {
     /// The folder for the saved files of a replaced system is missing, so it is unknown whether any
     /// files were saved.
     #[error(
-        "the folder {0} for the saved files of the replaced system is missing, so it is unknown whether there is \
-         anything to restore. Nothing was changed; mount the folder, then run `systemctl start liftlock-agent`, \
-         which also restores the files"
+        "the folder {0} is missing, so the agent cannot tell whether the replaced system saved any files to restore. \
+         Nothing was changed; mount the folder, then run `systemctl start liftlock-agent`, which also restores the \
+         files"
     )]
     NoStore(Utf8PathBuf),
     /// The folder for the saved files of a replaced system contains only the files of other nodes.
@@ -87,9 +87,9 @@ pub enum ImportError {
     /// The file with the fencing token is damaged, and no journal shows which leases this system
     /// has seen.
     #[error(
-        "the file {fence} with the number of this node's newest lease is damaged, so it is unknown whether the saved \
-         files in {saved} are older than this system. Nothing was changed. If this node has been in use since these \
-         files were saved, move {saved} to another folder. If its system is new and still needs these files, remove \
+        "the file {fence} is damaged. It records this node's newest lease, so the agent cannot tell whether the saved \
+         files in {saved} are outdated. Nothing was changed. If this node has been in use since these files were \
+         saved, move {saved} to another folder. If the node's system is new and still needs these files, remove \
          {fence}. Then run `systemctl start liftlock-agent`"
     )]
     Fence {
@@ -105,8 +105,8 @@ pub enum ImportError {
     Distrusted(String),
     /// Data that should have survived the replacement of the node's system is missing.
     #[error(
-        "{0} should have survived the replacement of the system but is missing or empty. Nothing was \
-         changed; mount it, then run `systemctl start liftlock-agent`, which also restores the files"
+        "{0} should have survived the replacement of the system but is missing or empty. Nothing was changed; mount \
+         this path, then run `systemctl start liftlock-agent`, which also restores the files"
     )]
     NotKept(Utf8PathBuf),
     /// The content of a file in the export is damaged or missing.
@@ -154,7 +154,8 @@ pub async fn import(
     };
     if let Some(seen) = seen_since(host, export, fence.as_deref()).await? {
         return Ok(Imported::Nothing(format!(
-            "this system is not new: it has already had lease {seen}, and the saved files in {} are from lease {}",
+            "this system is not new: it has already had lease {seen}, so it does not need the files in {}, which were \
+             saved during lease {}",
             export.folder, export.token
         )));
     }
@@ -168,7 +169,8 @@ pub async fn import(
     let index = Index::read(host, &export.folder, key.as_ref()).await?;
     if (&index.node, index.token) != (&export.node, export.token) {
         let why = format!(
-            "their index belongs to other files, those of lease {} on {}; replace the folder with an intact copy",
+            "their index does not belong to them: it describes the files that were saved during lease {} on {}; \
+             replace the folder with an intact copy",
             index.token, index.node
         );
         return Err(

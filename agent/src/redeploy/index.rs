@@ -97,8 +97,8 @@ impl Index {
         let malformed = |why: String| HostError::Malformed { what: format!("the index {path}"), why };
         let missing = match key {
             Some(_) => {
-                "it is missing. This system has a `key-file`, so it refuses saved files that are not encrypted: anybody \
-                 may have written them"
+                "it is missing. Because `key-file` is set, the agent refuses saved files that are not encrypted: \
+                 anybody could have written such files"
             }
             None => {
                 "it is missing. If the saved files are encrypted, set `key-file` under [redeploy] in \

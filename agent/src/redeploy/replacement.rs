@@ -62,7 +62,7 @@ impl TryFrom<Words> for Replacement {
         let limit = |limit: Option<SignedDuration>, usual: Duration| {
             let limit = limit.map_or(Ok(usual), Duration::try_from).ok().filter(|limit| !limit.is_zero());
             limit.ok_or_else(|| {
-                "time-limit or silence-limit is zero or negative; write a longer time, such as '30m'"
+                "time-limit or silence-limit is zero or negative; set a positive duration, such as '30m'"
                     .to_owned()
             })
         };
@@ -140,9 +140,9 @@ impl Replacement {
         let root = files.space(&host.layout.root).await?.device;
         if files.space(&store).await?.device == root && !self.keeps(&self.store) {
             return Ok(Some(format!(
-                "the folder {store} for this node's saved files is on the file system of /, which is \
-                 replaced; put the folder on a separate file system. Or, if the `command` in \
-                 /etc/liftlock/agent.toml does not change the folder, add the folder to `keeps` there"
+                "the folder {store} for this node's saved files is on the file system of /, so the files would be lost \
+                 when the system is replaced; put the folder on a separate file system. Or, if the `command` in \
+                 /etc/liftlock/agent.toml does not change the folder, add the folder to `keeps` in agent.toml"
             )));
         }
         if let Some(why) = distrust(host.trees.as_ref(), &host.layout, &store).await? {
@@ -151,8 +151,8 @@ impl Replacement {
         if let Some(file) = &self.key_file {
             if file.starts_with(&self.store) {
                 return Ok(Some(format!(
-                    "the key {file} is in the folder for the saved files, so it does not protect them; put it into the \
-                     image of the new system, or on another file system"
+                    "the key {file} is in the folder for the saved files, so anybody who can read that folder can \
+                     decrypt the files; put the key into the image of the new system, or on another file system"
                 )));
             }
             if let Err(error) = key::read(host, file).await {
@@ -162,10 +162,10 @@ impl Replacement {
         let state = host.layout.on_node(&host.layout.state_dir);
         if self.outlives(host, &state).await? {
             return Ok(Some(format!(
-                "the agent's state {state} would survive the replacement, because `keeps` contains it or \
-                 because it is on the same mount as {store}, the folder for the saved files. The agent \
-                 recognizes a new system by the fact that {state} is missing: remove {state} from `keeps` in \
-                 /etc/liftlock/agent.toml, or put {store} on a separate file system"
+                "the agent's state {state} would survive the replacement, so the agent could not recognize the new \
+                 system as new. Either `keeps` contains {state}, or {state} is on the same mount as {store} (the \
+                 folder for the saved files): remove {state} from `keeps` in /etc/liftlock/agent.toml, or put {store} \
+                 on a separate file system"
             )));
         }
         Ok(None)

@@ -51,7 +51,8 @@ pub(crate) enum Refused {
     )]
     OtherCluster { signed: String, own: String },
     #[error(
-        "the coordinator has ordered `kubeadm reset`, but did not order {0} first. Check who has access to the coordinator's machine"
+        "this node refuses to run `kubeadm reset`, because the coordinator did not order {0} first. Check who has \
+         access to the coordinator's machine"
     )]
     BareReset(&'static str),
     #[error("the key of the joining machine is invalid: {0}")]

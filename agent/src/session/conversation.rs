@@ -223,7 +223,7 @@ impl Agent {
             }
             Order::LeaseEndRecorded(recorded) => {
                 let token = FencingToken(recorded.fencing_token);
-                self.duties.over(token, "the coordinator has recorded its end").await?;
+                self.duties.over(token, "the coordinator has recorded the end of the lease").await?;
             }
             Order::LeaseRefused(refused) => {
                 self.duties.over(FencingToken(refused.fencing_token), &refused.reason).await?;

@@ -165,8 +165,8 @@ pub(crate) enum Done {
 /// after a crash, so the agent can continue the lease after a restart.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the agent failed while it ran the steps of a lease ({0}); it stops now and continues from its journal \
-     after a restart"
+    "the agent failed while it ran the steps of a lease ({0}). The agent exits now; after a restart it continues from \
+     its journal"
 )]
 pub(crate) struct EngineFailed(String);
 
@@ -266,10 +266,10 @@ impl Duties {
             Some((token, Stage::Open)) => format!("waiting until the coordinator confirms lease {token}"),
             Some((token, Stage::Running(_))) => format!("running the steps of lease {token}"),
             Some((token, Stage::AwaitingCommands(_))) => {
-                format!("lease {token} was revoked, but its last command may still run")
+                format!("lease {token} was revoked, but its last command may still be running")
             }
             Some((token, Stage::Ended(_))) => {
-                format!("lease {token} has ended; the coordinator has not confirmed it yet")
+                format!("lease {token} has ended; the coordinator has not confirmed the end yet")
             }
         }
     }
@@ -341,7 +341,7 @@ impl Duties {
             Some((true, Stage::Ended(end))) => self.outbox.push(Message::LeaseEnd(end.clone())),
             Some((same, Stage::Running(running))) => {
                 if !same {
-                    running.lease.lose(&format!("lease {token} was granted later"));
+                    running.lease.lose(&format!("the coordinator has granted the newer lease {token}"));
                     running.taken_back = true;
                 }
                 self.next = Some(granted);
@@ -587,7 +587,7 @@ async fn engine(held: &mut Option<Held>) -> Result<Outcome, TaskFailed> {
     match held {
         Some(Held { stage: Stage::Running(running), .. }) => (&mut running.engine).await,
         Some(Held { stage: Stage::AwaitingCommands(commands), .. }) => {
-            commands.await.map(|()| Outcome::Lost("the coordinator revoked it".to_owned()))
+            commands.await.map(|()| Outcome::Lost("the coordinator revoked the lease".to_owned()))
         }
         _ => std::future::pending().await,
     }

@@ -80,12 +80,13 @@ async fn carry_out(host: Host, order: Order) -> HostResult<Marked> {
             return Err(HostError::Timeout {
                 what: "the API server to change the taints of Nodes".to_owned(),
                 limit: LIMIT,
-                seen: "the changes were not complete".to_owned(),
+                seen: "the API server had not finished the changes".to_owned(),
             });
         }
     };
     if marked != Marked::default() {
-        tracing::info!(added = ?marked.added, removed = ?marked.removed, "added or removed the taint for Nodes that are not upgraded yet");
+        tracing::info!(added = ?marked.added, removed = ?marked.removed, "updated the taint that marks Nodes as not \
+            yet upgraded");
     }
     Ok(marked)
 }

@@ -54,7 +54,7 @@ pub(crate) fn lease(message: Grant, node: &NodeName) -> Result<(Box<Header>, Dur
         return Err(bad(&format!("the plan's id {plan} does not match the plan's hash")));
     }
     if message.ttl_ms == 0 {
-        return Err(bad(&"it is valid for 0 ms"));
+        return Err(bad(&"the lease has a duration of 0 ms"));
     }
     let steps = plan::steps(message.steps).map_err(|error| bad(&error))?;
     let purpose = Purpose::try_from(message.purpose).map_err(|error| bad(&error))?;

@@ -262,8 +262,8 @@ fn refused(error: &dyn std::error::Error) -> NoReply {
 
 fn idleness(idle: Option<Idleness>) -> Result<Idle, NoReply> {
     let asked = idle.unwrap_or_else(|| {
-        Err("the agent refuses this request: it should have checked whether this node has a lease, but did \
-             not. Report this bug in Liftlock"
+        Err("the agent refuses this request because of a bug in Liftlock: the agent did not check whether this node \
+            has a lease. Report this bug"
             .to_owned())
     });
     asked.map_err(NoReply::Refused)
@@ -287,10 +287,11 @@ async fn named(host: &Host, node: &NodeName, name: &str) -> Result<Vec<Stored>, 
 async fn rehearsed(host: &Host, node: &NodeName, idle: &Idle, name: &str) -> Result<ReplyKind, NoReply> {
     let backups = named(host, node, name).await?;
     let backup = backups.last().ok_or_else(|| NoReply::Refused(format!("there is no backup on {node}")))?;
+    let name = &backup.name;
     let Verdict { findings, .. } = Verdict::of(host, backup).await?;
     if !findings.is_empty() {
         return Err(NoReply::Refused(format!(
-            "the backup {name} on {node} is damaged, so nothing is restored from it: {}",
+            "the backup {name} on {node} is damaged, so the agent does not test its restore: {}",
             findings.join("; ")
         )));
     }

@@ -170,8 +170,8 @@ async fn apply(cx: &Context, set: &Set, manifest: &Manifest) -> Result<String, S
             None if defined && cx.host.clock.monotonic() < deadline => cx.host.clock.sleep(ASK_EVERY).await,
             None => {
                 return Err(StepFailure::Refused(format!(
-                    "{file}: the API server does not know the kind {} of {}: correct the apiVersion or remove the object, \
-                     then make a new plan",
+                    "{file}: the API server does not know the kind {} in apiVersion {}: correct the apiVersion or \
+                     remove the object, then make a new plan",
                     name.kind, name.api_version
                 )));
             }
@@ -187,8 +187,8 @@ async fn apply(cx: &Context, set: &Set, manifest: &Manifest) -> Result<String, S
         Applied::Refused { code, why } => (code, why),
     };
     let what_to_do = if code == 409 {
-        "remove the fields in conflict from the manifest, or let Liftlock take them over (take-over = true in [addons] \
-         of agent.toml on every control plane), then make a new plan"
+        "remove the conflicting fields from the manifest, or let Liftlock take them over: set take-over = true in \
+         [addons] of agent.toml on every control plane. Then make a new plan"
             .to_owned()
     } else {
         format!(
@@ -250,7 +250,8 @@ async fn delete(cx: &Context, name: &ObjectName, but: &[String]) -> Result<(), S
     };
     if is_left(&name.kind) {
         let line = format!(
-            "kept the {name}, because it may contain objects of others; if nobody needs the {name}, delete it yourself"
+            "kept the {name}, because deleting it could also delete objects that Liftlock did not create; if nobody \
+             needs the {name}, delete it yourself"
         );
         cx.reporter.line(cx.step, &line);
         return Ok(());
@@ -271,7 +272,7 @@ async fn put_back(cx: &Context, name: &ObjectName, object: &Value) -> Result<(),
     match send(cx, &resource, name, object, true).await? {
         Applied::Is(_) => Ok(()),
         Applied::Refused { why, .. } => Err(StepFailure::Unproven(format!(
-            "cannot restore the {name}: {why}; apply it yourself from addons.json in this node's backup, then \
+            "cannot restore the {name}: {why}; apply this object yourself from addons.json in this node's backup, then \
              run `liftlock rollback --node {}`",
             cx.node
         ))),

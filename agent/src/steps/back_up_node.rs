@@ -161,8 +161,8 @@ async fn manifests(cx: &Context, kubeadm: KubernetesVersion) -> HostResult<Vec<d
         cx.reporter.remark(
             cx.step,
             &format!(
-                "changes in the manifests of static pods will be lost, because the agent cannot find them on \
-                 {}: {why}",
+                "any custom changes in the manifests of static pods will be lost, because the agent cannot detect such \
+                 changes on {}: {why}",
                 cx.node
             ),
         );

@@ -95,7 +95,7 @@ pub(super) async fn wait_until_services_follow(cx: &Context, going: &[PodState])
         if !cx.timed(TimeSpent::Wait, there).await? {
             cx.reporter.line(
                 cx.step,
-                "the new kube-proxy does not run on all nodes yet; the agent evicts the pods anyway",
+                "the new kube-proxy does not run on all nodes yet; the agent evicts this node's pods anyway",
             );
         }
         service_forwarder::wait_until_reconnected(cx).await?;

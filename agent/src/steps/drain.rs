@@ -66,10 +66,12 @@ impl Drain {
         } else if pod.finished || pod.terminating {
             Fate::Evicted
         } else if pod.controller.is_none() && !self.delete_unmanaged_pods {
-            Fate::Refused("no controller would start it again (to allow this, use --delete-unmanaged-pods)")
+            Fate::Refused(
+                "no controller would start it again (to evict it anyway, use --delete-unmanaged-pods)",
+            )
         } else if pod.empty_dir && !self.delete_empty_dir_data {
             Fate::Refused(
-                "the data in its emptyDir would be lost (to allow this, use --delete-empty-dir-data)",
+                "the data in its emptyDir would be lost (to evict it anyway, use --delete-empty-dir-data)",
             )
         } else {
             Fate::Evicted
@@ -110,7 +112,8 @@ impl Drain {
         let nodes = match patiently(cx, || cx.host.kube.nodes()).await {
             Err(HostError::Api { transient: false, why, .. }) => {
                 let line = format!(
-                    "the kubelet has no permission to list Nodes ({why}); the coordinator has checked that other nodes accept pods"
+                    "this node cannot list Nodes ({why}), so the agent relies on the coordinator, \
+                     which has checked that other nodes accept pods"
                 );
                 cx.reporter.line(cx.step, &line);
                 return Ok(());
@@ -124,9 +127,9 @@ impl Drain {
             return Ok(());
         }
         Err(StepFailure::Refused(format!(
-            "no other node is Ready, schedulable and without taints, so the pods of {0} could not run anywhere: make \
-             another node ready and run `liftlock retry {0}`, or run `liftlock abort` and apply a plan with `--accept \
-             drain-only-node`",
+            "refusing to drain {0}: no other node is Ready, schedulable and without taints, so the pods of {0} could \
+             not run anywhere. Make another node ready and run `liftlock retry {0}`. Or run `liftlock abort` and apply \
+             a plan with `--accept drain-only-node`",
             cx.node
         )))
     }

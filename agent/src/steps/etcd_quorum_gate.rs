@@ -51,7 +51,9 @@ impl EtcdQuorumGate {
             if why != said {
                 cx.reporter.line(
                     cx.step,
-                    &format!("waiting up to 5 min until etcd works without this node's member: {why}"),
+                    &format!(
+                        "waiting up to 5 min until this node's etcd member can be stopped safely: {why}"
+                    ),
                 );
                 said = why;
             }
@@ -65,19 +67,19 @@ impl EtcdQuorumGate {
     fn judge(&self, members: &[EtcdMember], alarms: &[String], etcdctl: &str) -> Result<(), StepFailure> {
         if !alarms.is_empty() {
             return Err(StepFailure::Refused(format!(
-                "etcd has an active alarm ({}). For NOSPACE, `{etcdctl} endpoint status --cluster \
-                 --write-out=fields` shows the Revision of etcd; run the same command with `compact REVISION`, then \
-                 with `defrag --cluster --command-timeout=5m`, and then with `alarm disarm`. For CORRUPT, `liftlock \
-                 etcd restore --node NODE` shows how to replace the damaged member. Then run `liftlock retry` for the \
-                 failed node",
+                "etcd has an active alarm ({}). For NOSPACE, run `{etcdctl} endpoint status --cluster \
+                 --write-out=fields` and note the Revision. Then run etcdctl three more times with the same connection \
+                 options: first `compact REVISION`, then `defrag --cluster --command-timeout=5m`, then `alarm disarm`. \
+                 For CORRUPT, `liftlock etcd restore --node NODE` shows how to replace the damaged member. When the \
+                 alarm is gone, run `liftlock retry` for the failed node",
                 alarms.join(", ")
             )));
         }
         if let Some(learner) = members.iter().find(|member| member.learner) {
             return Err(StepFailure::Refused(format!(
-                "etcd member {0} is a learner that has no vote yet: to remove this member, run `{etcdctl} member remove \
-                 {1:x}`; to give it a vote, run the same command with `member promote {1:x}`. Then run `liftlock retry` \
-                 for the failed node",
+                "etcd member {0} is a learner that has no vote yet, and the agent does not continue while etcd has a \
+                 learner. To remove this member, run `{etcdctl} member remove {1:x}`. To give it a vote instead, run \
+                 the same command with `member promote {1:x}`. Then run `liftlock retry` for the failed node",
                 name(learner),
                 learner.id
             )));
@@ -101,9 +103,9 @@ impl EtcdQuorumGate {
                 "etcd reports no members, so the agent cannot check the quorum: see `{etcdctl} member list`"
             ),
             n => format!(
-                "etcd has {n} member{}, so it loses its quorum of {quorum} while this node's member restarts, and the \
-                 API does not answer meanwhile: add members, or run `liftlock abort` and apply a plan with `--accept \
-                 api-outage`",
+                "etcd has {n} member{}, so it would lose its quorum of {quorum} while this node's member restarts, and \
+                 the Kubernetes API would be down during that time: add members, or run `liftlock abort` and apply a \
+                 plan with `--accept api-outage`",
                 if n == 1 { "" } else { "s" }
             ),
         }))
@@ -140,8 +142,8 @@ fn one_minor_apart(members: &[EtcdMember]) -> Result<(), StepFailure> {
     }
     let all: Vec<&str> = versions.iter().map(|(_, _, version)| *version).collect();
     Err(StepFailure::Refused(format!(
-        "etcd's members run {}: during an upgrade they may run at most two versions, which are at most one minor \
-         apart; upgrade all members to the same version first",
+        "etcd's members run {}, but an upgrade allows at most two versions, and these must be at most one minor apart; \
+         upgrade all members to the same version first",
         all.join(", ")
     )))
 }

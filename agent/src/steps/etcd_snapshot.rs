@@ -122,8 +122,8 @@ impl StepRunner for EtcdSnapshot {
 
 async fn unsafe_to_go_on(cx: &Context, why: &str) -> StepFailure {
     StepFailure::Refused(format!(
-        "{why}. Nothing on {0} was changed. A snapshot that cannot be restored is no backup: check the node's disk and its \
-         etcd (`{1} endpoint hashkv --cluster` compares the members), then run `liftlock retry {0}`",
+        "{why}. Nothing on {0} was changed. The etcd snapshot failed its check, so look for a fault in the node's \
+         disk and in its etcd (`{1} endpoint hashkv --cluster` compares the members). Then run `liftlock retry {0}`",
         cx.node,
         etcdctl::command(&cx.host, cx.node.as_str()).await
     ))

@@ -170,7 +170,7 @@ pub(super) async fn require_space(cx: &Context, backup: &Backup) -> Result<(), S
     } else {
         let held = mebibytes(held);
         format!(
-            ". The copies of earlier runs use {held} MiB there; remove them if you do not need them: {}",
+            ". The copies of earlier runs use {held} MiB in that folder. Remove these copies if you do not need them: {}",
             left.join(", ")
         )
     };

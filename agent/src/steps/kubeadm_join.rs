@@ -157,17 +157,17 @@ impl StepRunner for KubeadmJoin {
             let has_member = cx.host.files.exists(&cx.host.layout.manifests().join("etcd.yaml")).await?;
             let role = if has_member { Role::ControlPlane } else { Role::Worker };
             return Err(StepFailure::Refused(format!(
-                "{0} already belongs to a cluster or has files of one in /etc/kubernetes, so {0} cannot join. Check what \
-                 this machine is used for. If that cluster no longer needs it, run `{1}` on {0}, which removes {0} from \
-                 that cluster. Then run `liftlock retry {0}`",
+                "{0} cannot join: it already belongs to a cluster, or has a cluster's files in /etc/kubernetes. Check \
+                 what this machine is used for. If that cluster no longer needs the machine, run `{1}` on {0} to \
+                 remove it from that cluster. Then run `liftlock retry {0}`",
                 cx.node,
                 argv::kubeadm_reset(role).join(" ")
             )));
         }
         if has_traces(cx, self.role).await? {
             return Err(StepFailure::Refused(format!(
-                "{0} cannot become a control plane, because kubeadm needs /var/lib/etcd for its own etcd, but this folder \
-                 already has data of an etcd. If the data is still needed, run `liftlock abort` and choose another \
+                "{0} cannot become a control plane: /var/lib/etcd already contains etcd data, and kubeadm needs this \
+                 folder for the new etcd member. If the data is still needed, run `liftlock abort` and choose another \
                  machine. If not, empty the folder and run `liftlock retry {0}`",
                 cx.node
             )));

@@ -83,8 +83,8 @@ impl StepRunner for KubeadmReset {
 
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         Err(StepFailure::Refused(format!(
-            "{} has left the cluster or started to leave, and this cannot be rolled back: continue with `liftlock retry {}`; \
-             after that, `liftlock replace` can let the machine join again",
+            "{} has left the cluster or started to leave, and this cannot be rolled back: continue with `liftlock \
+             retry {}`. After that, you can add the machine to the cluster again with `liftlock replace`",
             cx.node, cx.node
         )))
     }

@@ -85,7 +85,8 @@ impl StepRunner for KubeadmUpgradeApply {
         }
         Err(StepFailure::Unproven(format!(
             "kubeadm succeeded, but kubeadm-config has {cluster} and not {}: see kubeadm's output with \
-             `liftlock logs {}`, and `kubectl -n kube-system get configmap kubeadm-config -o yaml`",
+             `liftlock logs {}`, and check the ConfigMap with `kubectl -n kube-system get configmap kubeadm-config -o \
+             yaml`",
             self.version, cx.node
         )))
     }

@@ -44,9 +44,9 @@ impl UpgradeNode {
             return Ok(());
         }
         Err(StepFailure::Refused(format!(
-            "kubeadm-config has {cluster}, so `kubeadm upgrade node` would upgrade to that version instead \
-             of {0}: run `kubeadm upgrade apply {0}` on the first control plane, then run `liftlock retry \
-             {1}`",
+            "refusing to run `kubeadm upgrade node`: kubeadm-config has {cluster}, so the command would upgrade to \
+             that version instead of {0}. Run `kubeadm upgrade apply {0}` on the first control plane, then run \
+             `liftlock retry {1}`",
             self.version, cx.node
         )))
     }

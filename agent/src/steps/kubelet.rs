@@ -105,8 +105,10 @@ pub(super) async fn name_runtime(cx: &Context) -> Result<(), StepFailure> {
 
 async fn name_socket(cx: &Context, socket: &str) -> Result<(), StepFailure> {
     patiently(cx, || async { cx.host.kube.name_cri_socket(&cx.permit()?, socket).await }).await?;
-    let line =
-        format!("wrote the runtime's socket {socket} to the Node {}, because kubeadm needs it", cx.node);
+    let line = format!(
+        "recorded the CRI socket {socket} in the Node {}, because kubeadm reads it from there",
+        cx.node
+    );
     cx.reporter.line(cx.step, &line);
     Ok(())
 }

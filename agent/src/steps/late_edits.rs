@@ -90,7 +90,7 @@ pub(super) async fn refuse_new_losses(cx: &Context, edited: &[EditedFile]) -> Re
     Err(StepFailure::Refused(format!(
         "somebody has changed settings on {} since its upgrade started, and kubeadm would overwrite them: \
          {}. To keep them, add them to the ConfigMap kubeadm-config or kubelet-config. Then run `liftlock \
-         retry {}`, which overwrites the settings that you have not added",
+         retry {}`, which overwrites every changed setting that you have not added to a ConfigMap",
         cx.node,
         lost.join(", "),
         cx.node

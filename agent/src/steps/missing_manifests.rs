@@ -34,8 +34,8 @@ pub(super) async fn put_back(cx: &Context, backup: Option<&Backup>) -> Result<bo
     wait_until_stopped(cx, &missing).await?;
     for (component, from) in missing.iter().zip(&copies) {
         let to = cx.host.layout.at(&path_of(component));
-        cx.reporter.line(cx.step, &format!("{to} is missing or invalid: restored it from {from}"));
         cx.host.files.restore_file(&cx.permit()?, from, &to).await?;
+        cx.reporter.line(cx.step, &format!("{to} is missing or invalid: restored it from {from}"));
     }
     Ok(!missing.is_empty())
 }
@@ -64,7 +64,7 @@ pub(super) async fn wait_until_stopped(cx: &Context, missing: &[&str]) -> HostRe
     if missing.is_empty() {
         return Ok(());
     }
-    let what = format!("the kubelet of {} to stop the static pods without a valid manifest", cx.node);
+    let what = format!("the kubelet of {} to stop the static pods that have no valid manifest", cx.node);
     match wait_until_none(cx, what, STOPS_WITHIN, || still_running(cx, missing)).await {
         Err(timeout @ HostError::Timeout { .. }) => {
             cx.reporter.line(cx.step, &format!("{timeout}. The agent restores the manifests now"));

@@ -86,8 +86,9 @@ async fn import(
     let archives: Vec<&str> = archives.iter().map(|archive| archive.as_str()).collect();
     Err(StepFailure::Refused(format!(
         "{0} does not have these images: {1}. SHA256SUMS lists no archive of {version} that contains them \
-         (archives: {2}). Add an archive whose name ends in {version}.tar to the folder of packages (see [packages] in \
-         /etc/liftlock/agent.toml), list it in SHA256SUMS there, then run `liftlock retry {0}`",
+         (archives: {2}). Put an archive with these images into the folder of packages (see [packages] in \
+         /etc/liftlock/agent.toml); the archive's name must end in {version}.tar. List the archive in that folder's \
+         SHA256SUMS. Then run `liftlock retry {0}`",
         cx.node,
         missing.join(", "),
         if archives.is_empty() { "none".to_owned() } else { archives.join(", ") }
@@ -114,7 +115,7 @@ async fn has_room_to_pull(cx: &PrepareContext, images: &[String]) -> Result<(), 
     };
     let bytes = images.iter().map(of_before).fold(0, u64::saturating_add).saturating_mul(UNPACKED);
     let path = folder.unwrap_or_else(|| cx.host.layout.at(CONTAINERD));
-    let advice = " (the need is estimated from the images on the node); free some space";
+    let advice = " (the required space is estimated from the images already on the node); free some space";
     require_space(cx, vec![Need { path, bytes }], &format!(" to pull {}", images.join(", ")), advice).await
 }
 

@@ -97,8 +97,8 @@ impl StepRunner for Redeploy {
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         if is_replaced(cx).await? {
             return Err(StepFailure::Refused(format!(
-                "the system of {} was replaced as a whole, and the earlier one no longer exists: continue with `liftlock \
-                 retry {}`, or reinstall the earlier system yourself",
+                "cannot roll back {}: its operating system was replaced as a whole, and the earlier one no longer \
+                 exists. Either continue with `liftlock retry {}`, or reinstall the earlier system yourself",
                 cx.node, cx.node
             )));
         }
@@ -158,7 +158,7 @@ impl Redeploy {
                     return Err(self.still_here(cx, "it succeeded"));
                 }
                 Some(earlier) if earlier.seen.get(BOOT) != mark.seen.get(BOOT) => {
-                    return Err(self.still_here(cx, "the machine has rebooted since"));
+                    return Err(self.still_here(cx, "the machine has rebooted since then"));
                 }
                 // Do not export again: the command may have started to remove the files.
                 Some(_) if self.is_exported(cx, &replacement).await? => {}
@@ -204,9 +204,9 @@ impl Redeploy {
 
     fn still_here(&self, cx: &Context, since: &str) -> StepFailure {
         StepFailure::Refused(format!(
-            "`{1}` was started on {0} ({since}), but the old system still runs: check what the command did (the saved \
-             files of the host are complete and are kept). Then run `liftlock retry {0}`, which saves the files again \
-             and runs the command again",
+            "`{1}` was started on {0} ({since}), but the old system still runs. The saved files of the host are \
+             complete and are kept. Check what the command did. Then run `liftlock retry {0}`, which saves the files \
+             again and runs the command again",
             cx.node,
             self.command.join(" ")
         ))

@@ -34,9 +34,9 @@ impl RemoveEtcdMember {
     fn judge(&self, members: &[EtcdMember], leaver: &EtcdMember) -> Result<(), StepFailure> {
         if leaver.status.is_ok() {
             return Err(StepFailure::Refused(format!(
-                "etcd's member {0} answers, so the machine {0} has not left the cluster: switch off {0}, or \
-                 run `kubeadm reset` on {0}. Then run `liftlock retry` for the failed node, which removes \
-                 this member",
+                "cannot remove the etcd member {0}: it still answers, so the machine {0} has not left the cluster. \
+                 Switch off {0}, or run `kubeadm reset` on {0}. Then run `liftlock retry` for the failed node; the \
+                 retry removes this member",
                 self.member
             )));
         }
@@ -47,7 +47,7 @@ impl RemoveEtcdMember {
             return Ok(());
         }
         Err(StepFailure::Unproven(format!(
-            "etcd cannot remove {}, because it has no quorum (healthy members with a vote: {well} of {}, needed: \
+            "cannot remove the etcd member {}, because etcd has no quorum (healthy voting members: {well} of {}, needed: \
              {quorum}): repair the other members, then run `liftlock retry` for the failed node",
             self.member,
             voters.len()
@@ -76,8 +76,8 @@ impl StepRunner for RemoveEtcdMember {
             return Ok(());
         }
         Err(StepFailure::Refused(format!(
-            "etcd's member {} was removed, and this cannot be rolled back: the machine gets a new \
-             member when it joins again",
+            "etcd's member {} was removed, and this cannot be rolled back. A new member is added when the machine \
+             joins the cluster again",
             self.member
         )))
     }

@@ -41,8 +41,8 @@ impl StepRunner for RestartKubelet {
         let installed = cx.timed(TimeSpent::Child, asked).await?;
         if installed != self.version {
             return Err(StepFailure::Refused(format!(
-                "the kubelet on {0} has version {installed} instead of {1}, so the agent did not restart it: \
-                 `liftlock retry {0}` installs {1} first",
+                "the kubelet on {0} has version {installed} instead of {1}, so the agent did not restart it: run \
+                 `liftlock retry {0}`, which installs {1} before the restart",
                 cx.node, self.version
             )));
         }

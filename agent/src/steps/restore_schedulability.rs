@@ -35,7 +35,7 @@ impl StepRunner for RestoreSchedulability {
         if !cx.timed(TimeSpent::Wait, cx.host.kube.wait_until_open(OPEN_WITHIN)).await? {
             cx.reporter.line(
                 cx.step,
-                "the Node is uncordoned, but kube-controller-manager has not removed the taint of the cordon yet",
+                "the Node is uncordoned, but kube-controller-manager has not removed the `unschedulable` taint yet",
             );
         }
         Ok(())

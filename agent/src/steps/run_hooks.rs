@@ -79,7 +79,7 @@ impl RunHooks {
         };
         let command = self.commands.argv(&hook.name, &cx.host).ok_or_else(|| {
             refused(format!(
-                "it is no longer in this node's configuration: write [hooks.{}] into /etc/liftlock/agent.toml and restart \
+                "it is no longer in this node's configuration. Add [hooks.{}] to /etc/liftlock/agent.toml and restart \
                  liftlock-agent",
                 hook.name
             ))

@@ -39,8 +39,8 @@ pub(super) async fn wait_until_reconnected(cx: &Context) -> HostResult<()> {
             return Ok(());
         }
         let line = format!(
-            "waiting {} s until the program that this cluster uses instead of kube-proxy has reconnected \
-             to the restarted API server; before that, it could send requests to evicted pods",
+            "waiting {} s until this cluster's replacement for kube-proxy has reconnected to the restarted API \
+             server; until then, that program could send requests to evicted pods",
             left.as_millis().div_ceil(1000)
         );
         cx.reporter.line(cx.step, &line);

@@ -34,9 +34,9 @@ pub(super) async fn check(
         let found = sha256_of(host.files.as_ref(), &file).await?.unwrap_or_default();
         if !digests.contains(&found) {
             return Err(StepFailure::Refused(format!(
-                "the package {file} is not installed, because the signed plan does not list its SHA-256 {found}. Find out \
-                 why the package differs. If it is genuine, run `liftlock abort`, add its SHA-256 to the file for \
-                 --package-digests, and apply the plan again"
+                "refusing to install the package {file}: the signed plan does not list its SHA-256 {found}. Find out \
+                 why the package differs. If it is genuine, run `liftlock abort`. Then add the SHA-256 to the file \
+                 that you give with --package-digests, and apply the plan again"
             )));
         }
     }

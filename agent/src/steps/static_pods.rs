@@ -388,8 +388,8 @@ pub(super) async fn refuse_etcd_downgrade(cx: &Context, backup: &Backup) -> Resu
     }
     Err(StepFailure::Refused(format!(
         "{0} cannot be rolled back: its etcd has changed from {1} to {2}, and etcd's data cannot return to an earlier \
-         minor version. Run `liftlock abort`, then upgrade again with `liftlock apply VERSION`, or restore the snapshot in {3} yourself and lose \
-         what was written since",
+         minor version. Run `liftlock abort`. Then either upgrade again with `liftlock apply VERSION`, or restore the \
+         snapshot in {3} yourself. A restore loses everything that was written after the snapshot",
         cx.node,
         before.image,
         now.image,

@@ -52,8 +52,8 @@ impl UpgradeEtcd {
             return Ok(());
         }
         Err(StepFailure::Refused(format!(
-            "an upgrade of etcd alone needs kubeadm and kubeadm-config at {}, but on {} kubeadm is {kubeadm} and kubeadm-config \
-             has {cluster}: install kubeadm {}, then run `liftlock retry {}`",
+            "to upgrade only etcd, kubeadm and kubeadm-config must both be at {}, but on {}, kubeadm is {kubeadm}, and \
+             kubeadm-config has {cluster}: install kubeadm {}, then run `liftlock retry {}`",
             self.version, cx.node, self.version, cx.node
         )))
     }

@@ -127,7 +127,8 @@ fn asked_by(etcd_replaced: Duration, etcd_gone: Duration) -> Duration {
 async fn end(cx: &Context, why: Useless, old: &RunningContainer) -> Result<(), StepFailure> {
     let (why, grace) = match why {
         Useless::WithoutEtcd => (
-            "its etcd has stopped, and the kubelet starts the new etcd only after the API server answers or stops",
+            "its etcd has stopped, and the kubelet does not start the new etcd while it waits for an answer from this \
+             API server",
             Duration::ZERO,
         ),
         Useless::Replaced => ("the new API server starts only after the old one has stopped", GRACE),

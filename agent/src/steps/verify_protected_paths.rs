@@ -19,8 +19,8 @@ impl StepRunner for VerifyProtectedPaths {
         let backup = Backup::require(cx).await?;
         let Some(manifest) = Manifest::of(&cx.host, &backup).await? else {
             return Err(StepFailure::Refused(format!(
-                "the backup {} has no record of the protected paths, because the step seal-protected-paths has not run: \
-                 `liftlock retry {}` runs this step",
+                "the backup {} has no record of the protected paths, because the step seal-protected-paths has not \
+                 run: use `liftlock retry {}` to run this step",
                 backup.folder.path(),
                 cx.node
             )));

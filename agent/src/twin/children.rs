@@ -177,7 +177,7 @@ impl NodeTwin {
             }),
             Some(Failure::Silent) => Err(HostError::CommandLimit {
                 argv: argv.clone(),
-                what: "printed nothing for that long",
+                what: "printed nothing for too long",
                 limit: silence,
                 output: String::new(),
             }),

@@ -39,7 +39,7 @@ pub enum BackupError {
     /// A newer version of Liftlock has made the backup, in a format that this version does not
     /// know.
     #[error(
-        "Liftlock {version} has made the backup {}, and this older version cannot read it: install {version} or a \
+        "the backup {} was made by Liftlock {version}, and this older Liftlock cannot read it: install {version} or a \
          newer version",
         file.display()
     )]
@@ -58,7 +58,7 @@ pub enum BackupError {
     NoCa(PathBuf),
     /// The coordinator that answered has a different CA than the state folder.
     #[error(
-        "another coordinator has answered, not the one whose state folder is {}: run the command without \
+        "the command has reached another coordinator, not the one whose state folder is {}: run the command without \
          --coordinator and --identity",
         .0.display()
     )]
@@ -68,8 +68,8 @@ pub enum BackupError {
     NotOwner(PathBuf),
     /// A running coordinator uses the state folder.
     #[error(
-        "a coordinator is running with the state folder {}, so nothing was changed: stop it with `systemctl stop \
-         liftlock`, then restore the backup",
+        "a coordinator is running with the state folder {}, so nothing was changed: stop the coordinator with \
+         `systemctl stop liftlock`, then restore the backup",
         .0.display()
     )]
     Running(PathBuf),

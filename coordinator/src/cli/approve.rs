@@ -85,7 +85,9 @@ pub(super) struct Signer {
 fn validity(text: &str) -> Result<u32, String> {
     let seconds = parse_seconds(text).map_err(|error| error.to_string())?;
     let is_allowed = (60..=90 * 24 * 3600).contains(&seconds);
-    is_allowed.then_some(seconds).ok_or_else(|| "a signature can be valid for 1 minute to 90 days".to_owned())
+    is_allowed
+        .then_some(seconds)
+        .ok_or_else(|| "a signature's validity must be between 1 minute and 90 days".to_owned())
 }
 
 pub(crate) async fn run(desk: &Desk, args: ApproveArgs) -> Result<Exit, CliError> {
@@ -246,8 +248,8 @@ pub(super) fn terms(proposal: &Proposal) -> String {
     }
     if !terms.invitation_keys.is_empty() {
         text.push_str(
-            "Only the owners of these keys get the credentials to join. Compare each key with the output of `liftlock-agent \
-             keys` on its machine:\n",
+            "Only the machines that own these keys get the credentials to join the cluster. Run `liftlock-agent keys` \
+             on each machine, and compare the output with the key listed here:\n",
         );
     }
     for (node, key) in &terms.invitation_keys {

@@ -43,8 +43,8 @@ pub(crate) async fn run(desk: &Desk, args: BackupArgs) -> Result<Exit, CliError>
         output::check_file(&path)?;
     } else if stdout().is_terminal() {
         return Err(CliError::Usage(
-            "a backup is not printed on a terminal, because it contains the key of the CA: redirect the output to a file \
-             or a program, or name a file with --output FILE"
+            "refusing to print the backup on a terminal, because the backup contains the key of the CA: redirect the \
+             output to a file or a program, or name a file with --output FILE"
                 .to_owned(),
         ));
     }
@@ -61,12 +61,12 @@ pub(crate) async fn run(desk: &Desk, args: BackupArgs) -> Result<Exit, CliError>
     let mut bytes =
         Backup::new(taken_at_ms, ca, configuration, records)?.with_next_ca(next_ca).to_text()?.into_bytes();
     let advice = if encrypt_to.is_empty() {
-        "Keep the backup secret, or encrypt it with --encrypt-to: it contains the key of the CA, and with this key \
+        "Keep the backup secret, or encrypt it with --encrypt-to. The backup contains the key of the CA, and with this key \
          anybody can act as an operator or as an agent."
     } else {
         bytes = encrypt(&encrypt_to, &bytes)
             .map_err(|error| CliError::Usage(format!("cannot encrypt the backup: {error}")))?;
-        "The backup is encrypted: `liftlock restore` needs the private key in --decrypt-with."
+        "The backup is encrypted: to restore it, give the private key to `liftlock restore` with --decrypt-with."
     };
     if to_stdout {
         output::write_bytes(&bytes)?;

@@ -54,8 +54,8 @@ fn rotate(state_dir: &Path) -> Result<(), CliError> {
     rotation::start(&state_dir.join("ca"), &SystemClock)
         .map_err(|error| CliError::Failed(error.to_string()))?;
     output::note(
-        "The next CA exists. Run `systemctl restart liftlock`, so that the coordinator uses it. `liftlock doctor` then \
-         shows who still needs the old CA. When nobody does, run `liftlock ca finish`.",
+        "The next CA is ready. Run `systemctl restart liftlock`, so that the coordinator uses this CA. `liftlock \
+         doctor` then shows who still needs the old CA. When nobody does, run `liftlock ca finish`.",
     );
     Ok(())
 }
@@ -80,8 +80,9 @@ async fn finish(desk: &Desk, state_dir: &Path, force: bool) -> Result<(), CliErr
         .behind;
     if !behind.is_empty() && !force {
         return Err(CliError::Refused(format!(
-            "these agents and users would lose their access, because they have only a certificate of the old CA: {}. An agent gets a new \
-             certificate when it is connected and up to date, and a user with `liftlock login`. To finish anyway, give --force",
+            "cannot finish the rotation, because these agents and users have only a certificate of the old CA and \
+             would lose their access: {}. An agent gets a new certificate when it is connected and up to date. A user \
+             gets one by running `liftlock login`. To finish anyway, give --force",
             behind.join(", ")
         )));
     }

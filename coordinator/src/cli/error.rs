@@ -102,8 +102,8 @@ pub enum CliError {
     /// The coordinator's certificate is not trusted. Either the CA in the user's identity did not
     /// issue it, or it is not valid for the coordinator's address.
     #[error(
-        "cannot trust the certificate of the coordinator at {coordinator} ({why}): give --coordinator URL \
-         with one of the `names` in the coordinator's /etc/liftlock/coordinator.toml. If the coordinator has a \
+        "cannot trust the certificate of the coordinator at {coordinator} ({why}): give --coordinator URL with a host \
+         name that is listed under `names` in the coordinator's /etc/liftlock/coordinator.toml. If the coordinator has a \
          new CA, run `liftlock login` again"
     )]
     CoordinatorNotTrusted {

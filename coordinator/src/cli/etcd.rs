@@ -93,8 +93,8 @@ async fn restore(desk: &Desk, args: RestoreArgs) -> Result<Exit, CliError> {
     {
         if !situation.others_are_a_quorum(node) {
             return Err(CliError::Refused(format!(
-                "the etcd members on the other nodes have no quorum, so {node} cannot join them again, and a restore \
-                 of only {node} would start a second etcd cluster: restore all members with --cluster"
+                "refusing to restore only {node}, because this would start a second etcd cluster. {node} cannot \
+                 rejoin the other etcd members either, because they have no quorum: restore all members with --cluster"
             )));
         }
         let stages = situation.replace(node).unwrap_or_default();
@@ -132,7 +132,7 @@ fn in_words(loss: Loss, snapshot: &Snapshot) -> String {
         ),
         Loss::AnotherHistory => format!(
             "The restore loses all data of the running etcd. The snapshot (revision {revision}, {taken_at}) has a higher \
-             revision than the running etcd, so it comes from an earlier etcd."
+             revision than the running etcd, so the snapshot comes from an earlier etcd cluster."
         ),
         Loss::RestoredSince => format!(
             "The restore loses everything that was written after the snapshot (revision {revision}, {taken_at}). The amount \

@@ -64,7 +64,9 @@ impl Exit {
     pub const fn meaning(self) -> &'static str {
         match self {
             Self::Done => "success; for apply: every node runs the target version",
-            Self::Error | Self::Different => "an error with no other code; for diff: there are differences",
+            Self::Error | Self::Different => {
+                "an error that has no exit code of its own; for diff: there are differences"
+            }
             Self::Usage => "the command line or the document is invalid",
             Self::Refused => {
                 "refused, for example because a gate is closed; nothing was changed; for doctor: it found a problem"
@@ -74,7 +76,9 @@ impl Exit {
             }
             Self::Unreachable => "the coordinator does not answer",
             Self::NotPermitted => "your certificate has expired or does not permit this command",
-            Self::NotCompared => "for diff: an error for which other commands exit with 1",
+            Self::NotCompared => {
+                "for diff: an error that has no exit code of its own (other commands exit with 1)"
+            }
             Self::StoppedFollowing => "you pressed Ctrl-C while following a rollout; the rollout continues",
         }
     }

@@ -31,10 +31,11 @@ fn stopped(phase: RolloutPhase) -> String {
             phase.name()
         ),
         RolloutPhase::RollingBack => {
-            "Stopped following. The rollback continues: `liftlock status --watch` follows it again.".to_owned()
+            "Stopped following. The rollback continues: `liftlock status --watch` follows it again."
+                .to_owned()
         }
-        _ => "Stopped following. The rollout continues: `liftlock status --watch` follows it again, `liftlock pause` and \
-              `liftlock abort` stop it."
+        _ => "Stopped following. The rollout continues: `liftlock status --watch` follows it again. To stop \
+              the rollout, run `liftlock pause` or `liftlock abort`."
             .to_owned(),
     }
 }

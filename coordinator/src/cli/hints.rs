@@ -21,9 +21,12 @@ const VAGUE: [(&str, &str); 5] = [
     ("stop", "`liftlock pause` stops the rollout until `liftlock resume`, and `liftlock abort` ends it"),
     (
         "describe",
-        "`liftlock status` shows the progress, `liftlock get` the whole plan, and `liftlock nodes` the nodes",
+        "`liftlock status` shows the progress, `liftlock get` shows the whole plan, and `liftlock nodes` lists the nodes",
     ),
-    ("continue", "`liftlock resume` continues a paused rollout, and `liftlock retry NODE` a failed node"),
+    (
+        "continue",
+        "`liftlock resume` continues a paused rollout, and `liftlock retry NODE` retries a failed node",
+    ),
     ("watch", "`liftlock status --watch` follows the rollout"),
     ("rollout", "`liftlock status` shows the rollout, and `liftlock rollback` undoes it"),
 ];

@@ -55,7 +55,8 @@ pub(crate) async fn run(args: InitArgs) -> Result<Exit, CliError> {
     until_answer(&installed.operator).await?;
     output::tell(&format!(
         "The coordinator runs. Agents reach it at {}\n\n\
-         Now install the package liftlock-agent on every node. Then print the command that connects each node:\n  \
+         Now install the package liftlock-agent on every node. Then run this command here; it prints a join command \
+         for each node:\n  \
          liftlock token create --nodes cp1,cp2,w1\n",
         installed.url
     ))?;

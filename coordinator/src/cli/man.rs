@@ -37,7 +37,11 @@ pub const ENVIRONMENT: [(&str, &str); 6] = [
 
 /// The files that the manual pages list. Each path comes with a description of the file's content.
 pub const FILES: [(&str, &str); 5] = [
-    ("~/.config/liftlock", "identity from `liftlock login`: key.pem, cert.pem, ca.pem, coordinator"),
+    (
+        "~/.config/liftlock",
+        "folder in which `liftlock login` stores your identity: the files key.pem, cert.pem and ca.pem, and \
+         the coordinator's URL in the file `coordinator`",
+    ),
     (LOCAL_OPERATOR, "identity of root on the coordinator's machine, made by `liftlock serve`"),
     ("/etc/liftlock/coordinator.toml", "configuration of `liftlock serve`"),
     ("/etc/liftlock/catalogue.toml", "approved versions, if coordinator.toml names this file"),

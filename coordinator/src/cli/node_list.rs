@@ -41,13 +41,13 @@ pub(super) fn read(path: &Path) -> Result<NodeList, CliError> {
     let content = document::content(path, LONGEST, "a list of nodes")?;
     let list = parse(&content).map_err(|why| {
         CliError::Usage(format!(
-            "{}: {why}; write one name in each line, as `kubectl get nodes -o name` prints them",
+            "{}: {why}; write one name per line, as `kubectl get nodes -o name` prints them",
             document::name(path)
         ))
     })?;
     if list.0.is_empty() {
         return Err(CliError::Usage(format!(
-            "{} contains no node name: write one name in each line, as `kubectl get nodes -o name` prints them",
+            "{} contains no node name: write one name per line, as `kubectl get nodes -o name` prints them",
             document::name(path)
         )));
     }

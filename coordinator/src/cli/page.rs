@@ -48,8 +48,8 @@ fn notes(page: &OpenPageResponse, reached: &str) -> String {
     if !certificate_sha256.is_empty() {
         let _ = write!(
             notes,
-            "\nThe browser warns, because it does not know the coordinator's CA. Continue only if the \
-             certificate has this SHA-256 fingerprint: {certificate_sha256}"
+            "\nThe browser will show a warning, because it does not know the coordinator's CA. Continue \
+             only if the certificate has this SHA-256 fingerprint: {certificate_sha256}"
         );
     }
     notes

@@ -38,8 +38,8 @@ pub(crate) fn run(args: PlaygroundArgs) -> Result<Exit, CliError> {
     let error = Command::new(program()).args(options).exec();
     Err(CliError::Failed(if error.kind() == ErrorKind::NotFound {
         format!(
-            "the simulated cluster is not installed: install the packages {PROGRAM} and liftlock-agent. With Liftlock's \
-             source code, `cargo demo --hold` starts the same cluster"
+            "the simulated cluster is not installed: install the packages {PROGRAM} and liftlock-agent. If \
+             you have Liftlock's source code, you can run `cargo demo --hold` instead"
         )
     } else {
         format!("cannot start {PROGRAM}: {error}")

@@ -101,14 +101,15 @@ fn read_keys(path: &Path) -> Result<Vec<SecretKey>, CliError> {
 /// not needed.
 fn report(taken_at_ms: u64, state_dir: &Path, restored: &Restored, use_saved: Option<&str>) -> String {
     let taken = clock(moment(taken_at_ms));
-    let mut text = format!("Restored the coordinator's state of {taken} to {}.", state_dir.display());
+    let mut text = format!("Restored the coordinator's state as of {taken} to {}.", state_dir.display());
     if let Some(earlier) = &restored.earlier {
         let _ = write!(text, " The state that was there before is now in {}.", earlier.display());
     }
     text.push_str(
-        "\nEverything that the coordinator stored after that time is lost: history, join tokens and revocations of \
-         certificates. Revoke these certificates again.\nThe agents connect again by themselves. If a node has \
-         received a lease since then, no other node is upgraded until this lease has ended.",
+        "\nEverything that the coordinator stored after that time is lost: history, join tokens and \
+         revocations of certificates. If you revoked certificates after that time, revoke them again.\nThe \
+         agents connect again by themselves. If a node has received a lease since then, no other node is \
+         upgraded until this lease has ended.",
     );
     match restored.stopped {
         None => {}
@@ -122,8 +123,9 @@ fn report(taken_at_ms: u64, state_dir: &Path, restored: &Restored, use_saved: Op
         Some(Stopped::Halted(version)) => {
             let _ = write!(
                 text,
-                "\nThe upgrade to {version} was halted at that time, and now it is paused, too. First run the command that \
-                 `liftlock status` shows, then `liftlock resume`. Or end the upgrade with `liftlock abort`."
+                "\nThe upgrade to {version} was halted at that time, and now it is paused, too. `liftlock \
+                 status` shows a command that resolves the halt. Run that command, then run `liftlock \
+                 resume`. To end the upgrade instead, run `liftlock abort`."
             );
         }
         Some(Stopped::Ended(version)) => {
@@ -187,7 +189,7 @@ mod tests {
         assert_has(
             &text,
             &[
-                "state of 2026-01-01T12:00:00Z to /state.",
+                "state as of 2026-01-01T12:00:00Z to /state.",
                 "is now in /state/before.",
                 "The upgrade to v1.36.2 had not ended",
                 "`liftlock resume`",
@@ -197,7 +199,14 @@ mod tests {
         );
         let halted = Restored { earlier: None, stopped: Some(Stopped::Halted(version)) };
         let text = report(1_767_268_800_000, Path::new("/state"), &halted, None);
-        assert_has(&text, &["v1.36.2 was halted", "`liftlock status` shows, then `liftlock resume`"]);
+        assert_has(
+            &text,
+            &[
+                "v1.36.2 was halted",
+                "`liftlock status` shows a command that resolves the halt. Run that command, then run \
+                 `liftlock resume`",
+            ],
+        );
         let restored = Restored { earlier: None, stopped: None };
         let text = report(1_767_268_800_000, Path::new("/state"), &restored, None);
         assert!(!text.contains("The upgrade to") && !text.contains("configuration"), "{text}");

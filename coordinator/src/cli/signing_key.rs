@@ -78,7 +78,9 @@ impl SigningKey {
         let length = stream.read_u32().await?.min(LARGEST_ANSWER);
         stream.take(length.into()).read_to_end(&mut answer).await?;
         let [SIGN_RESPONSE, _, _, _, _, signature @ ..] = answer.as_slice() else {
-            return Err(io::Error::other("it does not have the key, or its use was not confirmed"));
+            return Err(io::Error::other(
+                "it does not have the key, or the use of the key was not confirmed",
+            ));
         };
         let signature = Signature::try_from(signature).map_err(io::Error::other)?;
         SshSig::new(self.public.key_data().clone(), NAMESPACE, HashAlg::Sha512, signature)

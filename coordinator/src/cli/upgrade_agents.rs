@@ -36,9 +36,10 @@ const AT_ONCE: usize = 32;
 
 /// The advice that is printed if no node's repositories offer a newer package of the agent.
 const NOTHING_OFFERED: &str = "The nodes found no newer package liftlock-agent in their package \
-                               repositories. Add a newer package there: `deploy/package` in Liftlock's source \
-                               code builds it. Or copy the package to each node, and run `apt install \
-                               ./liftlock-agent_*.deb` or `dnf install ./liftlock-agent-*.rpm` there.";
+                               repositories. Build a newer package with `deploy/package` in Liftlock's \
+                               source code, and add it to the repositories. Or copy the package to each \
+                               node, and run `apt install ./liftlock-agent_*.deb` or `dnf install \
+                               ./liftlock-agent-*.rpm` there.";
 
 /// The pause between two questions to an agent that restarts.
 const PAUSE: Duration = Duration::from_secs(1);

@@ -57,8 +57,8 @@ pub fn obstacle(rollout: &Rollout, node: &NodeName) -> Option<String> {
              upgrade the agents"
         )),
         Phase::Aborting | Phase::RollingBack => Some(format!(
-            "the rollout of plan {plan} still changes nodes: wait until it has ended (`liftlock status --watch`), and then \
-             upgrade the agents"
+            "the rollout of plan {plan} is still changing nodes: wait until it has ended (`liftlock status \
+             --watch`), and then upgrade the agents"
         )),
         Phase::Paused | Phase::Halted { .. } => {
             let holder = rollout.leased().next().map(|(holder, lease)| {
@@ -70,7 +70,10 @@ pub fn obstacle(rollout: &Rollout, node: &NodeName) -> Option<String> {
             holder.or_else(|| {
                 let is_pending = matches!(rollout.node(node), Some((_, NodeState::Pending)));
                 is_pending.then(|| {
-                    format!("{node} still downloads packages for plan {plan}: upgrade its agent afterwards")
+                    format!(
+                        "{node} is still downloading packages for plan {plan}: upgrade its agent when \
+                        the download has finished"
+                    )
                 })
             })
         }
@@ -130,6 +133,6 @@ mod tests {
         let started = Rollout::start(plan(nodes.into()), "alice".to_owned(), 0);
         let paused = after(&started, &[prepared("w1"), Event::Paused]);
         assert_eq!(obstacle(&paused, &name("w1")), None);
-        assert!(obstacle(&paused, &name("w2")).unwrap().starts_with("w2 still downloads packages"));
+        assert!(obstacle(&paused, &name("w2")).unwrap().starts_with("w2 is still downloading packages"));
     }
 }

@@ -226,18 +226,20 @@ impl ClusterReport {
     pub fn unreported(&self) -> String {
         let control_plane = |(name, node): (&NodeName, &NodeReport)| {
             let agent = node.agent.as_ref().filter(|agent| agent.connected && agent.control_plane)?;
-            let errors = listed_if_any(&agent.errors).unwrap_or_else(|| "it reports no error".to_owned());
+            let errors =
+                listed_if_any(&agent.errors).unwrap_or_else(|| "the agent reports no error".to_owned());
             Some((name.clone(), errors))
         };
         match self.nodes.iter().find_map(control_plane) {
             Some((name, errors)) => format!(
                 "{name}'s agent is connected, but cannot read the state of the cluster from the API server: \
-                 {errors}; the API server's log is in /var/log/pods/kube-system_kube-apiserver-… there"
+                 {errors}; the API server's log is in /var/log/pods/kube-system_kube-apiserver-… on that \
+                 node"
             ),
             None => format!(
                 "no control plane has reported the state of the cluster yet: after a restart of the \
-                 coordinator, agents connect within {BACK_WITHIN_S} s; otherwise start liftlock-agent on the \
-                 control planes and see `liftlock nodes`"
+                 coordinator, agents connect within {BACK_WITHIN_S} s; if they do not, start liftlock-agent \
+                 on the control planes and see `liftlock nodes`"
             ),
         }
     }

@@ -221,8 +221,9 @@ impl Situation {
         stages.extend(everywhere.map(|node| kubelet(title, node)));
         if !skip_revisions {
             let what = "restart operators, ingress controllers and everything else that watches the API: \
-                        these programs have seen later revisions than the restored etcd has, so they could \
-                        miss changes (with etcd's tools from 3.5.10 on, this restart is not necessary)";
+                        these programs have seen revisions that are newer than the restored data, so they \
+                        could miss changes (this restart is not necessary if etcd's tools are version \
+                        3.5.10 or later)";
             let instructions = vec![Instruction::Do(what.to_owned())];
             stages.push(by_the_operator("restart everything else that watches the API", instructions));
         }
@@ -239,7 +240,8 @@ impl Situation {
     /// version and contain the operators' settings.
     fn again(&self, member: &Member, snapshot: &Snapshot) -> Instruction {
         let Some(version) = member.control_plane else {
-            let what = "run `kubeadm upgrade apply VERSION --force` with the version that the nodes run";
+            let what = "run `kubeadm upgrade apply VERSION --force`, where VERSION is the version that the \
+                        nodes run";
             return Instruction::Do(what.to_owned());
         };
         let absent: &[&str] = if snapshot.without_kube_proxy { &["kube-proxy"] } else { &[] };

@@ -38,7 +38,7 @@ fn in_words(schema: &Value) -> Option<String> {
         // Only fields such as `maxUnavailable` accept both types: a number of workers or a
         // percentage.
         Value::Array(kinds) if kinds.contains(&"string".into()) && kinds.contains(&"integer".into()) => {
-            return Some("a whole number from 1, or a string from \"1%\" to \"100%\"".to_owned());
+            return Some("a whole number of at least 1, or a string from \"1%\" to \"100%\"".to_owned());
         }
         // The second type is null: the field is optional.
         Value::Array(kinds) => kinds.first()?.as_str()?,

@@ -73,7 +73,7 @@ pub enum IdentityError {
     #[error("the coordinator cannot create a certificate: {0}")]
     Signing(#[from] rcgen::Error),
     /// The operating system returned no random numbers.
-    #[error("the operating system of the coordinator's machine returned no random numbers: {0}")]
+    #[error("the operating system of the coordinator's machine could not provide random numbers: {0}")]
     Random(getrandom::Error),
     /// This machine's clock shows a time that an X.509 certificate cannot contain.
     #[error("the clock of the coordinator's machine is wrong: set it, then try again")]

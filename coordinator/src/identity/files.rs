@@ -33,6 +33,7 @@ pub struct FileError {
 fn hint(source: &io::Error) -> &'static str {
     match source.kind() {
         io::ErrorKind::InvalidData => "save it as UTF-8",
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "free some space on its disk",
         _ => "the coordinator must own it and be able to read and write it",
     }
 }

@@ -157,7 +157,8 @@ impl Peer {
         }
         let noun = if missing.len() == 1 { "right" } else { "rights" };
         Err(format!(
-            "{} may not do this, because it requires the {noun} {}: ask an operator for a token with the {noun}",
+            "{} may not do this, because this action requires the {noun} {}: ask an operator for a token with the \
+             {noun}",
             self.subject,
             Scope::Rights(missing)
         ))
@@ -166,7 +167,9 @@ impl Peer {
     /// Reads the first certificate in a PEM text.
     pub fn of_pem(pem: &str) -> Result<Self, ForeignCertificate> {
         let der = CertificateDer::from_pem_slice(pem.as_bytes());
-        Self::of_certificate(&der.map_err(|_| ForeignCertificate { why: "it is not a certificate in PEM" })?)
+        Self::of_certificate(
+            &der.map_err(|_| ForeignCertificate { why: "it is not a certificate in PEM format" })?,
+        )
     }
 
     /// Reads a client certificate. TLS has already verified its chain.

@@ -71,7 +71,7 @@ pub enum TokenRefused {
     },
     /// The token is for an agent, but an operator tried to log in with it.
     #[error(
-        "join token {id} was made for {wanted}, so nobody can log in with it. It is still valid: write it to \
+        "join token {id} was made for {wanted}, so nobody can log in with it. The token is still valid: write it to \
          /etc/liftlock/join-token on that node. To log in, create a token with `liftlock token create --operator NAME`"
     )]
     Agents {

@@ -71,14 +71,14 @@ impl Keeper {
         }
         let signed = signature.verify(&approved.root()).ok_or_else(|| {
             KeeperError::NotNow(
-                "the signature does not match the present rollout. Another operator may have just signed it first: run \
-                 `liftlock approve` again"
+                "the signature does not match the present rollout. Another operator may have signed the rollout just \
+                 before you: run `liftlock approve` again"
                     .to_owned(),
             )
         })?;
         if !state.signer_keys().contains(&signed.key) {
             return Err(KeeperError::NotNow(format!(
-                "no connected agent accepts signatures of the key {}: add it to `keys` under [signing] in \
+                "no connected agent accepts signatures of the key {}: add this key to `keys` under [signing] in \
                  /etc/liftlock/agent.toml on the nodes, and restart liftlock-agent",
                 signed.key
             )));

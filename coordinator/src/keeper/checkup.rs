@@ -96,7 +96,7 @@ impl Keeper {
                 "unsigned plans are accepted on {}, so whoever controls the coordinator controls the cluster",
                 first_few(&unsigned)
             ),
-            "add operators' keys under [signing] in /etc/liftlock/agent.toml there (see docs/signing.md)",
+            "on these nodes, add the operators' keys under [signing] in /etc/liftlock/agent.toml (see docs/signing.md)",
         ))
     }
 
@@ -141,7 +141,7 @@ fn check_rotation(rotation: &v1::CaRotation) -> Check {
         let fix = "run `liftlock ca finish` on the coordinator's machine";
         return Check::warning(
             "ca",
-            "the CA is being rotated, and every client has a certificate of the new CA",
+            "the CA is being rotated, and every client already has a certificate from the new CA",
             fix,
         );
     }
@@ -151,7 +151,8 @@ fn check_rotation(rotation: &v1::CaRotation) -> Check {
             "the CA is being rotated, and these agents and users still need the old CA: {}",
             first_few(&rotation.behind)
         ),
-        "agents get a new certificate when they connect, and users when they log in; then run `liftlock ca finish`",
+        "wait until these agents have connected and these users have logged in, which gives each a new certificate; \
+         then run `liftlock ca finish`",
     )
 }
 

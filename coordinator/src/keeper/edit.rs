@@ -59,8 +59,8 @@ impl Keeper {
                 })
                 .collect();
             return Err(KeeperError::NotNow(format!(
-                "these fields cannot change during a rollout: {}; only {windows}, {alerts} and {hooks} can; to change \
-                 other fields, run `liftlock abort` and apply the new document",
+                "these fields cannot change during a rollout: {}; only {windows}, {alerts} and {hooks} can change. To \
+                 change other fields, run `liftlock abort` and apply the new document",
                 fields.join(", "),
             )));
         }
@@ -77,7 +77,8 @@ impl Keeper {
         let path = Path { first: Plan::clone(&rollout.plan), onward: Vec::new() };
         let refusals = state.conduct_refusals(&path, &conduct, self.clock.as_ref());
         if !refusals.is_empty() {
-            let why = format!("the rollout continues unchanged: {}", reasons(&refusals));
+            let why =
+                format!("the edit is refused, so the rollout continues unchanged: {}", reasons(&refusals));
             return Err(KeeperError::NotNow(why));
         }
         let fields: Vec<&str> = changed.iter().map(|found| found.field.as_str()).collect();

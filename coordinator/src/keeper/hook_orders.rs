@@ -175,7 +175,7 @@ impl State {
                     let allowed = if known.is_empty() {
                         "the configuration has no hooks".to_owned()
                     } else {
-                        format!("allowed are {}", known.join(", "))
+                        format!("the configured hooks are {}", known.join(", "))
                     };
                     refusals.push(of(
                         "unknown-hook",

@@ -37,8 +37,9 @@ impl State {
             )
         })?;
         let host = self.doorkeeper(node).ok_or(
-            "no control plane can create the credentials to join the cluster: this needs a control plane that stays in \
-             the cluster, whose agent is connected and whose API server answers; see `liftlock nodes`",
+            "no control plane can create the credentials to join the cluster. Only a control plane that stays in the \
+             cluster can create them, and only if its agent is connected and its API server answers; see `liftlock \
+             nodes`",
         )?;
         let invite = v1::Invite {
             node: node.to_string(),

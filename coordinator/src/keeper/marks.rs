@@ -178,8 +178,7 @@ impl State {
         let marks = self.marks.as_ref()?;
         if let Some((node, failure)) = &marks.trouble {
             return Some(format!(
-                "{node} could not update the taint {}, and the update will be repeated: \
-                 {failure}",
+                "{node} could not update the taint {} and will try again: {failure}",
                 not_raised::KEY
             ));
         }
@@ -192,8 +191,8 @@ impl State {
         let left = rollout.is_final() && may_be_there && self.to_be_told_marks(now_ms).is_none();
         left.then(|| {
             format!(
-                "nodes that were not upgraded may still have the taint {}: it is removed as soon as the agent of a control \
-                 plane connects",
+                "nodes that were not upgraded may still have the taint {}: Liftlock removes the taint as soon as the \
+                 agent of a control plane connects",
                 not_raised::KEY
             )
         })

@@ -142,14 +142,16 @@ impl Keeper {
         {
             if !present.is_raised() || followed {
                 return Err(KeeperError::NotNow(format!(
-                    "the rollout of plan {} has not ended: see `liftlock status`; only one can be active at a time",
+                    "the rollout of plan {} has not ended, and only one rollout can be active at a time: see `liftlock \
+                     status`",
                     present.plan.id
                 )));
             }
             if let Some(emptied) = present.nodes_that_wait_emptied() {
                 return Err(KeeperError::NotNow(format!(
-                    "the active rollout has drained nodes that it will remove next ({emptied}): undo the drain with `liftlock \
-                     rollback --cluster` or end the rollout with `liftlock abort`, and then apply another plan"
+                    "cannot apply another plan now: the active rollout has drained nodes that it will remove next \
+                     ({emptied}). First undo the drain with `liftlock rollback --cluster`, or end the rollout with \
+                     `liftlock abort`. Then apply the other plan"
                 )));
             }
             // An operator may apply another path between two stops. This ends the earlier path.
@@ -161,8 +163,9 @@ impl Keeper {
             && let Some(call) = present.hook_after()
         {
             return Err(KeeperError::NotNow(format!(
-                "the rollout of plan {} has ended, but no other rollout can start until its last hooks have ended too: {}; see \
-                 `liftlock status`, or remove the hook from spec.hooks of the document and run `liftlock edit`",
+                "the rollout of plan {} has ended, but no other rollout can start until its last hooks have ended too: \
+                 {}; see `liftlock status`. To stop waiting for the hook, remove it from spec.hooks of the document \
+                 and run `liftlock edit`",
                 present.plan.id,
                 call.waiting()
             )));
@@ -179,8 +182,8 @@ impl Keeper {
         }
         if !now.is(path) {
             return Err(KeeperError::NotNow(format!(
-                "the cluster has changed since plan {} was made, so it now needs plan {}: check the new plan with `liftlock plan \
-                 {target}`, then apply it",
+                "the cluster has changed since plan {} was made, so the upgrade now needs plan {}: check the new plan \
+                 with `liftlock plan {target}`, then apply it",
                 plan.id, now.first.id
             )));
         }

@@ -164,8 +164,9 @@ impl Keeper {
         }
         let target = reached.path.onward.last().unwrap_or(next).to_version;
         let why = format!(
-            "reached stop {} of {}, {}, but the next stop, {}, could not start: {against}; `liftlock resume` \
-             tries again, `liftlock plan {target}` shows a new path from here, and `liftlock apply {target}` starts it",
+            "reached stop {} of {}, {}, but the upgrade to the next stop ({}) could not start: {against}. To try \
+             again, run `liftlock resume`. To take a new path from here instead, check it with `liftlock plan \
+             {target}`, then start it with `liftlock apply {target}`",
             reached.path.stop,
             reached.path.stops(),
             reached.plan.to_version,

@@ -326,10 +326,10 @@ impl State {
         let away = || {
             self.silent().map(|node| {
                 format!(
-                    "{node} has not connected since this coordinator started. The start was more than \
-                     {BACK_WITHIN_S} s ago. {node} may hold a lease, so no node is upgraded until it has connected. \
-                     Check `systemctl status liftlock-agent` there. If the machine is lost, switch it off and revoke its join token \
-                     (`liftlock token list`, `liftlock token revoke ID --fenced`)"
+                    "{node} has not connected since this coordinator started. The start was more than {BACK_WITHIN_S} \
+                     s ago. {node} may hold a lease, so no node is upgraded until {node} has connected. Check \
+                     `systemctl status liftlock-agent` on {node}. If the machine is lost, switch it off and revoke its \
+                     join token (`liftlock token list`, `liftlock token revoke ID --fenced`)"
                 )
             })
         };

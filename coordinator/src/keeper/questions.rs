@@ -76,7 +76,7 @@ impl Keeper {
             return Ok(());
         }
         let text = format!(
-            "removed {} from the backups of {node}, {} left",
+            "removed {} from the backups of {node} and kept {}",
             counted(pruned.len(), "folder"),
             counted(kept, "backup")
         );
@@ -109,7 +109,7 @@ impl State {
             return Ok(());
         };
         Err(KeeperError::NotNow(format!(
-            "{why}: no backup is removed while a rollback could need it; see `liftlock status`"
+            "refusing to remove backups, because a rollback could still need them: {why}; see `liftlock status`"
         )))
     }
 

@@ -58,8 +58,9 @@ impl State {
             "no other control plane has confirmed this"
         };
         let mut errors = vec![format!(
-            "{node} reports that it is a control plane, but {why}, so its report about the cluster is ignored. If it is a \
-             control plane, enrol it again with `liftlock token create --nodes {node} --role control-plane`"
+            "{node} reports that it is a control plane, but {why}, so its report about the cluster is ignored. If \
+             {node} really is a control plane, enrol it again with `liftlock token create --nodes {node} --role \
+             control-plane`"
         )];
         errors.extend(facts.errors);
         v1::NodeFacts {

@@ -95,7 +95,8 @@ impl Keeper {
         if hello.step_list_version != STEP_LIST_VERSION {
             return Err(KeeperError::NotNow(format!(
                 "the agent on {node} (version {}, step list {}) and the coordinator (version {}, step list \
-                 {STEP_LIST_VERSION}) know different steps: install the same version of Liftlock on both machines",
+                 {STEP_LIST_VERSION}) support different sets of steps: install the same version of Liftlock on both \
+                 machines",
                 clipped(&hello.agent_version),
                 hello.step_list_version,
                 liftlock_proto::VERSION,
@@ -244,13 +245,14 @@ impl Keeper {
         }
         if reported.0.saturating_sub(known.0) > LARGEST_LEAP {
             return Err(KeeperError::Invalid(format!(
-                "the agent on {node} reports fencing token {reported}, but {known} is the highest that was ever granted: \
-                 the agent's state folder is damaged; move it away and enrol the agent again"
+                "the agent on {node} reports fencing token {reported}, but {known} is the highest that was ever \
+                 granted. This means that the agent's state folder is damaged: move the folder away and enrol the \
+                 agent again"
             )));
         }
         let text = format!(
-            "{node} reports lease {reported}, which is missing in the coordinator's database: the database was \
-             restored from an older copy; no lease number up to {} will be used again",
+            "{node} reports lease {reported}, which is missing in the coordinator's database. This means that the \
+             database was restored from an older copy; no lease number up to {} will be used again",
             reported.max(known)
         );
         tracing::warn!("{text}");

@@ -547,7 +547,7 @@ fn history_shows_when_an_event_happened_not_when_it_was_reported() {
 fn paused_rollout_shows_which_node_still_finishes_its_lease() {
     let (coordinator, agents) = running();
     coordinator.order(&Order::Pause);
-    assert_eq!(coordinator.reason(), "Liftlock first finishes cp1");
+    assert_eq!(coordinator.reason(), "Liftlock first finishes its work on cp1");
     agents[0].ends(&coordinator, 1, "");
     assert_eq!(coordinator.reason(), "");
 }
@@ -1515,7 +1515,7 @@ fn status_names_a_silent_control_plane_after_a_minute() {
         agent.leaves(&coordinator);
     }
     wait();
-    assert_has(&coordinator.reason(), &["none has a connected agent"]);
+    assert_has(&coordinator.reason(), &["no control plane has a connected agent"]);
 }
 
 // Invariant: REPLACE-4
@@ -1566,7 +1566,7 @@ fn worker_is_not_upgraded_while_its_node_object_is_missing() {
     assert_eq!(agents[3].grants(), []);
     let parts = ["no longer has a Node of that name", "`systemctl restart kubelet`", "continues without it"];
     assert_has(&coordinator.reason(), &parts);
-    assert_has(&coordinator.reason(), &["w1 is not upgraded, because"]);
+    assert_has(&coordinator.reason(), &["w1 cannot be upgraded, because"]);
     report_ready(&coordinator, &agents, None);
     assert_eq!(agents[3].grants().len(), 1);
 }

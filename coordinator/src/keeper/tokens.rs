@@ -62,7 +62,7 @@ impl Keeper {
     /// epoch.
     fn expiry_ms(&self, ttl_seconds: u32) -> Result<u64> {
         if ttl_seconds == 0 || ttl_seconds > MAX_TTL_SECONDS {
-            let why = "a join token can be valid for 1 s to 7 days: set another --ttl";
+            let why = "the lifetime of a join token must be between 1 s and 7 days: set another --ttl";
             return Err(KeeperError::Invalid(why.to_owned()));
         }
         Ok(self.clock.unix_ms().saturating_add(u64::from(ttl_seconds) * 1000))
@@ -85,7 +85,8 @@ impl Keeper {
             }
             _ => {
                 return Err(KeeperError::Invalid(format!(
-                    "the token for {subject} cannot have the scope {scope}: a role is for a node, and rights are for an operator"
+                    "the token for {subject} cannot have the scope {scope}: only a node's token can have a role, and \
+                     only an operator's token can have rights"
                 )));
             }
         };
@@ -203,8 +204,8 @@ impl State {
         };
         if self.waits_to_hear(node) && self.awaits_agents(now_ms) {
             return Err(KeeperError::NotNow(format!(
-                "{node} {holds}. The coordinator has just started, and {node}'s agent is expected back within \
-                 {BACK_WITHIN_S} s of the start: try again after this time"
+                "cannot revoke the join token yet: {node} {holds}. The coordinator has just started, and {node}'s \
+                 agent is expected back within {BACK_WITHIN_S} s of the start: try again after this time"
             )));
         }
         let heard = match self.last_seen_ms.get(node) {
@@ -215,11 +216,12 @@ impl State {
             None => "its agent has not connected since this coordinator started".to_owned(),
         };
         Err(KeeperError::NotNow(format!(
-            "{node} {holds}, and {heard}. Revoking the certificate ends the lease, but commands that run on {node}, such as \
-             kubeadm, would continue while the next node is upgraded. Switch the machine off or isolate it from the \
-             cluster, and confirm this with `liftlock token revoke {id} --fenced`. Then the node counts as failed, and \
-             the rollout is halted until you decide how it continues. If the machine is healthy, run `liftlock pause` \
-             and wait until the lease has ended"
+            "refusing to revoke the join token: {node} {holds}, and {heard}. Revoking the token and the node's \
+             certificate would end the lease, but commands that run on {node}, such as kubeadm, would continue while \
+             the next node is upgraded. Switch the machine off or isolate it from the cluster, and confirm this with \
+             `liftlock token revoke {id} --fenced`. Then the node counts as failed, and the rollout is halted until \
+             you decide how it continues. If the machine is healthy, run `liftlock pause` and wait until the lease has \
+             ended"
         )))
     }
 }

@@ -69,14 +69,14 @@ impl Mail {
     ) -> Result<Self, String> {
         let refused = || {
             format!(
-                "smtp = \"{smtp}\": use smtps://HOST, or smtp://HOST if the server encrypts with STARTTLS or runs on \
-                 this machine; add :PORT if the port is not the usual one"
+                "smtp = \"{smtp}\" is not valid: use smtps://HOST. You can also use smtp://HOST if the server encrypts \
+                 with STARTTLS or runs on this machine; add :PORT if the port is not the usual one"
             )
         };
         // Do not repeat this text in the error, because it may contain a password.
         if smtp.contains('@') {
             return Err(
-                "the URL in smtp has a user name: remove the user name, and set user and password-file"
+                "the URL in `smtp` has a user name: remove the user name, and set `user` and `password-file` instead"
                     .to_owned(),
             );
         }

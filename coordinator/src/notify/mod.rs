@@ -69,8 +69,8 @@ impl Notifier {
             && let Err(error) = files::make_folder(folder)
         {
             tracing::warn!(
-                "cannot store which notifications were already sent, so a restart of the coordinator may repeat or lose \
-                 some: {error}"
+                "cannot record which notifications were already sent, so some may be repeated or lost if the \
+                 coordinator restarts: {error}"
             );
         }
         Self { coordinator, posts: to.into_iter().map(|to| Post::open(to, folder)).collect() }
@@ -165,8 +165,8 @@ impl Post {
             let stored = blocking(move || store(&file, &outbox)).await;
             if let Err(error) = stored {
                 tracing::warn!(
-                    "cannot store which notifications the destination {} has accepted, so a restart of the coordinator \
-                     may repeat or lose some: {error}",
+                    "cannot record which notifications the destination {} has accepted, so some may be repeated or \
+                     lost if the coordinator restarts: {error}",
                     self.to.name
                 );
             }

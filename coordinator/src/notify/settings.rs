@@ -113,8 +113,10 @@ impl Table {
     fn webhook(self, format: Format) -> Result<Webhook, String> {
         let Self { url, url_file, secret_file, ca_file, smtp, from, to, user, password_file, .. } = self;
         if smtp.or(from).or(user).is_some() || to.is_some() || password_file.is_some() {
-            return Err("the settings smtp, from, to, user and password-file work only with the type email"
-                .to_owned());
+            return Err(
+                "the settings `smtp`, `from`, `to`, `user` and `password-file` work only with the type email"
+                    .to_owned(),
+            );
         }
         let place = match (url, url_file) {
             (Some(url), None) => {
@@ -135,7 +137,7 @@ impl Table {
             );
         }
         let (Some(smtp), Some(from), Some(to)) = (smtp, from, to) else {
-            return Err("the type email needs the settings smtp, from and to".to_owned());
+            return Err("the type email needs the settings `smtp`, `from` and `to`".to_owned());
         };
         let login = match (user, password_file) {
             (None, None) => None,

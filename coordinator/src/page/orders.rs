@@ -155,7 +155,8 @@ pub(super) async fn give(
 ) -> Result<Redirect, Failure> {
     let order = order_of(&visitor, &name, &node)?;
     if !same(&token, &visitor.form_token) {
-        let why = "The form belongs to an earlier sign-in, so nothing was changed: give the order again.";
+        let why = "The form belongs to an earlier sign-in, so nothing was changed: go back to the upgrade, and try \
+            again.";
         return Err(Failure::new(StatusCode::FORBIDDEN, why));
     }
     blocking(move || {

@@ -83,7 +83,7 @@ async fn guard(State(site): State<Arc<Site>>, mut request: Request, next: Next) 
         if let Ok(answer) = tokio::time::timeout(LIMIT, next.run(request)).await {
             as_page(answer)
         } else {
-            let why = "The answer took more than a minute: try again.";
+            let why = "The coordinator did not answer within a minute: try again.";
             Failure::new(StatusCode::GATEWAY_TIMEOUT, why).into_response()
         }
     } else {
@@ -278,7 +278,7 @@ async fn of_node(
 async fn drains(State(site): State<Arc<Site>>, visitor: Visitor) -> Result<Html<String>, Failure> {
     let keeper = Arc::clone(&site.keeper);
     let text = match blocking(move || keeper.not_started()).await {
-        Ok((path, _)) if path.first.nodes.is_empty() => "No node waits for its upgrade.".to_owned(),
+        Ok((path, _)) if path.first.nodes.is_empty() => "No node is waiting to be upgraded.".to_owned(),
         Ok((path, conduct)) => {
             let workloads = site.keeper.workloads().await;
             let forecast = blocking(move || site.keeper.forecast(&path, &conduct, workloads)).await;

@@ -38,7 +38,7 @@ fn form_with(code: &str, refusal: Option<&str>) -> Html<String> {
         @if let Some(refusal) = refusal {
             p.bad role="alert" { (refusal) }
         }
-        p { "Run " code { "liftlock page" } " to get a code. It works once, within two minutes." }
+        p { "Run " code { "liftlock page" } " to get a code. The code works only once and expires after two minutes." }
         form method="post" action="/sign-in" {
             label for="code" { "Code " }
             input id="code" name="code" value=(code) required autofocus[!is_ready] autocomplete="off"

@@ -186,7 +186,8 @@ impl Conversation {
         }
         match message {
             None => Err(Status::invalid_argument(
-                "the coordinator does not know this message of the agent: install the same version of Liftlock on both machines",
+                "the coordinator does not know the kind of message that the agent sent: install the same version of \
+                 Liftlock on both machines",
             )),
             known => Ok(known),
         }

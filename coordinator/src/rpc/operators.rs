@@ -442,7 +442,10 @@ impl OperatorService for Operators {
         let operator = match kind {
             // Only the coordinator asks this, for the holder of a lease.
             Kind::Invite(_) => {
-                return Err(Status::permission_denied("no user may ask for the credentials of a join"));
+                return Err(Status::permission_denied(
+                    "request refused: only the coordinator itself may ask for the \
+                    credentials with which a node joins the cluster",
+                ));
             }
             kind if starts_work(kind) => operator(&self.keeper, &request, [Right::Rollouts])?,
             _ => caller(&self.keeper, &request, READERS)?.subject.name,
@@ -506,8 +509,8 @@ impl OperatorService for Operators {
         let opened = opened.map_err(|error| status(&KeeperError::from(error)))?;
         opened.map(Response::new).ok_or_else(|| {
             Status::failed_precondition(
-                "the coordinator could not open its page yet, and tries again: `journalctl -u liftlock` on its machine \
-                 shows what is wrong",
+                "the coordinator could not start its web page yet, and keeps trying: `journalctl -u liftlock` on its \
+                 machine shows what is wrong",
             )
         })
     }

@@ -71,7 +71,9 @@ impl Prometheus {
         let base = self.url.parse::<Uri>().map_err(|error| format!("{error}; {allowed}"))?;
         let known = base.scheme().is_some_and(|scheme| *scheme == Scheme::HTTPS || *scheme == Scheme::HTTP);
         if !known || base.query().is_some() {
-            return Err(format!("{allowed}, without a query"));
+            return Err(format!(
+                "the URL must start with http:// or https:// and must not have a query; {allowed}"
+            ));
         }
         let whole = format!("{}/api/v1/alerts", self.url.trim_end_matches('/'));
         whole.parse::<Uri>().map_err(|error| format!("{error}; {allowed}"))

@@ -136,7 +136,7 @@ impl HookTargets {
         if !self.0.is_empty()
             && let Some(why) = files::distrust(file).map_err(|error| error.to_string())?
         {
-            return Err(format!("it has [hooks], but {why}"));
+            return Err(format!("refusing to use the [hooks] in this file: {why}"));
         }
         for (name, target) in &self.0 {
             target.check(name).map_err(|why| format!("[hooks.{name}] {why}"))?;
@@ -191,7 +191,7 @@ impl HookTarget {
             (Some(argv), None) => {
                 if self.bearer_token_file.is_some() || self.ca_file.is_some() {
                     return Err(
-                        "has a command: remove bearer-token-file and ca-file, which work only with url"
+                        "sets command, but bearer-token-file and ca-file work only with url: remove these two settings"
                             .to_owned(),
                     );
                 }

@@ -34,12 +34,11 @@ pub(super) enum LeftoverError {
     #[error("cannot check whether processes of an earlier call of this hook still run: {0}")]
     Unseen(#[from] FileError),
     #[error(
-        "process {pid} of an earlier call of this hook still runs after it was killed ({why}): end it, so that the hook can be called again"
+        "cannot call this hook again: process {pid} from an earlier call still runs, and the coordinator could not \
+         kill it ({why}); end this process"
     )]
     Runs { pid: i32, why: io::Error },
-    #[error(
-        "an earlier call of this hook keeps starting new processes: end them, so that the hook can be called again"
-    )]
+    #[error("cannot call this hook again: an earlier call keeps starting new processes; end these processes")]
     Multiplies,
 }
 

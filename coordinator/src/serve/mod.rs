@@ -98,8 +98,8 @@ pub enum ServeError {
     NoCatalogue,
     /// Both a folder and a cluster are set as the source of `UpgradePlan`s.
     #[error(
-        "upgrade plans can only come from one place: the folder {} (plans) or the cluster of {} (plans-kubeconfig); remove \
-         one of the settings",
+        "both plans (the folder {}) and plans-kubeconfig (the file {}) are set, but UpgradePlans can come from only \
+         one place: remove one of the settings",
         folder.display(),
         kubeconfig.display()
     )]
@@ -137,8 +137,8 @@ pub enum ServeError {
     Reflection(#[from] tonic_reflection::server::Error),
     /// A background task of the coordinator has panicked. Without this task a rollout could stop.
     #[error(
-        "an internal task of the coordinator failed ({0}), so the coordinator stops: systemd starts it again, and it \
-         continues the rollout; please report this message and the log lines before it"
+        "an internal task of the coordinator failed ({0}), so the coordinator stops. systemd will restart the \
+         coordinator, and the rollout will continue. Please report this message and the log lines before it"
     )]
     Broken(JoinError),
 }
@@ -233,7 +233,7 @@ impl Coordinator {
         background.spawn(alerts::ask(Arc::clone(&self.keeper), self.settings.alerts));
         background.spawn(hook_runner::call(Arc::clone(&self.keeper), self.settings.hooks));
         let notifications = Arc::clone(&self.notifier).run(Arc::clone(&self.keeper));
-        background.spawn(optional("the sending of notifications", notifications));
+        background.spawn(optional("the notification sender", notifications));
         let metrics = metrics::serve(
             self.settings.metrics_listen,
             Arc::clone(&self.keeper),

@@ -25,7 +25,8 @@ pub(crate) fn own_name(text: &str) -> Result<String, String> {
     if let Ok(address) = name.parse::<IpAddr>() {
         return if address.is_unspecified() {
             Err(format!(
-                "{name} means every address of a machine: give the one at which the agents reach this machine"
+                "{name} cannot be used, because it means every address of a machine: give the address at which the \
+                 agents reach this machine"
             ))
         } else {
             Ok(address.to_string())

@@ -102,7 +102,7 @@ impl PageSettings {
         let certificate = match (certificate, key) {
             (Some(certificate), Some(key)) => Some(CertificateFiles { certificate, key }),
             (None, None) => None,
-            _ => return Err("page-certificate and page-key belong together: set both or none".to_owned()),
+            _ => return Err("only one of page-certificate and page-key is set: set both or none".to_owned()),
         };
         let Some(listen) = listen else {
             return match (url, certificate) {

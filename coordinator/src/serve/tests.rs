@@ -61,7 +61,7 @@ async fn panic_in_a_background_task_ends_the_coordinator_with_an_error() {
         Coordinator { keeper: testing::keeper(folder.path(), Broken), ..coordinator }.serve(pending());
     let ended = tokio::time::timeout(Duration::from_hours(1), served).await;
     let ended = ended.expect("the coordinator continued without one of its parts");
-    assert_fails(ended, &["this clock has stopped", "it continues the rollout"]);
+    assert_fails(ended, &["this clock has stopped", "the rollout will continue"]);
 }
 
 // Invariant: CRASH-7

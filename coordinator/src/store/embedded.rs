@@ -178,7 +178,8 @@ impl Store for SledStore {
         let mut records = BTreeMap::new();
         for entry in self.sled.db.range(..COMMITS) {
             let (key, value) = entry.map_err(|error| explain(&self.folder, error))?;
-            let key = String::from_utf8(key.to_vec()).map_err(|_| corrupt("a key is not text"))?;
+            let key = String::from_utf8(key.to_vec())
+                .map_err(|_| corrupt("the key of a record is not UTF-8 text"))?;
             if !pieces::join(&mut records, key, value.to_vec()) {
                 return Err(corrupt("the first piece of a record is missing"));
             }

@@ -116,7 +116,7 @@ pub enum StoreError {
     /// A newer version of Liftlock has written the store.
     #[error(
         "the coordinator's database has format {found}, but this version of Liftlock knows only format \
-         {known}: install the newer version of Liftlock that has written it"
+         {known}: install the newer version of Liftlock that wrote this database"
     )]
     Format {
         /// The format of the store.

@@ -266,7 +266,12 @@ impl Saved {
                     saved.rollouts.extend([(number(key, name)?, entries.rollout(key, value)?)]);
                 }
                 ("rollout", Some("plan" | "node" | "onward" | "hook")) => {}
-                _ => return Err(unreadable(key, &"this version of Liftlock does not know such a record")),
+                _ => {
+                    return Err(unreadable(
+                        key,
+                        &"this version of Liftlock does not know this kind of record",
+                    ));
+                }
             }
         }
         if format != Some(FORMAT) {

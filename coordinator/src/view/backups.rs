@@ -194,7 +194,7 @@ impl View for BackupsView {
         if !self.kubeadm_leftovers.is_empty() {
             let _ = writeln!(
                 text,
-                "kubeadm itself has made {} with {} on this node; `liftlock backups prune {} \
+                "kubeadm itself has made {} ({} in total) on this node; `liftlock backups prune {} \
                  --kubeadm-leftovers` deletes these folders.",
                 counted(self.kubeadm_leftovers.len(), "backup folder"),
                 size(self.kubeadm_leftovers_bytes),
@@ -244,7 +244,7 @@ impl View for VerdictsView {
             };
             let read = size(backup.bytes);
             let files = counted(backup.files, "file");
-            let _ = writeln!(text, "{}: {state}, checked {files} with {read}", backup.name);
+            let _ = writeln!(text, "{}: {state}, checked {files} ({read})", backup.name);
             for finding in &backup.findings {
                 let _ = writeln!(text, "  {finding}");
             }

@@ -81,7 +81,7 @@ impl View for DiffView {
         if self.differences.is_empty() {
             return match &self.rollout {
                 Some(plan) => format!("The document matches the rollout of plan {plan}.\n"),
-                None => "Every node runs the version of the document.\n".to_owned(),
+                None => "Every node runs the version that the document specifies.\n".to_owned(),
             };
         }
         let text = |value: &Value| match value {

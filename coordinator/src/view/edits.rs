@@ -57,7 +57,9 @@ pub fn table(edits: &[EditView], joins: &[&str], paint: Paint) -> String {
         };
         let fate = match edit.fate {
             Fate::Kept => paint.paint(Tone::Good, "kept"),
-            Fate::Replaced => paint.paint(Tone::Notice, &format!("{instead}, as on all kubelets")),
+            Fate::Replaced => {
+                paint.paint(Tone::Notice, &format!("{instead}, to match the cluster's kubelet-config"))
+            }
             Fate::Lost => paint.paint(Tone::Bad, &format!("lost, {instead}")),
         };
         let _ = writeln!(text, "  {} in {} on {}: {fate}", short(&edit.now()), edit.file, named(nodes));

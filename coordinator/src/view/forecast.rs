@@ -208,14 +208,14 @@ impl ForecastView {
         if self.left_out > 0 {
             let _ = writeln!(
                 text,
-                "  Not listed: {} of downtime or too little room",
+                "  Not listed: {} about workloads that go down or pods that fit on no other node",
                 counted(self.left_out, "more finding")
             );
         }
         if self.bound_otherwise > 0 {
             let _ = writeln!(
                 text,
-                "  Not considered: affinities, spread constraints, host ports or devices of {}",
+                "  The forecast ignores the affinities, spread constraints, host ports or devices of {}",
                 counted(self.bound_otherwise, "pod")
             );
         }

@@ -124,7 +124,11 @@ impl View for GatesView {
                     "unknown" => "if unknown",
                     _ => "no",
                 }),
-                Cell::plain(if gate.between_nodes { "at the start, between nodes" } else { "at the start" }),
+                Cell::plain(if gate.between_nodes {
+                    "at the start and between nodes"
+                } else {
+                    "at the start"
+                }),
                 Cell::plain(&gate.about).full(),
             ]);
         }

@@ -345,7 +345,8 @@ impl PlanAnswerView {
             return String::new();
         }
         format!(
-            "Not included, as there is no agent for Windows: {}. Upgrade them by hand afterwards with `kubeadm upgrade node`.\n",
+            "These nodes are not in the plan, because there is no agent for Windows: {}. Upgrade them by hand \
+             afterwards with `kubeadm upgrade node`.\n",
             self.raised_by_hand.join(", ")
         )
     }
@@ -511,8 +512,11 @@ impl PlanView {
             );
         }
         if self.policy.workers_skip_stops {
-            let _ =
-                writeln!(text, "Workers skip some stops, because a kubelet may be older than the API server");
+            let _ = writeln!(
+                text,
+                "Workers skip some stops, because Kubernetes allows a kubelet to be older than the API \
+                    server"
+            );
         }
         if !self.policy.accepted.is_empty() {
             let _ = writeln!(text, "Accepted gates: {}", self.policy.accepted.join(", "));
@@ -578,7 +582,7 @@ impl PlanView {
                 format!("{} {}.{until}", paint.paint(Tone::Notice, &line), end.why)
             }
             (PointOfNoReturn::Behind, _) => format!(
-                "{} Its first control plane already runs {}. Until the last node is upgraded, `liftlock rollback \
+                "{} The first control plane already runs {}. Until the last node is upgraded, `liftlock rollback \
                  NODE` still rolls back single nodes.",
                 paint.paint(Tone::Notice, "The cluster cannot be rolled back as a whole."),
                 self.to_version
@@ -601,16 +605,17 @@ impl PlanView {
 fn why_etcd(release: EtcdRelease) -> String {
     let why = EtcdMinor::after(release).map_or_else(String::new, |next| {
         format!(
-            "The next minor version of Kubernetes installs etcd {}. First, every etcd member must have run {} or later. \
-             Otherwise, {}.\n",
+            "The next minor version of Kubernetes installs etcd {}. Before that upgrade, every etcd member must have \
+             run {} or later. Otherwise, {}.\n",
             next.name(),
             next.wants,
             next.otherwise
         )
     });
     format!(
-        "{why}kubeadm upgrades only etcd: Kubernetes, the kubelets and the pods do not change. During the upgrade, kubeadm-config \
-         names this release (etcd.local.imageTag). After the upgrade, Liftlock restores kubeadm-config.\n"
+        "{why}kubeadm upgrades only etcd: Kubernetes, the kubelets and the pods do not change. During the upgrade, \
+         etcd.local.imageTag in kubeadm-config is set to the new etcd release. After the upgrade, Liftlock restores \
+         kubeadm-config.\n"
     )
 }
 
@@ -684,8 +689,8 @@ fn write_point(text: &mut String, paint: Paint) {
 /// Describes a step that gets its packages from a local directory or from plain files. Returns
 /// `None` if the step does not handle packages, or if the packages come from repositories.
 fn out_of_directory(step: &Step, source: &PackageSource) -> Option<String> {
-    let directory = source.directory.as_deref().unwrap_or("the folder in its configuration");
-    let listed = format!("in {directory}, verified with SHA256SUMS there");
+    let directory = source.directory.as_deref().unwrap_or("the node's configured package folder");
+    let listed = format!("in {directory}, verified against that folder's SHA256SUMS");
     if source.directory.is_none() && source.manager != PackageManager::Files {
         return None;
     }
@@ -693,10 +698,10 @@ fn out_of_directory(step: &Step, source: &PackageSource) -> Option<String> {
         Step::RefreshPackages {} => Some(format!("reads SHA256SUMS in {directory}")),
         Step::FetchPackages { version } => Some(format!("finds the packages of {version} {listed}")),
         Step::InstallKubeadm { version } => {
-            Some(format!("installs kubeadm of {version} from its file {listed}"))
+            Some(format!("installs kubeadm {version} from its file {listed}"))
         }
         Step::InstallKubelet { version } => {
-            Some(format!("installs kubelet and kubectl of {version} from their files {listed}"))
+            Some(format!("installs kubelet and kubectl {version} from their files {listed}"))
         }
         _ => None,
     }
@@ -720,7 +725,8 @@ fn asks(step: &Step) -> Option<String> {
             format!("pulls the image of etcd {release} ({}) with the container runtime", release.image_tag())
         }
         Step::UpgradeEtcd { release, .. } => format!(
-            "sets the image tag {} in kubeadm-config, waits until etcd runs it, and restores kubeadm-config",
+            "sets etcd's image tag to {} in kubeadm-config, waits until etcd runs this image, and restores \
+             kubeadm-config",
             release.image_tag()
         ),
         Step::SwitchRepository { version } => format!(
@@ -732,7 +738,7 @@ fn asks(step: &Step) -> Option<String> {
             let may_be_missed = if *allow_api_outage {
                 "an outage of the API is accepted"
             } else {
-                "the members on the other nodes must be a quorum"
+                "the members on the other nodes must form a quorum without this one"
             };
             format!("checks that every etcd member is healthy and can vote, and that there is no alarm; {may_be_missed}")
         }
@@ -758,7 +764,7 @@ fn asks(step: &Step) -> Option<String> {
                 (*delete_empty_dir_data, "deletes pods with emptyDir data"),
                 (*allow_only_schedulable_node, "continues even if no other node accepts pods"),
                 (*on_blocked == OnBlocked::Skip, "if budgets still protect pods after that time, rolls the node back and skips it"),
-                (*on_blocked == OnBlocked::Force, "if budgets still protect pods after that time, deletes them"),
+                (*on_blocked == OnBlocked::Force, "if budgets still protect pods after that time, deletes these pods"),
             ];
             for (_, what) in also.into_iter().filter(|(wanted, _)| *wanted) {
                 let _ = write!(text, "; {what}");
@@ -770,17 +776,22 @@ fn asks(step: &Step) -> Option<String> {
              system has these paths and runs kubeadm and kubelet {version}"
         ),
         Step::KubeadmJoin { role, .. } => {
-            let also = if role.is_control_plane() { " and a key to the cluster's certificates" } else { "" };
+            let also = if role.is_control_plane() { " and a key that decrypts the cluster's certificates" } else { "" };
             format!(
                 "joins the cluster with credentials that a control plane creates for this lease: a bootstrap \
-                 token{also}. They are never shown, and are in a private file only while kubeadm runs"
+                 token{also}. The credentials are never shown. They are kept in a private file, and only while \
+                 kubeadm runs"
             )
+        }
+        Step::KubeadmReset { role: Role::Worker } => {
+            "removes the node from the cluster, and stops the remaining containers".to_owned()
         }
         Step::KubeadmReset { .. } => {
             "removes the node and its etcd member from the cluster, and stops the remaining containers".to_owned()
         }
         Step::RemoveEtcdMember { node } => {
-            format!("removes the etcd member of {node} if it still exists and does not answer, and if the other members are a quorum")
+            format!("removes the etcd member of {node} if it still exists and does not answer, and if the other \
+                members form a quorum")
         }
         Step::DeleteNode { node, also } if also.is_empty() => format!("deletes the Node {node}"),
         Step::DeleteNode { node, also } => {
@@ -794,12 +805,13 @@ fn asks(step: &Step) -> Option<String> {
             format!("runs hooks from this node's configuration: {}", names.join(", then "))
         }
         Step::ApplyAddons { version, digest } => format!(
-            "applies this node's add-on manifests for {version} (SHA-256 {}…), waits until they are rolled out, and deletes objects \
-             of earlier manifests that are no longer in them",
+            "applies this node's add-on manifests for {version} (SHA-256 {}…), waits until they are rolled out, and \
+             deletes objects that were in earlier manifests but are not in the new ones",
             digest.get(..12).unwrap_or(digest)
         ),
         Step::VerifyProtectedPaths {} => {
-            "checks every protected path, restores files that have changed but must not, and fails if that is impossible".to_owned()
+            "checks every protected path, restores files that changed although they must stay unchanged, and fails if \
+             it cannot restore them".to_owned()
         }
     })
 }

@@ -60,7 +60,7 @@ pub(super) fn write_pools(text: &mut String, plan: &PlanView) {
         };
         if pool.canary_nodes > 0 {
             let (first, soak) = (pool.canary_nodes, span(pool.soak_s.into()));
-            let _ = write!(text, "; canaries first: {first}, observed for {soak}");
+            let _ = write!(text, "; canary nodes: {first}, upgraded first and observed for {soak}");
         }
         if pool.pause_after {
             let _ = write!(text, "; then a pause until `liftlock resume`");

@@ -158,7 +158,7 @@ impl Preview {
         let heading = self.heading("Rolls back", back.len(), from, to);
         let mut text = format!("{}\n{}", paint.paint(Tone::Strong, &heading), numbered(&back));
         text.push_str(if self.rollout.membership.is_some() {
-            "The new machines leave the cluster again. The old nodes get pods again.\n"
+            "The new machines leave the cluster again. Pods can be scheduled on the old nodes again.\n"
         } else {
             "Each node gets back the packages and files that it had before the upgrade.\n\
              Settings that you have changed in these files since then are lost.\n"

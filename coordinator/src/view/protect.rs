@@ -119,10 +119,10 @@ impl ProtectedPathView {
             _ if !self.exists => Cell::new(Tone::Faint, "missing"),
             (Some(files), Some(bytes)) => {
                 let copied = if self.copied { "copied" } else { "checksums only" };
-                Cell::plain(format!("{} with {}, {copied}", counted(files, "file"), size(bytes)))
+                Cell::plain(format!("{} ({}), {copied}", counted(files, "file"), size(bytes)))
             }
             _ if sealed && matches!(self.class.as_str(), "sealed" | "managed") => {
-                Cell::plain("recorded by the next upgrade")
+                Cell::plain("not recorded until the next upgrade")
             }
             _ => Cell::plain(""),
         }
@@ -143,7 +143,12 @@ impl View for ProtectedPathsView {
         let mut text = table.render(paint);
         let _ = match &self.seal {
             Some(seal) => {
-                writeln!(text, "Last recorded {} in the backup {}.", clock(seal.taken_at), seal.backup)
+                writeln!(
+                    text,
+                    "The content of these paths was last recorded at {}, in the backup {}.",
+                    clock(seal.taken_at),
+                    seal.backup
+                )
             }
             None => writeln!(
                 text,

@@ -192,7 +192,7 @@ impl RolloutNodeView {
             return Some(self.stuck(Cause::DrainBlocked, Some(since), why, help.to_owned()));
         }
         let help = format!("`liftlock logs {name}` shows the output.");
-        let why = format!("{name} does not finish {step}");
+        let why = format!("{name} has not finished {step}");
         (lasts >= STEP).then(|| self.stuck(Cause::StepSlow, Some(since), why, help))
     }
 
@@ -277,8 +277,8 @@ mod tests {
         assert_eq!(running(at("kubeadm-upgrade-node", 29)), "");
         assert_eq!(
             running(at("kubeadm-upgrade-node", 30)),
-            "STUCK for 30 min, since 2026-01-01T02:30:00Z: w1 does not finish kubeadm-upgrade-node. `liftlock logs w1` \
-             shows the output."
+            "STUCK for 30 min, since 2026-01-01T02:30:00Z: w1 has not finished kubeadm-upgrade-node. `liftlock logs \
+             w1` shows the output."
         );
         assert_eq!(running(absent(4, at("drain", 4))), "");
         assert_eq!(
@@ -367,7 +367,7 @@ mod tests {
     #[test]
     fn status_explains_how_to_enrol_again_after_a_certificate_is_revoked() {
         let revoked = |phase| v1::RolloutNode { revoked: true, ..absent(6, node("w1", phase)) };
-        let enrols = "Run the command on w1 that `liftlock token create --nodes w1` prints";
+        let enrols = "Run `liftlock token create --nodes w1` and run the printed command on w1";
         let next = line(v1::RolloutPhase::Running, "", revoked(v1::NodePhase::Prepared));
         assert!(
             next.contains("w1 is next, but its certificate was revoked") && next.contains(enrols),

@@ -340,7 +340,7 @@ fn plan_shows_which_settings_are_kept() {
 fn plan_says_that_microsoft_windows_nodes_must_be_upgraded_by_hand() {
     let answer = PlanAnswerView { raised_by_hand: vec!["win1".to_owned(), "win2".to_owned()], ..path() };
     let text = answer.table(Paint::OFF);
-    let excluded = "\nNot included, as there is no agent for Windows: win1, win2. Upgrade them by hand";
+    let excluded = "\nThese nodes are not in the plan, because there is no agent for Windows: win1, win2. Upgrade them by hand";
     assert!(text.contains(excluded), "{text}");
 }
 

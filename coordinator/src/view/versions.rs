@@ -130,7 +130,11 @@ impl View for VersionsView {
         };
         if !self.silent.is_empty() {
             let silent = paint.paint(Tone::Notice, "No answer:");
-            let _ = writeln!(text, "{silent} {}; their last reports are shown.", self.silent.join(", "));
+            let _ = writeln!(
+                text,
+                "{silent} {}. For these nodes, the versions that they last reported are shown.",
+                self.silent.join(", ")
+            );
         }
         text
     }

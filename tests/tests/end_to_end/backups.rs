@@ -167,7 +167,7 @@ async fn etcd_restore_is_refused_until_the_data_loss_is_accepted() {
     damage(&snapshot, 5000);
     let damaged = fleet.cli(&accepted).await.unwrap();
     assert_eq!((damaged.code, damaged.stdout.as_str()), (3, ""), "{}", damaged.stderr);
-    damaged.stderr.must_contain(&["nothing is restored from it"]);
+    damaged.stderr.must_contain(&["the agent does not test its restore"]);
 }
 
 // Invariant: ETCD-4

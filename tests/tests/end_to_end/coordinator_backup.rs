@@ -24,7 +24,7 @@ async fn coordinator_restored_from_its_backup_finishes_the_upgrade() {
     let terminal = fleet.start_cli_on_terminal(&["backup", "--output", "-", &state]).unwrap();
     let (code, shown) = terminal.ended(LIMIT).await.unwrap();
     assert_eq!(code, Some(2), "{shown}");
-    shown.must_contain(&["a backup is not printed on a terminal"]);
+    shown.must_contain(&["refusing to print the backup on a terminal"]);
     assert!(!shown.contains("liftlockBackup"), "{shown}");
     fault.disarm().unwrap();
     let fault = pause_at(&fleet, "w1", &Point::AptUnpacked("kubeadm".to_owned()));

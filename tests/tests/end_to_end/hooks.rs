@@ -176,7 +176,7 @@ async fn hook_on_a_node_continues_after_the_agent_was_killed() {
     let unknown = with_hooks("    beforeNode: [{name: other, on: node}]\n");
     fails_with(&fleet, 3, &["plan", "-f", "-"], &unknown).await.must_contain(&[
         "unknown-hook",
-        "\"other\" is not a hook in the configuration of cp1: its hooks are note",
+        "\"other\" is not a hook in the configuration of cp1: that node's hooks are note",
         "agent.toml",
     ]);
     let hold = fleet.folder().join("hold");

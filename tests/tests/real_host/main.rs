@@ -336,7 +336,7 @@ async fn command_is_stopped_when_it_exceeds_a_time_limit() {
     let host = place.host("cp1");
     let short = Duration::from_millis(400);
     let cases = [
-        (Limits { silence: short, ..LIMITS }, "echo begun; exec sleep 600", "printed nothing for that long"),
+        (Limits { silence: short, ..LIMITS }, "echo begun; exec sleep 600", "printed nothing for too long"),
         (
             Limits { time: short, ..LIMITS },
             "while true; do echo begun; sleep 0.05; done",

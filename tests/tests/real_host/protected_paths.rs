@@ -265,7 +265,7 @@ async fn protected_file_is_restored_from_its_other_hard_link() {
     fs::write(node.at("/etc/default/shop/stray"), "").unwrap();
     let why = node.verify().await.unwrap_err();
     assert!(
-        why.contains("/etc/default/shop/large (content, time; its folder is too large, so it was not copied"),
+        why.contains("/etc/default/shop/large (content, time; the backup contains no copy, because the protected folder is too large"),
         "{why}"
     );
     assert!(why.contains("/etc/default/shop/stray (new; "), "{why}");

@@ -455,5 +455,9 @@ fn lease_fails_if_it_contains_a_preparation_step() {
     let mut engine = bench.engine(header(7));
     engine.gear.steps = Arc::new(|_| None);
     let end = bench.twin.drive(engine.run()).done().unwrap().unwrap();
-    assert!(end.failure.unwrap().contains("needs no lease, but the plan lists it as a step that needs one"));
+    assert!(
+        end.failure
+            .unwrap()
+            .contains("only prepares a node, but the plan lists it among the steps that need a lease")
+    );
 }

@@ -40,7 +40,7 @@ impl RealFiles {
         if path.components().any(|part| part == Utf8Component::ParentDir) {
             return Err(HostError::Malformed {
                 what: format!("the path {path}"),
-                why: "it contains `..`; nothing was changed".to_owned(),
+                why: "it contains `..`, which is not allowed; nothing was changed".to_owned(),
             });
         }
         if !path.starts_with(&self.layout.root) && !path.starts_with(&self.layout.state_dir) {
@@ -73,7 +73,7 @@ impl RealFiles {
 pub(super) fn outside(path: &Utf8Path, folder: &Utf8Path) -> HostError {
     HostError::Malformed {
         what: format!("the path {path}"),
-        why: format!("it is not below {folder}; nothing was changed"),
+        why: format!("it is not below {folder}, so the agent refuses to use it; nothing was changed"),
     }
 }
 
@@ -177,7 +177,7 @@ impl Files for RealFiles {
         let (from, to) = (self.admit(from)?, self.admit(to)?);
         if to.starts_with(&from) {
             return Err(HostError::Malformed {
-                what: format!("a copy of {from} to {to}"),
+                what: format!("cannot copy {from} to {to}"),
                 why: "the copy would contain itself".to_owned(),
             });
         }

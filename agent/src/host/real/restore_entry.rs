@@ -133,7 +133,8 @@ fn move_over(
             return Err(HostError::Malformed {
                 what: format!("the folder or device {from}"),
                 why: format!(
-                    "Liftlock cannot move it to {to}, because that is on another file system; move it by hand"
+                    "Liftlock cannot move it to {to}, because the destination is on another file system; move it by \
+                     hand"
                 ),
             });
         }

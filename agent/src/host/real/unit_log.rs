@@ -66,7 +66,7 @@ impl UnitLog {
         // wake up once too often, but it misses nothing.
         let events = watch()
             .inspect_err(
-                |error| tracing::warn!(%path, %error, "cannot watch the log of a command with inotify; the agent checks it every {LOOK:?}"),
+                |error| tracing::warn!(%path, %error, "cannot watch the log of a command with inotify; the agent polls the log every {LOOK:?} instead"),
             )
             .ok();
         let file = File::open(path).map_err(failed("cannot open", path))?;

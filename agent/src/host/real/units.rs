@@ -206,8 +206,9 @@ impl Units {
             return Err(HostError::Malformed {
                 what: format!("the unit {unit}"),
                 why: format!(
-                    "it already runs another command ({}), so the agent cannot start its own. `systemctl status {unit}` \
-                     shows the other command. If nobody needs it, run `systemctl stop {unit}`",
+                    "it already runs another command ({}), so the agent cannot start its own command. `systemctl \
+                     status {unit}` shows the other command. If nobody needs that command, run `systemctl stop \
+                     {unit}`",
                     there.description
                 ),
             });
@@ -364,7 +365,7 @@ impl Units {
                     return Ok(Followed::Over { what: "ran longer than its limit", limit: limits.time });
                 }
                 () = tokio::time::sleep_until(silent) => {
-                    let what = "printed nothing for that long";
+                    let what = "printed nothing for too long";
                     return Ok(Followed::Over { what, limit: limits.silence });
                 }
             }
@@ -558,7 +559,7 @@ fn admit_name(name: &str) -> HostResult<()> {
     } else {
         Err(HostError::Malformed {
             what: format!("the unit name {name:?}"),
-            why: "it may only contain letters, digits, '-', '_', '.' and '+', and at most 200 characters"
+            why: "it may only contain letters, digits, '-', '_', '.' and '+', and may have at most 200 characters"
                 .to_owned(),
         })
     }

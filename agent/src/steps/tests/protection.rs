@@ -83,8 +83,12 @@ fn changes_unrelated_to_the_upgrade_are_reported_but_not_undone() {
     let before = leased.picture();
     assert_eq!(verify(&mut leased), End::Done);
     same(&leased, &before, "protected paths");
-    let told: Vec<String> =
-        leased.log.lines().into_iter().filter(|line| line.contains("the changes stay")).collect();
+    let told: Vec<String> = leased
+        .log
+        .lines()
+        .into_iter()
+        .filter(|line| line.contains("the agent keeps these changes"))
+        .collect();
     let [told] = told.as_slice() else { panic!("{told:#?}") };
     says(told, &["/root/.ssh/authorized_keys (content", "/etc/machine-id (gone"]);
     assert!(!told.contains("/data"), "files in use must not be reported: {told}");
@@ -140,7 +144,7 @@ fn protected_log_may_grow_and_rotate_but_not_be_rewritten() {
     put(&leased, log, "new\n", 0o600);
     assert_eq!(verify(&mut leased), End::Done);
     remove(&leased, &format!("{log}.1"));
-    says(&leased.fail("verify-protected-paths"), &[&format!("{log} (the log begins otherwise")]);
+    says(&leased.fail("verify-protected-paths"), &[&format!("{log} (earlier content of the log changed")]);
     remove(&leased, log);
     says(&leased.fail("verify-protected-paths"), &[&format!("{log} (gone")]);
 }

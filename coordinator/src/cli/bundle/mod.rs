@@ -81,10 +81,11 @@ pub(crate) async fn run(desk: &Desk, args: BundleArgs) -> Result<Exit, CliError>
 /// `liftlock bundle`.
 fn why_no_log(is_root: bool) -> &'static str {
     if is_root {
-        "the journal of this machine has no log of the service liftlock: if the coordinator runs on another machine, \
-         run `liftlock bundle` there as root"
+        "the systemd journal of this machine has no log of the service liftlock: if the coordinator runs on another \
+         machine, run `liftlock bundle` there as root"
     } else {
-        "this user cannot read it here: run `liftlock bundle` as root on the coordinator's machine"
+        "this user cannot read the coordinator's log on this machine: run `liftlock bundle` as root on the \
+         coordinator's machine"
     }
 }
 

@@ -106,7 +106,10 @@ async fn open_port(addresses: &[SocketAddr], coordinator: &CoordinatorUrl) -> Ch
     Check::failed(
         NAME,
         format!("the machine of {coordinator} does not answer"),
-        format!("check that it runs, and that no firewall blocks its TCP port {}", coordinator.port()),
+        format!(
+            "check that the machine is running, and that no firewall blocks its TCP port {}",
+            coordinator.port()
+        ),
     )
 }
 

@@ -35,7 +35,10 @@ pub(super) fn check(entry: &NodeEntry, is_reported: bool, version: &str) -> Vec<
         return vec![Check::failed(
             AGENT,
             "the node has no agent",
-            format!("install liftlock-agent there; `liftlock token create --node {name}` creates its token"),
+            format!(
+                "install liftlock-agent on the node, and create its join token with \
+                 `liftlock token create --node {name}`"
+            ),
         )];
     }
     if *revoked {

@@ -113,7 +113,7 @@ fn foot(model: &Model, now: Timestamp, paint: Paint) -> Vec<Line<'static>> {
     const ANSWERS: &str = "y: yes. Any other key: no";
     let closes = model.closes_at.map(|at| {
         let left = at.duration_since(now).as_secs().max(0);
-        format!("This view closes in {left} s, as the rollout has halted. Any key keeps it open.")
+        format!("This view closes in {left} s, because the rollout has halted. Any key keeps it open.")
     });
     let messages = model.notice(now).into_iter().chain(closes.as_deref());
     let messages = messages.flat_map(|text| lines(&paint.paint(Tone::Notice, text), paint.columns()));

@@ -36,7 +36,8 @@ pub(super) async fn invite(
 ) -> Result<Exit, CliError> {
     if nodes.len() > MAX_AT_ONCE {
         return Err(CliError::Usage(format!(
-            "the list has {} nodes, but one command creates at most {MAX_AT_ONCE} tokens: use several lists",
+            "the list has {} nodes, but one command creates at most {MAX_AT_ONCE} tokens: split the list, \
+             and run the command for each part",
             nodes.len()
         )));
     }
@@ -51,8 +52,9 @@ pub(super) async fn invite(
     }
     if args.output == Format::Table && !nodes.is_empty() {
         output::note(&format!(
-            "Install the package liftlock-agent on each node, then run the node's line there as root. Each line works \
-             once, until {until}. `liftlock nodes` shows which agents are connected."
+            "Install the package liftlock-agent on each node. Then, as root on each node, run the line that \
+             was printed for this node. Each line works once, until {until}. `liftlock nodes` shows which \
+             agents are connected."
         ));
     }
     Ok(Exit::Done)
@@ -133,8 +135,8 @@ async fn revoke(client: &mut Client, created: &[CreateTokenResponse]) {
 fn command(node: &NodeName, created: &CreateTokenResponse) -> Result<JoinCommandView, CliError> {
     if created.coordinator.is_empty() {
         return Err(CliError::Failed(
-            "the coordinator has an older version, which does not report its address: install the same version on both \
-             machines, or create a token for a single node with --node"
+            "the coordinator runs an older version of Liftlock and does not report its own address: install \
+             the same version on both machines, or create a token for a single node with --node"
                 .to_owned(),
         ));
     }

@@ -25,13 +25,17 @@ impl Proposal {
             if plan.policy != first.policy
                 || !(plan.from_version..=last.to_version).contains(&plan.to_version)
             {
-                return Some(format!("plan {} does not fit the versions or the policy of its path", plan.id));
+                return Some(format!(
+                    "plan {} does not fit its path: its policy differs from the first \
+                    plan's, or its target version is out of range",
+                    plan.id
+                ));
             }
             for planned in &plan.nodes {
                 let mut steps = planned.prepare.iter().chain(&planned.steps);
                 if let Some(step) = steps.find(|step| !follows(step, planned, plan)) {
                     return Some(format!(
-                        "the step {} on {} is not justified by the version and the options of plan {}",
+                        "the step {} on {} does not follow from the version and the options of plan {}",
                         step.name(),
                         planned.name,
                         plan.id

@@ -180,7 +180,7 @@ impl Catalogue {
                 Some(minor) => {
                     let said = format!(
                         "before the upgrade to etcd {}, every member must run {} or a later release of the \
-                         same minor: set release to one of these",
+                         same minor: set `release` to such a version",
                         minor.name(),
                         minor.wants
                     );

@@ -53,7 +53,7 @@ static MINORS: [EtcdMinor; 2] = [
         first: EtcdRelease::new(3, 7, 0),
         comes_with: 37,
         wants: EtcdRelease::new(3, 6, 11),
-        otherwise: "members of both minors may not work together",
+        otherwise: "members on the old and the new minor version might not work together",
         before: EtcdRelease::new(3, 6, 13),
         needed_from: None,
     },
@@ -123,8 +123,8 @@ pub fn pin_that_breaks(cluster: &ControlPlaneReport, target: KubernetesVersion) 
     let minor = MINORS.iter().find(refuses)?;
     Some(format!(
         "kubeadm-config pins etcd to {pinned} (etcd.local.imageTag), but kubeadm {} starts etcd with a flag \
-         that only etcd {} and later know: remove imageTag with `kubectl -n kube-system edit configmap \
-         kubeadm-config`, and the next upgrade also upgrades etcd",
+         that only etcd {} and later accept: remove imageTag with `kubectl -n kube-system edit configmap \
+         kubeadm-config`; the next upgrade then also upgrades etcd",
         target.minor_name(),
         minor.name()
     ))

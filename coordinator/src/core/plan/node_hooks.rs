@@ -53,12 +53,14 @@ fn refusal(node: &Candidate<'_>, field: &str, NodeHook { name, .. }: &NodeHook) 
             node.name
         )),
         None => {
-            let allowed = listed_if_any(hooks.keys())
-                .map_or_else(|| "it has no hooks".to_owned(), |names| format!("its hooks are {names}"));
+            let allowed = listed_if_any(hooks.keys()).map_or_else(
+                || "that node has no hooks".to_owned(),
+                |names| format!("that node's hooks are {names}"),
+            );
             Some(refusal!(
                 "unknown-hook",
                 "spec.hooks.{field}: \"{name}\" is not a hook in the configuration of {}: {allowed}; add \
-                 [hooks.{name}] with its command to /etc/liftlock/agent.toml there and restart \
+                 [hooks.{name}] with its command to /etc/liftlock/agent.toml on that node, then restart \
                  liftlock-agent",
                 node.name
             ))

@@ -486,7 +486,7 @@ fn not_offered(offers: &[Offer<'_>], minor: KubernetesVersion) -> String {
     if let Some(without) = listed_if_any(without.map(|(name, _)| name)) {
         return format!(
             "the package repositories of {without} offer no kubeadm, kubelet and kubectl of {minor_name}: \
-             add the repository of {minor_name} there"
+             add the repository of {minor_name} on {without}"
         );
     }
     let each: Vec<String> =
@@ -512,14 +512,11 @@ fn not_approved(
             minor.minor_name()
         ),
         Some(approved) => {
-            format!(
-                "it approves {approved}: add a repository that offers one of these releases on every node"
-            )
+            format!("it approves {approved}: on every node, add a repository that offers an approved release")
         }
     };
     format!(
-        "the catalogue approves none of the {} releases that every node's package repositories offer ({}); \
-         {what_to_do}",
+        "the catalogue approves none of the {} releases that are available on every node ({}); {what_to_do}",
         minor.minor_name(),
         listed(for_all)
     )

@@ -146,8 +146,8 @@ pub fn plan_for_etcd(
         refusals.push(refusal!(
             "etcd-version",
             "etcd must run {release} before the upgrade to the next Kubernetes minor, but it is unknown \
-             which etcd release kubeadm-config sets: {why}; install the coordinator's version of Liftlock on \
-             every control plane"
+             which etcd release kubeadm-config sets: {why}; on every control plane, install the same \
+             version of Liftlock as on the coordinator"
         ));
     }
     if !refusals.is_empty() {
@@ -208,9 +208,9 @@ fn replacement<'a>(node: &Candidate<'a>) -> Result<&'a [String], Refusal> {
     match node.agent().and_then(|agent| agent.redeploy.as_ref()) {
         None => Err(refusal!(
             "redeploy-not-configured",
-            "{name} has no settings for the replacement of its system: add the section [redeploy] with the \
-             settings `command` and `store` to /etc/liftlock/agent.toml there and restart liftlock-agent, or \
-             plan without --redeploy"
+            "{name} cannot be redeployed, because its agent has no settings for replacing the operating \
+             system: add the section [redeploy] with the settings `command` and `store` to \
+             /etc/liftlock/agent.toml on {name} and restart liftlock-agent, or plan without --redeploy"
         )),
         Some(Redeploy { refusal: Some(why), .. }) => {
             Err(refusal!("redeploy-refused", "{name} cannot be redeployed: {why}"))
@@ -266,7 +266,8 @@ fn version_rules(cluster: &ControlPlaneReport, situation: &Situation<'_>) -> Vec
         refusals.push(refusal!(
             gates::DOWNGRADE.name,
             "{target} is older than {present}, which the cluster runs, and kubeadm does not support \
-             downgrades: use {present} or later; `liftlock rollback` undoes a rollout that has not ended"
+             downgrades: use {present} or later. To undo a rollout that has not ended, run `liftlock \
+             rollback`"
         ));
     } else if target.minor > present.minor + 1 {
         refusals.push(refusal!(

@@ -195,8 +195,8 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     if workers.failure_budget > 0 && policy.on_failure != OnFailure::Halt {
         refusals.push(refusal!(
             "failure-budget",
-            "failureBudget is {}, so the rollout continues after a worker has failed. But onFailure is {}, \
-             which starts a rollback instead: set only one of the two",
+            "failureBudget is {}, which lets the rollout continue after a worker has failed, but onFailure \
+             is {}, which starts a rollback instead: set only one of the two",
             workers.failure_budget,
             policy.on_failure
         ));
@@ -208,7 +208,7 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
 pub fn bad_pool_name(name: &str) -> String {
     format!(
         "\"{name}\" is not a valid name for a pool: use up to {LONGEST_NAME} lower-case letters, digits and \
-         dashes, but not \"{OTHERS}\", which is the pool of all workers that no other pool selects"
+         dashes. The name \"{OTHERS}\" is reserved for the workers that no other pool selects"
     )
 }
 
@@ -258,8 +258,8 @@ fn pool_rules(situation: &Situation<'_>, workers: &Workers) -> Vec<Refusal> {
     if let Some(untold) = listed_if_any(untold.map(|node| node.name)) {
         return vec![refusal!(
             "labels-unknown",
-            "no control plane reports the labels of {untold}, because they are too large for a report, so \
-             workers cannot be assigned to pools: plan without pools"
+            "workers cannot be assigned to pools, because the labels of {untold} are too large for a \
+             control plane's agent to report: plan without pools"
         )];
     }
     let selectors = Selectors::of(workers);
@@ -267,7 +267,7 @@ fn pool_rules(situation: &Situation<'_>, workers: &Workers) -> Vec<Refusal> {
     let empty = workers.pools.iter().enumerate().filter(|(position, _)| !taken.contains(position));
     let refusal = |(position, Pool { name, selector, .. }): (usize, &Pool)| {
         let why = if candidates().any(|node| selectors.selects(position, node)) {
-            "selects only workers that earlier pools select: move the pool up, or remove it"
+            "selects only workers that earlier pools select: move this pool up in the list of pools, or remove it"
         } else {
             "selects no worker of this cluster: see the labels with `kubectl get nodes --show-labels` and \
              fix the selector, or remove the pool"

@@ -83,13 +83,15 @@ pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     let skips = policy.on_blocked == OnBlocked::Skip
         || workers.nodes.iter().any(|node| node.on_blocked == OnBlocked::Skip)
         || workers.pools.iter().any(|pool| pool.on_blocked == Some(OnBlocked::Skip));
-    let redeploys =
-        policy.redeploy.then_some(("redeploy", "replaces the system of a worker that stays in the cluster"));
+    let redeploys = policy
+        .redeploy
+        .then_some(("redeploy", "replaces the operating system of a worker that stays in the cluster"));
     let skips = skips.then_some(("`onBlocked: skip`", "keeps a worker that cannot be drained"));
     refusals.extend([redeploys, skips].into_iter().flatten().map(|(setting, why)| {
         refusal!(
             RULE,
-            "{setting} {why}, but workers.strategy is {strategy}: remove {setting}, or use strategy in-place"
+            "{setting} {why}, but workers.strategy is {strategy}, which removes the old workers: remove \
+             {setting}, or use strategy in-place"
         )
     }));
     let mut named = BTreeSet::new();
@@ -110,12 +112,14 @@ fn control_plane_rules(policy: &Policy) -> Vec<Refusal> {
              controlPlanes.nodes, or use strategy surge",
         ),
         Strategy::BlueGreen => refuse(
-            "controlPlanes.strategy cannot be blue-green, because this needs two sets of etcd members, and \
-             there is only one: use in-place, or surge, which replaces one control plane after the other",
+            "controlPlanes.strategy cannot be blue-green, because blue-green needs two sets of etcd \
+             members, and a cluster has only one: use in-place or surge (surge replaces one control plane \
+             after the other)",
         ),
         Strategy::Surge if nodes.is_empty() => refuse(
             "controlPlanes.strategy is surge, but controlPlanes.nodes is empty: list every control plane \
-             that the cluster will have at the end, both those that stay and machines that have not joined",
+             that the cluster will have at the end. Include the control planes that stay and the new \
+             machines that will join",
         ),
         Strategy::Surge => {}
     }
@@ -140,8 +144,9 @@ fn control_plane_rules(policy: &Policy) -> Vec<Refusal> {
     }
     if strategy == Strategy::Surge && policy.redeploy {
         refuse(
-            "redeploy replaces the system of a control plane that stays in the cluster, but \
-             controlPlanes.strategy is surge: remove redeploy, or use strategy in-place",
+            "redeploy replaces the operating system of a control plane that stays in the cluster, but \
+             controlPlanes.strategy is surge, which replaces control planes with new machines: remove \
+             redeploy, or use strategy in-place",
         );
     }
     refusals

@@ -102,7 +102,7 @@ impl Tools {
             return Vec::new();
         };
         let what = if etcd.is_empty() {
-            "etcdctl of etcd's own version, and from 3.6 on etcdutl too".to_owned()
+            "etcdctl in the same version as etcd (for etcd 3.6 or later, also install etcdutl)".to_owned()
         } else if self.restorer() == "etcdutl" {
             format!("etcdctl and etcdutl {etcd}")
         } else {

@@ -31,10 +31,10 @@ impl Rollout {
         if let Some((holder, lease)) = self.leased().find(|(holder, _)| absent(holder)) {
             return Some(format!(
                 "{} holds lease {} and its agent is not connected: the node keeps the lease until the agent \
-                 reports the end of the lease; see `systemctl status liftlock-agent` there; if the node is lost \
-                 permanently, switch the machine off and revoke its join token (`liftlock token list`, \
-                 `liftlock token revoke ID --fenced`): the upgrade of this node then counts as failed, and \
-                 the rollout halts",
+                 reports the end of its work. See `systemctl status liftlock-agent` on the node. If the \
+                 node is lost permanently, switch the machine off, find the ID of its join token with \
+                 `liftlock token list`, and run `liftlock token revoke ID --fenced`. The upgrade of this \
+                 node then counts as failed, and the rollout halts",
                 holder.name, lease.token
             ));
         }
@@ -94,7 +94,7 @@ impl Rollout {
 
 /// Tells an operator how to get a new certificate for the agent on this node.
 pub fn enrol_again(node: &str) -> String {
-    format!("run the command on {node} that `liftlock token create --nodes {node}` prints")
+    format!("run `liftlock token create --nodes {node}` and run the printed command on {node}")
 }
 
 /// Makes the message that the agents of these nodes are not connected, with advice on what to do.
@@ -114,15 +114,15 @@ fn said<'a>(
             format!("{node} {one}, but its certificate was revoked: {}", enrol_again(node.as_str()))
         }
         None => format!(
-            "{} {}, but no agent is connected there: see `systemctl status liftlock-agent` there",
+            "{} {}, but no agent is connected there: see `systemctl status liftlock-agent` on each such node",
             named(&names)?,
             if names.len() > 1 { several } else { one }
         ),
     };
     Some(format!(
         "{why}; if a worker is lost permanently, run `kubectl delete node NAME`, and the rollout continues \
-         without it; if a control plane is lost permanently, run `liftlock abort` and `kubectl delete node NAME`, \
-         and plan again"
+         without it; if a control plane is lost permanently, run `liftlock abort` and `kubectl delete node \
+         NAME`, then plan again"
     ))
 }
 

@@ -59,8 +59,8 @@ impl Rollout {
         let why = if self.intent == Intent::Abort {
             "it is being aborted, and ends when the current nodes are finished"
         } else if wanted != Intent::Run && self.phase() == Phase::RollingBack {
-            "its nodes are being rolled back, and the cluster must not stay half rolled back; `liftlock status \
-             --watch` follows the rollback"
+            "its nodes are being rolled back, and the cluster must not stay half rolled back; `liftlock \
+             status --watch` shows the progress of the rollback"
         } else {
             return Ok(());
         };
@@ -171,7 +171,8 @@ mod tests {
         let refused = halted.after(&rollback("cp2")).unwrap_err().to_string();
         assert!(
             refused.ends_with(
-                "w1 comes later in the plan and was changed too: first run `liftlock rollback w1`"
+                "w1 comes later in the plan and was changed too, so it must be rolled back before this \
+                 node: first run `liftlock rollback w1`"
             ),
             "{refused}"
         );

@@ -162,7 +162,7 @@ impl fmt::Display for Alarm {
             Self::Unknown(why) => write!(
                 f,
                 "no other node is upgraded until the coordinator can check for alerts: {why}; fix \
-                 Prometheus, or [alerts] in the coordinator's configuration"
+                 Prometheus, or correct the section [alerts] in the coordinator's configuration"
             ),
         }
     }

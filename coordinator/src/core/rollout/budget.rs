@@ -37,8 +37,8 @@ pub enum Wait {
     },
     /// New machines have joined and run all pods. The old nodes leave only after the soak time.
     #[error(
-        "the soak time of the new nodes ends in {}, and then the old nodes leave; until then, `liftlock \
-         rollback --cluster` returns to the old nodes",
+        "the soak time of the new nodes ends in {}, and then the old nodes leave; until then, you can go \
+         back to the old nodes with `liftlock rollback --cluster`",
         span(*.left_ms)
     )]
     LookingAtNewNodes {
@@ -165,7 +165,7 @@ impl Rollout {
     /// already hold a lease are not included. This function ignores soak times.
     fn within_budget(&self) -> Result<Vec<&PlannedNode>, String> {
         let waiting = || self.nodes().filter(|(_, state)| state.waits_to_be_raised());
-        let (first, _) = waiting().next().ok_or("no node is left that needs a lease")?;
+        let (first, _) = waiting().next().ok_or("no more nodes need a lease")?;
         if let Some(why) = self.too_early(first) {
             return Err(why);
         }

@@ -48,13 +48,14 @@ impl Rollout {
             String::new()
         };
         let without_it = if later.accepts_resume() {
-            "; to continue without this node, run `liftlock resume`"
+            ". To continue without this node, run `liftlock resume`"
         } else {
             ""
         };
         format!(
-            "{what}: no node is upgraded until you decide how to continue; to continue with this node, {}, then run \
-             `liftlock retry {node}`{or_back}{without_it}; to end the rollout here, run `liftlock abort`",
+            "{what}: no node is upgraded until you decide how to continue. To continue with this node, {}. \
+             Then run `liftlock retry {node}`{or_back}{without_it}. To end the rollout here, run `liftlock \
+             abort`",
             enrol_again(node.as_str())
         )
     }

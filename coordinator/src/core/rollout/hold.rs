@@ -124,15 +124,15 @@ impl Hold {
     fn in_files(&self, what: &str) -> Option<String> {
         match self {
             Self::UnreadableFiles { node, errors } => Some(format!(
-                "{node} {what}, because its agent cannot read files that kubeadm overwrites: {}; repair them \
-                 on {node}, and the rollout continues by itself",
+                "{node} {what}, because its agent cannot read files that kubeadm overwrites: {}; repair \
+                 these files on {node}, and the rollout continues by itself",
                 listed(errors)
             )),
             Self::LateEdits { node, lost } => Some(format!(
                 "{node} {what}, because settings were changed after the rollout had started, and kubeadm \
-                 would overwrite them: {}; to keep them, add them to the ConfigMap kubeadm-config or \
-                 kubelet-config, and the rollout continues by itself; to lose them, run `liftlock retry \
-                 {node}`",
+                 would overwrite them: {}. To keep these settings, add them to the ConfigMap kubeadm-config \
+                 or kubelet-config; the rollout then continues by itself. To let kubeadm overwrite them, \
+                 run `liftlock retry {node}`",
                 listed(lost)
             )),
             _ => None,
@@ -158,28 +158,30 @@ impl fmt::Display for Hold {
             }
             Self::NodeGone(name) => write!(
                 f,
-                "{name} is not upgraded, because the cluster no longer has a Node of that name: to bring the \
-                 Node back, run `systemctl restart kubelet` on {name}; to remove a worker permanently, run `systemctl \
-                 disable --now liftlock-agent` there, and the rollout continues without it"
+                "{name} cannot be upgraded, because the cluster no longer has a Node of that name: to bring \
+                 the Node back, run `systemctl restart kubelet` on {name}. To remove a worker permanently, \
+                 run `systemctl disable --now liftlock-agent` on that worker; the rollout then continues \
+                 without it"
             ),
             Self::AgentUpgrade(name) => write!(
                 f,
-                "{name} is not upgraded until its own agent is upgraded and connected again: the rollout then continues by \
-                 itself"
+                "the upgrade of {name} waits until liftlock-agent on this node has been upgraded and is \
+                 connected again: the rollout then continues by itself"
             ),
             Self::UnreadableFiles { .. } | Self::LateEdits { .. } => {
                 f.write_str(&self.in_files("is not upgraded yet").unwrap_or_default())
             }
             Self::Budget(found) | Self::Hook(found) => f.write_str(found),
             Self::Silent(names) if names.is_empty() => f.write_str(
-                "no other node is upgraded until a control plane reports the state of the cluster, but none \
-                 has a connected agent: see `systemctl status liftlock-agent` on the control planes",
+                "no other node is upgraded until a control plane reports the state of the cluster, but no \
+                 control plane has a connected agent: see `systemctl status liftlock-agent` on the control \
+                 planes",
             ),
             Self::Silent(names) => write!(
                 f,
                 "no other node is upgraded until every connected control plane reports the state of the \
                  cluster, and for more than a minute no report came from {}: `journalctl -u liftlock-agent` \
-                 there shows why, `systemctl restart liftlock-agent` makes the agent report again",
+                 there shows why. To make the agent report again, run `systemctl restart liftlock-agent`",
                 listed(names)
             ),
             Self::Replacement(found) => {
@@ -202,11 +204,9 @@ pub fn refusals(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expec
     let refusal = |role: Role| {
         let name = role.name();
         let known = match expected.leases(role) {
-            0 => {
-                "no node with this role was upgraded in this cluster yet, so this is the drain's time limit \
-                  plus 30 min"
-                    .to_owned()
-            }
+            0 => "no node with this role was upgraded in this cluster yet, so the estimate is the drain's \
+                 time limit plus 30 min"
+                .to_owned(),
             1 => "measured in one earlier upgrade of a node with this role".to_owned(),
             leases => format!("measured in {leases} earlier upgrades of nodes with this role"),
         };
@@ -214,7 +214,7 @@ pub fn refusals(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expec
             || "no window opens in the next two weeks".to_owned(),
             |opening| {
                 format!(
-                    "the longest opens {} and lasts {}",
+                    "the longest window opens {} and lasts {}",
                     opening.zone.say(opening.opens),
                     minutes(opening.lasts())
                 )
@@ -258,7 +258,7 @@ pub fn fit(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expected) 
         format!("take {} windows", used.len())
     };
     Some(format!(
-        "{begins}, and the upgrades of all nodes {windows}: the last one would end about {}",
+        "{begins}, and the upgrades of all nodes {windows}: the last upgrade would end around {}",
         zone.say(at)
     ))
 }

@@ -281,11 +281,11 @@ impl Call {
         match self.failure() {
             None => format!("waits for {self}"),
             Some(why) => format!(
-                "{self} {}: {why}; it is called again every minute, and no other node is upgraded until it \
-                 succeeds: fix the hook, or remove it from spec.hooks (`liftlock edit`)",
+                "{self} {}: {why}; the hook is called again every minute, and no other node is upgraded \
+                 until it succeeds: fix the hook, or remove it from spec.hooks (`liftlock edit`)",
                 match self.last.as_ref().map_or(1, |last| last.failures) {
                     0 | 1 => "has failed".to_owned(),
-                    failures => format!("has failed {failures} times, the last time"),
+                    failures => format!("has failed {failures} times, most recently with this error"),
                 }
             ),
         }

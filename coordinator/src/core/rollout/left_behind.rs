@@ -60,8 +60,8 @@ impl Rollout {
             } else {
                 format!(
                     " and may already run parts of {target}; `liftlock apply {target}` upgrades the parts \
-                     that are still old (with --accept drift if a control plane already has the kubeadm of {target}, but still \
-                     the old API server)"
+                     that are still old (add --accept drift if a control plane already has kubeadm {target} \
+                     but still runs the old API server)"
                 )
             };
             let listed = listed_if_any(&names)?;
@@ -103,7 +103,7 @@ impl Rollout {
             (true, true) if !replaces => None,
             (true, true) => Some(format!(
                 "{name} has joined but the node that it replaces has not left, so etcd has one member more \
-                 than before, and its quorum may need one more member: {leave}"
+                 than before, and more members may have to be healthy for a quorum; {leave}"
             )),
             (false, true) => Some(format!(
                 "{name} may have joined only partly: etcd may have a member {name} that counts for the \
@@ -119,8 +119,9 @@ impl Rollout {
         let PlannedNode { name, .. } = planned;
         (state.is_begun() && !state.is_raised() && !state.is_rolled_back()).then(|| {
             format!(
-                "the upgrade of etcd on {name} was started and is not complete, and kubeadm-config may still \
-                 set the release (etcd.local.imageTag): `liftlock apply {}` completes it",
+                "the upgrade of etcd on {name} was started and is not complete, and kubeadm-config may \
+                 still pin the etcd release (etcd.local.imageTag): to complete the upgrade, run `liftlock \
+                 apply {}`",
                 self.plan.to_version
             )
         })
@@ -135,7 +136,7 @@ impl Rollout {
         }
         if may_be_past(planned, state, |step| matches!(step, Step::KubeadmReset { .. })) {
             return Some(format!(
-                "{name} has started to leave: to finish this, run {}",
+                "{name} has started to leave the cluster: to finish its removal, run {}",
                 self.leave(name, *role, certificates)
             ));
         }
@@ -158,7 +159,7 @@ impl Rollout {
         let names = || left.iter().map(|planned| &planned.name);
         let member = left.iter().find(|planned| planned.role.is_control_plane());
         let member =
-            member.map(|planned| format!("{}, then ", self.remove_member(&planned.name, certificates)));
+            member.map(|planned| format!("{}; then run ", self.remove_member(&planned.name, certificates)));
         let its = if left.len() == 1 { "its Node" } else { "their Nodes" };
         let of_etcd = if first.role.is_control_plane() { " and its etcd member" } else { "" };
         Some(format!(
@@ -172,12 +173,12 @@ impl Rollout {
     /// The commands that remove a node from the cluster.
     fn leave(&self, name: &NodeName, role: Role, certificates: &str) -> String {
         let member = if role.is_control_plane() {
-            format!("then {}, ", self.remove_member(name, certificates))
+            format!("then run {}; ", self.remove_member(name, certificates))
         } else {
             String::new()
         };
         let reset = argv::kubeadm_reset(role).join(" ");
-        format!("`{reset}` on {name}, {member}then `kubectl delete node {name}`")
+        format!("`{reset}` on {name}; {member}then run `kubectl delete node {name}`")
     }
 
     /// The commands that remove the etcd member of this node. The member has the node's name.
@@ -186,7 +187,8 @@ impl Rollout {
         let on = self.ender().or_else(|| self.plan.nodes.iter().find(another));
         let on = on.map_or("CONTROL-PLANE", |planned| planned.name.as_str());
         format!(
-            "`{} member list` and, if {name} is in the list, the same command with `member remove ID`",
+            "`{} member list`; if {name} is in the list, run the same command with `member remove ID` in \
+             place of `member list`",
             etcdctl(on, certificates)
         )
     }

@@ -108,9 +108,9 @@ impl Rollout {
                 _ => &planned.name,
             };
             return refused(format!(
-                "{about} has left the cluster or started to leave (step {} on {}), and it can only return by \
-                 joining again: let the rollout continue{}, or run `liftlock abort`. After an abort, \
-                 `liftlock replace` can let the machine join again",
+                "{about} has left the cluster or started to leave (step {} on {}), and it can only return \
+                 by joining again: let the rollout continue{}, or run `liftlock abort`. After an abort, you \
+                 can add the machine to the cluster again with `liftlock replace`",
                 step.name(),
                 planned.name,
                 self.with_command()
@@ -121,8 +121,8 @@ impl Rollout {
             match part {
                 None => return Err(self.unknown(node)),
                 Some(Part::Join | Part::End) => {
-                    let why = "a machine that has joined leaves again only if the whole plan is rolled back: \
-                               run `liftlock rollback --cluster`";
+                    let why = "only a rollback of the whole plan removes a machine that has joined: run \
+                               `liftlock rollback --cluster`";
                     return refused(why.to_owned());
                 }
                 Some(Part::Raise | Part::Empty | Part::Leave | Part::UpgradeEtcd) => {}

@@ -166,7 +166,7 @@ impl Stop {
             .then(|| format!("it starts from {} instead of {}", now.from_version, self.from_version));
         let told: Vec<String> = [added, removed, from].into_iter().flatten().collect();
         Some(if told.is_empty() {
-            "its nodes have another order or other steps, or its add-ons have changed".to_owned()
+            "its nodes are in a different order or have other steps, or its add-ons have changed".to_owned()
         } else {
             told.join("; ")
         })

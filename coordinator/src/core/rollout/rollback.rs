@@ -40,7 +40,7 @@ impl Rollout {
                     ""
                 } else {
                     ". If you need the data that etcd had before the rollout, `liftlock etcd restore \
-                     --cluster` shows how to restore it"
+                     --cluster` shows how to restore that data"
                 };
                 return refused(format!(
                     "the rollout to {to} is complete, and only a rollout that has not ended can be rolled \
@@ -97,7 +97,8 @@ impl Rollout {
                     ""
                 };
                 return refused(format!(
-                    "{0} comes later in the plan and was changed too: first run `liftlock rollback {0}`{or_all}",
+                    "{0} comes later in the plan and was changed too, so it must be rolled back before this \
+                     node: first run `liftlock rollback {0}`{or_all}",
                     last.name
                 ));
             }
@@ -109,16 +110,17 @@ impl Rollout {
             begun.iter().find(|(planned, at)| etcd_has_moved_on(&self.plan, planned, *at))
         {
             return refused(format!(
-                "{} already runs etcd of another minor version, and the earlier etcd cannot read the new data: \
-                 continue the upgrade{}, or restore the etcd snapshot and lose all later changes",
+                "{} already runs etcd of another minor version, and the earlier etcd cannot read the new \
+                 data: continue the upgrade{}, or restore the etcd snapshot and lose all changes made since \
+                 the snapshot",
                 planned.name,
                 self.with_command()
             ));
         }
         if let Some((planned, _)) = begun.iter().find(|(planned, at)| is_replaced(planned, *at)) {
             return refused(format!(
-                "the operating system of {} was replaced as a whole, and the earlier one no longer exists: \
-                 continue the upgrade{}, or reinstall the earlier system by hand",
+                "the operating system of {} was replaced as a whole, and the earlier system no longer \
+                 exists: continue the upgrade{}, or reinstall the earlier system by hand",
                 planned.name,
                 self.with_command()
             ));

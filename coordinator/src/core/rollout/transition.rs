@@ -140,7 +140,7 @@ impl Rollout {
         if self.phase() != Phase::BetweenStops {
             return Err(TransitionError::NotNow {
                 what: "continue",
-                why: "it does not wait for the next stop".into(),
+                why: "it is not waiting to start the next stop".into(),
             });
         }
         self.path.next = next;

@@ -17,7 +17,10 @@ fn node_gets_no_lease_until_its_new_agent_has_connected() {
     coordinator.apply();
     prepare_all(&coordinator, &agents);
     assert_eq!(agents[0].grants(), []);
-    assert_has(&coordinator.reason(), &["cp1 is not upgraded until its own agent is upgraded"]);
+    assert_has(
+        &coordinator.reason(),
+        &["the upgrade of cp1 waits until liftlock-agent on this node has been upgraded"],
+    );
     agents.remove(0).leaves(&coordinator);
     let mut back = coordinator.connect("cp1");
     assert_eq!(back.grants().len(), 1);

@@ -125,7 +125,11 @@ fn error_about_an_unknown_hook_lists_the_allowed_hooks() {
     for (hooks, parts) in [
         (
             unknown,
-            ["unknown-hook", "spec.hooks.afterPlan[1].name: \"announce\"", "allowed are after, before"],
+            [
+                "unknown-hook",
+                "spec.hooks.afterPlan[1].name: \"announce\"",
+                "the configured hooks are after, before",
+            ],
         ),
         (pool, ["hooks-without-pools", "spec.hooks.beforePool", "use beforeNode"]),
     ] {

@@ -141,7 +141,7 @@ fn node_with_an_unreadable_file_waits_until_the_file_is_repaired() {
     assert_eq!(agents[0].grants(), []);
     assert_has(
         &coordinator.reason(),
-        &["cp1 is not upgraded yet", "config.yaml: line 2", "repair them on cp1"],
+        &["cp1 is not upgraded yet", "config.yaml: line 2", "repair these files on cp1"],
     );
     report_file(&coordinator, &agents, &[]);
     assert_eq!(agents[0].grants().len(), 1);
@@ -168,7 +168,7 @@ fn worker_with_an_unreadable_file_is_asked_again_until_the_file_is_repaired() {
     agents[3].reports(&coordinator, |facts| facts.obstacles = vec![broken]);
     agents[3].received();
     report(&agents[..3]);
-    assert_has(&coordinator.reason(), &["w1 is not upgraded yet", "repair them on w1"]);
+    assert_has(&coordinator.reason(), &["w1 is not upgraded yet", "repair these files on w1"]);
     let told = agents[3].received();
     assert!(told.iter().any(|told| matches!(told, Told::FactsRequest(_))), "{told:?}");
     report(&agents);

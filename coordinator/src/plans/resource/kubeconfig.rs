@@ -137,7 +137,10 @@ fn parse(text: &str) -> Result<Kubeconfig, String> {
         ));
     };
     if !cluster.server.starts_with("https://") {
-        return Err(format!("clusters: the server {} is not allowed: use https://HOST:PORT", cluster.server));
+        return Err(format!(
+            "the server {} in `clusters` is not allowed: use https://HOST:PORT",
+            cluster.server
+        ));
     }
     let credential = match (user.token, user.client_certificate_data, user.client_key_data) {
         (Some(token), None, None) => Credential::Token(token),
@@ -147,7 +150,7 @@ fn parse(text: &str) -> Result<Kubeconfig, String> {
         },
         _ => {
             return Err(format!(
-                "users: {} must have either a token, or client-certificate-data with client-key-data",
+                "the entry {} in `users` must have either a token, or both client-certificate-data and client-key-data",
                 context.user
             ));
         }
@@ -165,7 +168,7 @@ fn what(error: &Error) -> String {
     let error = error.without_snippet();
     match error {
         Error::SerdeUnknownField { field, expected, .. } => {
-            format!("the field {field} is not supported; allowed are {}", expected.join(", "))
+            format!("the field {field} is not supported; the allowed fields are {}", expected.join(", "))
         }
         Error::SerdeMissingField { field, .. } => format!("the field {field} is missing"),
         error => match error.location() {

@@ -248,8 +248,9 @@ impl ResourceFollower {
         // this one writes the status only once, and does not overwrite later changes.
         if earlier.is_some_and(|(_, at)| elsewhere || at.elapsed() < WRITE_AGAIN) {
             return Some(format!(
-                "another program keeps changing the status of upgradeplan {}: only one coordinator may follow the objects of a \
-                 cluster, and their CustomResourceDefinition must have the coordinator's version (`liftlock schema --crd`)",
+                "another program keeps changing the status of upgradeplan {}: make sure that only one coordinator \
+                 follows the UpgradePlans of this cluster. Also make sure that the CustomResourceDefinition is from \
+                 the coordinator's version of Liftlock (`liftlock schema --crd` prints it)",
                 object.name
             ));
         }

@@ -119,9 +119,9 @@ fn forecast_shows_what_happens_after_a_blocked_drain() {
         ),
         (
             OnBlocked::Skip,
-            "After the time limit w1 is rolled back and skipped, and the rollout halts after the last node",
+            "After the time limit, w1 is rolled back and skipped, and the rollout halts after the last node",
         ),
-        (OnBlocked::Force, "After the time limit it is deleted despite the budget"),
+        (OnBlocked::Force, "After the time limit, it is deleted despite the budget"),
     ] {
         let said = met(word)[0].to_string();
         assert!(said.contains(part), "{said}");

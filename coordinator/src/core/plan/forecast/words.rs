@@ -35,15 +35,14 @@ impl Display for Finding {
                     OnBlocked::Pause => write!(f, ": {mend}"),
                     OnBlocked::Skip => write!(
                         f,
-                        ". After the time limit {node} is rolled back and skipped, and the rollout halts \
+                        ". After the time limit, {node} is rolled back and skipped, and the rollout halts \
                          after the last node, because {node} is not upgraded; to upgrade {node}, {mend}"
                     ),
                     OnBlocked::Force => {
                         let they = if *pods == 1 { "it is" } else { "they are" };
                         write!(
                             f,
-                            ". After the time limit {they} deleted despite the budget; to prevent this, \
-                             {mend}",
+                            ". After the time limit, {they} deleted despite the budget; to prevent this, {mend}",
                         )
                     }
                 }
@@ -60,13 +59,13 @@ impl Display for Finding {
             ),
             What::Downtime(Cause::Interrupted) => write!(
                 f,
-                "{of_them} of {workload} will be interrupted, for the first time when {node} is drained; the \
-                 Job starts new pods until it reaches its backoffLimit"
+                "{of_them} of {workload} will be interrupted (this first happens when {node} is drained); \
+                 the Job starts new pods until it reaches its backoffLimit"
             ),
             What::Downtime(Cause::OneReplica) => write!(
                 f,
-                "{workload} will be down while its only ready pod moves, for the first time when {node} is \
-                 drained: run a second pod"
+                "{workload} will be down while its only ready pod moves (this first happens when {node} is \
+                 drained): run a second pod"
             ),
             What::Downtime(Cause::AllOnOneNode) => write!(
                 f,
@@ -87,8 +86,8 @@ impl Display for Finding {
                     ),
                     Lack::Bound => write!(
                         f,
-                        "a local volume or a rule binds them to certain nodes, and of these only {node} \
-                         accepts pods"
+                        "a local volume or a scheduling rule binds them to certain nodes, and of these only \
+                         {node} accepts pods"
                     ),
                     Lack::Apart => f.write_str(
                         "the pods of this workload must not share a node, and every other suitable node \
@@ -96,7 +95,7 @@ impl Display for Finding {
                     ),
                     Lack::Room { cpu_m: most_cpu_m, memory_bytes: most_bytes } => write!(
                         f,
-                        "each requests {}, and at most {} are free on another suitable node",
+                        "each requests {}, and at most {} are free on any other suitable node",
                         resources(*cpu_m, *memory_bytes),
                         resources(*most_cpu_m, *most_bytes)
                     ),

@@ -42,8 +42,8 @@ pub(super) static MISSING: Gate = Gate {
                 )
             } else {
                 format!(
-                    "{0} is in the cluster but has no agent: install liftlock-agent there and run the command that \
-                     `liftlock token create --nodes {0}` prints",
+                    "{0} is in the cluster but has no agent: install liftlock-agent there; run `liftlock \
+                     token create --nodes {0}`, then run the printed command on {0}",
                     node.name
                 )
             })

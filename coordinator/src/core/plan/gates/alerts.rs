@@ -10,7 +10,8 @@ pub(crate) const CONSENT: &str = "alerts-firing";
 /// node is upgraded (see [`crate::core::rollout::hold`]). Alerts never cause the refusal of a plan.
 pub(super) static FIRING: Gate = Gate {
     name: CONSENT,
-    about: "no alert fires in the Prometheus that coordinator.toml names (checked only before each node)",
+    about: "no alert is firing in the Prometheus server that is set in coordinator.toml (checked only \
+        before each node)",
     consent: Consent::Always,
     when: When::Between,
     look: Look::Elsewhere,

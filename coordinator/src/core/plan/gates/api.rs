@@ -15,7 +15,7 @@ pub(super) static UNREADY: Gate = Gate {
             (!server.unready.is_empty()).then(|| {
                 format!(
                     "the API server of {} is not ready: {}; its log is in \
-                     /var/log/pods/kube-system_kube-apiserver-… there",
+                     /var/log/pods/kube-system_kube-apiserver-… on that node",
                     node.name, server.unready
                 )
             })

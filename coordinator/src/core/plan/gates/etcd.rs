@@ -75,8 +75,9 @@ pub(super) static LEARNER: Gate = Gate {
             let learners = etcd.members.iter().filter(|member| member.learner);
             let learners = listed_if_any(learners.map(|member| &member.name))?;
             Some(format!(
-                "{learners} has no vote in etcd yet: `{} member list` shows the ID of this member; to give it a \
-                 vote, run the same command with `member promote ID`; to remove it, with `member remove ID`",
+                "{learners} has no vote in etcd yet: `{} member list` shows the ID of this member; to give \
+                 it a vote, run the same command with `member promote ID` instead of `member list`; to \
+                 remove it, use `member remove ID`",
                 etcd.etcdctl()
             ))
         })
@@ -98,9 +99,9 @@ pub(in crate::core::plan) fn etcd_alarm(etcd: &Etcd) -> Option<String> {
     let alarms = listed_if_any(&etcd.alarms)?;
     Some(format!(
         "etcd has raised an alarm ({alarms}): for CORRUPT, `liftlock etcd restore --node NODE` shows how to \
-         replace the damaged member; for NOSPACE, `{} endpoint status --cluster --write-out=fields` shows the \
-         Revision of etcd; run the same command with `compact REVISION`, then with `{DEFRAGMENT}`, and then \
-         with `alarm disarm`",
+         replace the damaged member. For NOSPACE, first run `{} endpoint status --cluster \
+         --write-out=fields`, which shows the Revision of etcd. Then run the same etcdctl three more times: \
+         with `compact REVISION`, then with `{DEFRAGMENT}`, and then with `alarm disarm`",
         etcd.etcdctl()
     ))
 }
@@ -149,8 +150,8 @@ pub(super) static SPACE: Gate = Gate {
             let full = full.map(|member| format!("{} ({} MiB)", member.name, member.db_bytes >> 20));
             Some(format!(
                 "etcd's database uses more than {FULL_PERCENT} % of its quota of {} MiB: {}; when it is \
-                 full, etcd accepts no more writes; to make it smaller, run `{} {DEFRAGMENT}`, during which the \
-                 API may answer slowly",
+                 full, etcd accepts no more writes; to make it smaller, run `{} {DEFRAGMENT}` (the API may \
+                 answer slowly while this command runs)",
                 etcd.quota_bytes >> 20,
                 listed_if_any(full)?,
                 etcd.etcdctl()
@@ -176,7 +177,9 @@ pub(super) static API_OUTAGE: Gate = Gate {
                     "the cluster has 1 control plane: the API is unavailable while its API server restarts",
                 ))
             }
-            1 => Some(Finding::closed("etcd has 1 member: the API is unavailable while it restarts")),
+            1 => {
+                Some(Finding::closed("etcd has 1 member: the API is unavailable while this member restarts"))
+            }
             2 => Some(Finding::closed(
                 "etcd has 2 members, which is worse than 1: it needs both for its quorum, so the API is \
                  unavailable while either restarts, and stays unavailable if one is lost; use 1 or 3 members",
@@ -221,8 +224,8 @@ fn too_many_versions(etcd: &Etcd) -> Option<String> {
     };
     (versions.len() > 2 || apart).then(|| {
         format!(
-            "etcd's members run {}: during an upgrade they may run at most two versions, which are at most \
-             one minor apart; upgrade all members to the same version first",
+            "etcd's members run {}: during an upgrade they may run at most two versions, and these must be \
+             at most one minor apart; upgrade all members to the same version first",
             listed(versions)
         )
     })

@@ -76,8 +76,8 @@ pub(super) static KUBEADM_SKEW: Gate = Gate {
             let behind = target.minor.saturating_sub(kubelet.minor);
             (behind > kubeadm_allows(target) && behind <= kubernetes_allows(kubelet)).then(|| {
                 Finding::closed(format!(
-                    "{}'s kubelet runs {kubelet}, but kubeadm {} upgrades no control plane while a kubelet \
-                     is more than {} behind: upgrade that kubelet to {} first",
+                    "{}'s kubelet runs {kubelet}, but kubeadm {} refuses to upgrade a control plane while a \
+                     kubelet is more than {} behind: upgrade that kubelet to {} first",
                     node.name,
                     target.minor_name(),
                     if kubeadm_allows(target) == 1 { "one minor" } else { "three minors" },
@@ -139,11 +139,11 @@ pub(super) static AHEAD: Gate = Gate {
             node.check("whether the kubelet connects to its own API server", &both, |(server, own)| {
                 (own != server).then(|| {
                     format!(
-                        "{name}'s kubelet connects to {server}, which is not {name}'s own API server ({own}): \
-                         as soon as the kubelet runs 1.{minor}, it sends requests that the API servers of \
-                         the other control planes do not understand yet, and starts no pods \
-                         (kubernetes/kubernetes issue 127316); set {name}'s own API server in \
-                         /etc/kubernetes/kubelet.conf there and restart the kubelet"
+                        "{name}'s kubelet connects to {server}, which is not {name}'s own API server \
+                         ({own}): as soon as the kubelet runs 1.{minor}, it sends requests that the API \
+                         servers of the other control planes do not understand yet, and starts no pods \
+                         (kubernetes/kubernetes issue 127316); on {name}, set `server` in \
+                         /etc/kubernetes/kubelet.conf to its own API server, and restart the kubelet"
                     )
                 })
             })

@@ -34,17 +34,18 @@ fn runtime(name: &NodeName, object: &NodeObject, target: u16) -> Option<Finding>
         let needs = required().any(|(_, need)| {
             matches!(need, Requirement::Containerd { .. } | Requirement::NoDockershim { .. })
         });
-        let why = "its Node does not report it";
+        let why = "the Node object does not report a runtime";
         return needs.then(|| Finding::unknown(&format!("which container runtime {name} has"), why));
     };
     required().find_map(|(minor, need)| match need {
         Requirement::NoDockershim { .. } if runtime == "docker" => Some(Finding::closed(format!(
-            "{name} runs its containers with Docker {version}, which kubelets from 1.{minor} on do not \
+            "{name} runs its containers with Docker {version}, which kubelets 1.{minor} and later do not \
              support: switch the node to containerd first"
         ))),
         Requirement::Containerd { at_least, lacks, announced, .. } if runtime == "containerd" => {
-            let why =
-                format!("kubelets from 1.{minor} on need {lacks}, which containerd has from {at_least} on");
+            let why = format!(
+                "kubelets 1.{minor} and later need {lacks}, which requires containerd {at_least} or later"
+            );
             match older(version, at_least) {
                 Some(false) => None,
                 Some(true) if *announced => Some(Finding::unknown(
@@ -87,7 +88,7 @@ pub(super) static DISK_SPACE: Gate = Gate {
     look: Look::Machines(|situation| {
         let finding = |(name, found): (&NodeName, &str)| {
             let message = format!(
-                "{name} does not have enough disk space: {found}; free some, for example with \
+                "{name} does not have enough disk space: {found}; free some space, for example with \
                  `liftlock backups prune {name} --keep 1`"
             );
             Finding::closed(message).on(name)
@@ -127,7 +128,7 @@ fn cgroup_v1(situation: &Situation<'_>, policy: &Policy) -> Vec<Finding> {
         // kubelet's minor (`SystemVerificationCheck` in its preflight/checks.go).
         let checked = !ignores && kubelet + 1 >= first;
         let findings = &node.agent().filter(|_| enters || checked)?.findings;
-        node.check("whether there is cgroup v2", &findings.cgroup_v2, |v2| {
+        node.check("whether cgroup v2 is in use", &findings.cgroup_v2, |v2| {
             let starts = findings.kubelet.as_ref().is_ok_and(|kubelet| kubelet.starts_on_cgroup_v1);
             let (mut causes, mut ways) = (Vec::new(), Vec::new());
             if enters && !starts {
@@ -184,7 +185,7 @@ pub(crate) fn cannot_join_on_cgroup_v1(
 /// when the upgrade restarts it.
 pub(super) static SWAP: Gate = Gate {
     name: "swap",
-    about: "swap is off on every node whose kubelet does not start with swap",
+    about: "swap is off on every node whose kubelet refuses to start while swap is on",
     consent: Consent::ToTheUnknown,
     when: When::Before,
     look: Look::Nodes(|situation, node| {
@@ -193,9 +194,9 @@ pub(super) static SWAP: Gate = Gate {
             let fails = findings.kubelet.as_ref().map_or(true, |kubelet| kubelet.fails_on_swap);
             let swap = listed_if_any(swap).filter(|_| fails)?;
             Some(format!(
-                "{} swaps to {swap}, and its kubelet does not start while swap is on: turn swap off there \
-                 (`swapoff --all`, and remove it from /etc/fstab), or set failSwapOn: false in the kubelet's \
-                 configuration",
+                "{} has active swap ({swap}), and its kubelet does not start while swap is on: turn swap \
+                 off there (`swapoff --all`, and remove the swap entries from /etc/fstab), or set \
+                 failSwapOn: false in the kubelet's configuration",
                 node.name
             ))
         })

@@ -82,8 +82,8 @@ pub(super) static DRIFT: Gate = Gate {
         });
         let objects = lost(objects).map(|lost| {
             Finding::closed(format!(
-                "an upgrade overwrites objects of the cluster, and Liftlock cannot keep these edits: {lost}; \
-                 make them again with an add-on for the target version, or they are lost"
+                "an upgrade overwrites objects of the cluster, and Liftlock cannot keep these edits: \
+                 {lost}; put these edits into an add-on for the target version, or they are lost"
             ))
         });
         found.chain(objects).collect()

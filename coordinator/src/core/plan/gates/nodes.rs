@@ -67,8 +67,8 @@ pub(super) static DRAIN_ONLY_NODE: Gate = Gate {
                     )
                 };
                 Some(Finding::closed(format!(
-                    "{} is the only node that accepts pods: pods that are evicted from it wait until it is \
-                     back{instead}",
+                    "{} is the only node that accepts pods: pods that are evicted from it wait until this \
+                     node is back{instead}",
                     only.name
                 )))
             }
@@ -79,9 +79,9 @@ pub(super) static DRAIN_ONLY_NODE: Gate = Gate {
                     situation.to_raise().filter(|node| node.object().is_some_and(|object| !object.tainted));
                 let emptied = listed_if_any(emptied.map(|node| node.name))?;
                 Some(Finding::closed(format!(
-                    "no node accepts pods, because all nodes without a taint are cordoned or not Ready: pods \
-                     that are evicted from {emptied} wait until one accepts them; `kubectl uncordon` lets a \
-                     node accept pods"
+                    "no node accepts pods, because all nodes without a taint are cordoned or not Ready: \
+                     pods that are evicted from {emptied} wait until a node accepts them; `kubectl \
+                     uncordon` lets a node accept pods"
                 )))
             }
             _ => None,

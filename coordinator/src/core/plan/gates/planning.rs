@@ -16,7 +16,7 @@ pub(in crate::core::plan) static NO_CONTROL_PLANE: Gate =
 /// Refuses invalid `onBlocked` settings. They say what happens if a drain is blocked.
 pub(in crate::core::plan) static ON_BLOCKED: Gate = of_plans(
     "on-blocked",
-    "every setting for blocked drains is valid, also the annotation liftlock.dev/on-blocked",
+    "every setting for blocked drains is valid, including the annotation liftlock.dev/on-blocked",
 );
 
 /// Refuses a target that is older than the cluster.

@@ -71,7 +71,7 @@ pub(super) static KUBELET_FLAG: Gate = Gate {
             });
             Some(format!(
                 "{}'s kubelet uses flags that the target version does not know, and would not start: {}; \
-                 remove them there first",
+                 first remove these flags from the listed files",
                 node.name,
                 joined(gone)?
             ))
@@ -97,7 +97,8 @@ pub(super) static FEATURE_GATE: Gate = Gate {
                 });
                 Some(format!(
                     "{}'s kubelet uses feature gates that the target version does not know, and would not \
-                     start: {}; remove them there and in the ConfigMap kubelet-config first",
+                     start: {}; first remove them from each listed place and from the ConfigMap \
+                     kubelet-config",
                     node.name,
                     joined(gone)?
                 ))
@@ -187,8 +188,8 @@ pub(super) static API: Gate = Gate {
             });
             Some(format!(
                 "since {}'s API server started, clients have requested API versions that the target version \
-                 does not serve: {}; find these clients in the audit log (k8s.io/deprecated), and first let \
-                 them use a later API version",
+                 does not serve: {}; find these clients in the audit log (annotation k8s.io/deprecated), \
+                 and switch them to a later API version before the upgrade",
                 node.name,
                 joined(gone)?
             ))
@@ -204,11 +205,11 @@ pub(super) static STORED: Gate = Gate {
     consent: Consent::Always,
     when: When::Before,
     look: Look::Once(|situation, cluster| {
-        Finding::of("which kinds are stored", &cluster.findings.stored, |stored| {
+        Finding::of("which kinds of objects the cluster stores", &cluster.findings.stored, |stored| {
             let stored = stored.iter().filter(|stored| stored.objects > 0);
             let gone = stored.filter_map(|StoredKind { kind, objects }| {
                 let minor = removed_in(situation, Removed::Kind, kind)?;
-                Some(format!("{kind} (at least {objects}, removed in 1.{minor})"))
+                Some(format!("{kind} (at least {objects} stored, removed in 1.{minor})"))
             });
             Some(format!(
                 "the cluster stores objects that the target version cannot read, so they would have no \
@@ -252,7 +253,7 @@ fn refused_values(
                 flags.filter(|one| !refused.but.contains(&one.value))
             {
                 found.push(format!(
-                    "{flag}={value} of {component} (from 1.{} on, only {} is accepted)",
+                    "{flag}={value} of {component} (1.{} and later accept only {})",
                     row.minor,
                     refused.but.join(" or ")
                 ));

@@ -22,7 +22,7 @@ pub(super) static COREDNS_UNREADY: Gate = Gate {
     look: Look::Once(|situation, cluster| {
         let waits = situation.target.minor <= LAST_TO_WAIT_FOR_COREDNS;
         let consequence = if waits {
-            "kubeadm upgrade apply prints nothing and waits until one is ready"
+            "`kubeadm upgrade apply` would print nothing and wait until a CoreDNS pod is ready"
         } else {
             "pods cannot find Services by name, and pods that a drain moves may not start"
         };
@@ -51,7 +51,7 @@ pub(super) static COREDNS_DEGRADED: Gate = Gate {
 fn missing(Replicas { wanted, ready }: Replicas, consequence: &str) -> String {
     format!(
         "{ready} of {wanted} CoreDNS pods are ready: {consequence}; `kubectl -n kube-system get pods -l \
-         k8s-app=kube-dns` shows why"
+         k8s-app=kube-dns` shows why the pods are not ready"
     )
 }
 
@@ -66,7 +66,7 @@ pub(super) static PODS: Gate = Gate {
         let workloads = &cluster.findings.unready_workloads;
         Finding::of("whether the pods of kube-system are ready", workloads, |unready| {
             let told = |Workload { name, pods: Replicas { wanted, ready } }: &Workload| {
-                format!("{name} ({ready} of {wanted})")
+                format!("{name} ({ready} of {wanted} ready)")
             };
             let unready = listed_if_any(unready.iter().map(told))?;
             Some(format!(

@@ -296,7 +296,7 @@ fn refusal_names_the_node_and_its_problem() {
             why: "kubeadm renews no CA".to_owned(),
         }]);
     });
-    needs_consent(30, "system-pods", &["DaemonSet calico-node (4 of 5)"], |report| {
+    needs_consent(30, "system-pods", &["DaemonSet calico-node (4 of 5 ready)"], |report| {
         let (name, pods) = ("DaemonSet calico-node".to_owned(), Replicas { wanted: 5, ready: 4 });
         findings(report).unready_workloads = Ok(vec![Workload { name, pods }]);
     });
@@ -381,7 +381,12 @@ fn operator_can_accept_unready_coredns_unless_kubeadm_is_old() {
     };
     let (new, old) = (down(30), down(19));
     assert_refused(&new, "coredns-unready", &["0 of 2 CoreDNS pods", "Services by name"], true);
-    assert_refused(&old, "coredns-unready", &["0 of 2 CoreDNS pods", "waits until one is ready"], false);
+    assert_refused(
+        &old,
+        "coredns-unready",
+        &["0 of 2 CoreDNS pods", "wait until a CoreDNS pod is ready"],
+        false,
+    );
     // If the operator accepted the gate, a later failure of CoreDNS does not close it.
     let accepted = accepting(&["coredns-unready"]);
     assert_eq!(closed(&new, Role::ControlPlane, &accepted), None);

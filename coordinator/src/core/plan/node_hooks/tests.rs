@@ -47,7 +47,7 @@ fn refusal_of_a_hook_names_its_field_in_the_document() {
             .unwrap_err();
     let said: Vec<String> = refused.iter().map(|one| format!("{}: {}", one.rule, one.message)).collect();
     for part in [
-        "unknown-hook: spec.hooks.beforeNode: \"out\" is not a hook in the configuration of cp1: its hooks \
+        "unknown-hook: spec.hooks.beforeNode: \"out\" is not a hook in the configuration of cp1: that node's hooks \
          are in, mute",
         "hook-refused: spec.hooks.beforeNode: the hook mute cannot be run on cp1: the program is missing; the \
          same on cp2, cp3, w1, w2",

@@ -137,7 +137,7 @@ fn invalid_pools_are_refused() {
         ("max-unavailable", "\"1%\" to \"100%\""),
         ("pool-name", "\"GPU\" is not a valid name for a pool"),
         ("pool-name", "two pools are named a"),
-        ("pool-name", "the pool of all workers that no other pool selects"),
+        ("pool-name", "is reserved for the workers that no other pool selects"),
         ("pool-selector", "pool a: \"kind=>\" is not a label selector"),
         ("failure-budget", "set only one of the two"),
         ("pool-empty", "pool others: the selector \"x\" selects no worker"),
@@ -183,7 +183,10 @@ fn pools_are_refused_if_the_labels_of_a_worker_are_unknown() {
     let mut report = report();
     report.object_mut("w3").labels = None;
     let why = refused(&report, &two_at_a_time(vec![pool("gpu", "kind=gpu")]));
-    assert!(why.contains("labels-unknown: no control plane reports the labels of w3"), "{why}");
+    assert!(
+        why.contains("labels-unknown: workers cannot be assigned to pools, because the labels of w3"),
+        "{why}"
+    );
     // Without pools, labels are not needed.
     made(&report, &two_at_a_time(vec![]));
 }

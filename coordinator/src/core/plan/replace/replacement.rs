@@ -72,8 +72,8 @@ pub fn plan(
     if actor.is_none() {
         refusals.push(refusal!(
             "no-other-control-plane",
-            "{with} cannot join and {old} cannot be removed: both need a control plane other than {old} \
-             whose agent is connected and reaches its API server"
+            "{with} cannot join and {old} cannot be removed: both steps need a control plane other than \
+             {old} whose agent is connected and reaches its API server"
         ));
     }
     refusals.retain(|refusal| !refusal.is_accepted(policy));
@@ -128,8 +128,8 @@ pub(super) fn new_node(
         let others = listed_or_none(fresh(report).map(|(name, _)| name));
         let why = match report.agent(with) {
             None => format!(
-                "{with} has no agent: run `liftlock token create --nodes {with}`, and then the printed command on \
-                 {with}"
+                "{with} has no agent: run `liftlock token create --nodes {with}`, then run the printed \
+                 command on {with}"
             ),
             Some(agent) if !agent.connected => {
                 format!("{with}'s agent is not connected: `journalctl -u liftlock-agent` on {with} shows why")
@@ -146,14 +146,14 @@ pub(super) fn new_node(
         return Some(refusal!(
             "node-name-taken",
             "{with} has not joined, but the cluster still has a Node of that name from an earlier machine: \
-             replace it with `liftlock replace {with} --with {with}`"
+             to replace that Node, run `liftlock replace {with} --with {with}`"
         ));
     }
     if !agent.offered.contains(&version) {
         return Some(refusal!(
             "version-not-offered",
-            "{with}'s package repositories do not offer kubeadm, kubelet and kubectl at {version}, which the \
-             cluster runs: add {} on that machine",
+            "{with}'s package repositories do not offer kubeadm, kubelet and kubectl at the cluster's \
+             version, {version}: add {} on that machine",
             agent.missing_repository(version)
         ));
     }
@@ -165,8 +165,8 @@ fn silent(old: &NodeName, node: &NodeReport) -> Refusal {
     if node.object.as_ref().is_some_and(|object| object.ready) {
         return refusal!(
             "agent-not-connected",
-            "{old} is Ready, but its agent, which must drain and reset it, is not connected: see `systemctl \
-             status liftlock-agent` there"
+            "{old} is Ready, but its agent is not connected, so the node cannot be drained and reset: see \
+             `systemctl status liftlock-agent` on {old}"
         );
     }
     Refusal {
@@ -216,9 +216,10 @@ pub(super) fn others(
         if let Some(old) = leaving.iter().find(|old| address(old).as_ref() == Some(server)) {
             refusals.push(refusal!(
                 "way-in",
-                "the kubelet of {name} connects to {server}, the API server of {old}, so it would lose \
-                 its connection when {old} leaves: first set the address of a load balancer as `server` in \
-                 /etc/kubernetes/kubelet.conf on {name}, and as controlPlaneEndpoint in kubeadm-config"
+                "the kubelet of {name} connects to {server}, the API server of {old}, so the kubelet would \
+                 lose its connection when {old} leaves: first set `server` in /etc/kubernetes/kubelet.conf \
+                 on {name} to the address of a load balancer, and set controlPlaneEndpoint in \
+                 kubeadm-config to the same address"
             ));
         }
     }
@@ -240,8 +241,8 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
     if has_external_etcd(cluster) {
         return vec![Refusal::of(
             "external-etcd",
-            "Liftlock can replace a control plane only if etcd runs on it, and here etcd runs elsewhere: \
-             replace this control plane by hand with kubeadm",
+            "Liftlock can replace a control plane only if etcd runs on it, but this cluster has an external \
+             etcd: replace this control plane by hand with kubeadm",
         )];
     }
     let known = match &cluster.findings.etcd {
@@ -249,8 +250,8 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
         Err(why) => {
             return vec![refusal!(
                 "quorum",
-                "the state of the etcd members is unknown ({why}): fix this first; the log of each member is in \
-                 /var/log/pods/kube-system_etcd-… on its node"
+                "the state of the etcd members is unknown ({why}): fix this first; each member's log is in \
+                 /var/log/pods/kube-system_etcd-… on the member's node"
             )];
         }
     };
@@ -268,7 +269,8 @@ pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) 
         refusals.push(refusal!(
             "quorum",
             "only {healthy} of {members} etcd members are healthy, but {quorum} must be healthy to remove \
-             one: repair the other members, or restore etcd as `liftlock etcd restore --cluster` shows"
+             one: repair the other members, or restore etcd with the commands that `liftlock etcd restore \
+             --cluster` prints"
         ));
     }
     refusals.extend(etcd_alarm(known).map(|why| Refusal::of("etcd-alarm", why)));
@@ -391,7 +393,8 @@ pub fn takes_no_pods(report: &ClusterReport, with: &NodeName, old: &NodeName) ->
     }
     if new.unschedulable {
         return Some(format!(
-            "{with} has joined but is cordoned, so it takes no pods of {old}: run `kubectl uncordon {with}`"
+            "{with} has joined but is cordoned, so it cannot take over the pods of {old}: run `kubectl \
+             uncordon {with}`"
         ));
     }
     // In the first seconds after a Node becomes Ready, it still has the taint of a Node that is not
@@ -399,9 +402,9 @@ pub fn takes_no_pods(report: &ClusterReport, with: &NodeName, old: &NodeName) ->
     let keeps_away = new.tainted && report.object(old).is_some_and(|old| !old.tainted);
     keeps_away.then(|| {
         format!(
-            "{with} still has a taint that keeps pods away, and {old} has none: if the taint stays, remove \
-             it with `kubectl taint`; `kubectl describe node {with}` shows it (on a new control plane, the \
-             taint of kubeadm stays until you remove it)"
+            "{with} still has a taint that keeps pods away, and {old} has none: `kubectl describe node \
+             {with}` shows the taint. If the taint does not disappear by itself, remove it with `kubectl \
+             taint`. On a new control plane, kubeadm's taint stays until you remove it"
         )
     })
 }
@@ -412,8 +415,8 @@ pub fn takes_no_pods(report: &ClusterReport, with: &NodeName, old: &NodeName) ->
 pub fn lost(report: &ClusterReport, with: &NodeName) -> Option<String> {
     report.object(with).is_none().then(|| {
         format!(
-            "{with} has joined but its Node was deleted, so it takes no pods and no old node can leave: \
-             `systemctl restart kubelet` on {with} creates the Node again"
+            "{with} has joined but its Node was deleted, so it takes no pods and no old node can leave: to \
+             create the Node again, run `systemctl restart kubelet` on {with}"
         )
     })
 }

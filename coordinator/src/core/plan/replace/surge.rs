@@ -118,7 +118,7 @@ fn machines(
         refusal!(
             "no-fresh-node",
             "workers.with names {name}, which cannot join: a machine can join if it is outside of the \
-             cluster and its agent is connected; available: {listed_there}"
+             cluster and its agent is connected; available machines: {listed_there}"
         )
     };
     let refusals: Vec<Refusal> = unknown.map(refusal).collect();
@@ -141,14 +141,14 @@ fn machines(
         1 => ("one machine".to_owned(), ""),
         _ => (
             format!("{needed} machines"),
-            "; if fewer machines have room for all pods, name them in workers.with",
+            ". If all pods fit on fewer machines, name those machines in workers.with",
         ),
     };
     Err(vec![refusal!(
         "no-fresh-node",
         "replacing {} needs {machines} outside of the cluster, with kubeadm, kubelet and kubectl installed \
-         and a connected agent (to connect it, run the command that `liftlock token create --nodes NAME` \
-         prints); available: {listed_there}{fewer}",
+         and a connected agent; available machines: {listed_there}. To connect an agent, run `liftlock \
+         token create --nodes NAME`, then run the printed command on that machine{fewer}",
         listed(old)
     )])
 }
@@ -206,8 +206,8 @@ pub fn plan(
     let Some(actor) = actor(report, &coming_and_going) else {
         refusals.push(Refusal::of(
             "no-other-control-plane",
-            "machines cannot join and nodes cannot be removed: both need a control plane that stays in the \
-             cluster, and whose agent is connected and reaches its API server",
+            "machines cannot join and nodes cannot be removed: both steps need a control plane that stays \
+             in the cluster and whose agent is connected and reaches its API server",
         ));
         return Err(refusals);
     };
@@ -272,9 +272,9 @@ fn cannot_leave(report: &ClusterReport, name: &NodeName) -> Option<Refusal> {
     report.agent(name).is_none_or(|agent| !agent.connected || agent.not_joined).then(|| {
         refusal!(
             "agent-not-connected",
-            "{name} must leave, but its agent, which drains and resets it, is not connected: see `systemctl \
-             status liftlock-agent` there; to replace a node that is lost permanently, use `liftlock replace \
-             {name} --with MACHINE`"
+            "{name} must leave the cluster, but its agent is not connected, so the node cannot be drained \
+             and reset: see `systemctl status liftlock-agent` on {name}; to replace a node that is lost \
+             permanently, use `liftlock replace {name} --with MACHINE`"
         )
     })
 }

@@ -55,7 +55,7 @@ fn estimate_shows_how_the_leases_fit_into_the_windows() {
     assert_eq!(fit(&saturdays("22:00", "22:30")), None);
     let told = fit(&saturdays("22:00", "00:15")).unwrap();
     let expected = "the upgrade of the first node starts on Sat 2026-11-28 22:00 Europe/Berlin or later, and \
-                    the upgrades of all nodes fit into one window: the last one would end about Sun \
+                    the upgrades of all nodes fit into one window: the last upgrade would end around Sun \
                     2026-11-29 00:15 Europe/Berlin";
     assert_eq!(told, expected);
     let told = fit(&saturdays("22:00", "23:59")).unwrap();

@@ -113,7 +113,7 @@ fn message_shows_why_and_how_often_a_hook_failed() {
     let cut_off = again.after(&began(&call)).unwrap();
     assert_eq!(said(&cut_off), said(&once), "neither does an interrupted call");
     let twice = cut_off.after(&called(&call, Some("never"))).unwrap();
-    let words = "the hook bn before n0 has failed 2 times, the last time: never;";
+    let words = "the hook bn before n0 has failed 2 times, most recently with this error: never;";
     assert!(said(&twice).starts_with(words), "{}", said(&twice));
 }
 

@@ -157,7 +157,7 @@ fn pod_bound_to_a_removed_node_stays_pending() {
     assert_eq!(places(&path, &workloads)[0], "w1");
     assert_eq!(places(&surge(&[(&["n1"], &["w1"])]), &workloads)[0], "Pending");
     let said = forecast(&path, &workloads).findings[1].to_string();
-    assert!(said.contains("a local volume or a rule binds them"), "{said}");
+    assert!(said.contains("a local volume or a scheduling rule binds them"), "{said}");
 }
 
 #[test]

@@ -99,7 +99,10 @@ fn minor_without_an_approved_release_is_refused() {
         assert!(none[0].1.contains(part), "{part}: {none:?}");
     }
     let another = refused(&report, minor(21, 2), &["v1.20.4", "v1.20.5", "v1.21.2"]);
-    assert!(another[0].1.contains("it approves v1.20.4, v1.20.5: add a repository"), "{another:?}");
+    assert!(
+        another[0].1.contains("it approves v1.20.4, v1.20.5: on every node, add a repository"),
+        "{another:?}"
+    );
     let gates = gates_on_the_way(&report, minor(21, 2), &Policy::default(), &catalogue(&["v1.21.2"]));
     let (_, verdict, messages) = gates.into_iter().find(|(gate, ..)| gate.name == "off-catalogue").unwrap();
     assert_eq!((verdict, messages.len()), (Verdict::Refused, 1));

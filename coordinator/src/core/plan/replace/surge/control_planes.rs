@@ -56,7 +56,7 @@ fn turns(report: &ClusterReport, wanted: &[String]) -> Result<Vec<Membership>, V
             "no-fresh-node",
             "controlPlanes.nodes names {name}, which is neither a control plane ({listed}) nor a machine \
              that can join: a machine can join if it is outside of the cluster and its agent is connected; \
-             available: {}",
+             available machines: {}",
             listed_or_none(&machines)
         )
     };
@@ -65,7 +65,7 @@ fn turns(report: &ClusterReport, wanted: &[String]) -> Result<Vec<Membership>, V
         refusals.push(refusal!(
             RULE,
             "controlPlanes.nodes lists {}, but the cluster has {} ({listed}): list exactly {}, because a \
-             rollout cannot change their number",
+             rollout cannot change the number of control planes",
             counted(wanted.len(), "name"),
             counted(there.len(), "control plane"),
             there.len()

@@ -143,8 +143,12 @@ fn refusal_to_replace_workers_says_what_is_allowed() {
     let unknown = Workers { with: owned(&["w9"]), ..surge() };
     for (report, workers, parts) in [
         (report(&[]), surge(), &["w1, w2", "needs one machine outside of the cluster", "none"][..]),
-        (report(&["n1"]), blue_green(), &["needs 2 machines outside of the cluster", "available: n1"]),
-        (report(&["n1"]), unknown, &["workers.with names w9", "available: n1"]),
+        (
+            report(&["n1"]),
+            blue_green(),
+            &["needs 2 machines outside of the cluster", "available machines: n1"],
+        ),
+        (report(&["n1"]), unknown, &["workers.with names w9", "available machines: n1"]),
         (without, surge(), &["n1's package repositories do not offer"]),
         (silent, surge(), &["w2"]),
         (lagging, surge(), &["upgrade that kubelet first"]),
