@@ -28,12 +28,12 @@ pub fn is_kubeadms(name: &str) -> bool {
 
 /// A certificate on this node.
 pub struct Certificate {
-    /// The certificate's file, or the kubeconfig that contains the certificate. The path does not
-    /// include the configured root.
+    /// The certificate's file, or the kubeconfig that contains the certificate. This is the path as
+    /// the node sees it, without the root folder of a simulated node.
     pub path: Utf8PathBuf,
     /// The time at which the certificate expires.
     pub ends: ASN1Time,
-    /// The expected path of the CA's key, if the key of this certificate's CA is missing. `None` if
+    /// If the key of this certificate's CA is missing, the path where the key should be. `None` if
     /// the key exists.
     pub missing_key: Option<Utf8PathBuf>,
 }
@@ -102,8 +102,8 @@ mod tests {
     use crate::facts::{certificates, obstacles};
     use crate::twin::{Shape, Twin};
 
-    /// A control plane whose certificates are in the folder that Kubespray uses. Two of them have
-    /// expired.
+    /// A control plane that keeps its certificates in the same folder as Kubespray. Two of the
+    /// certificates have expired.
     fn control_plane() -> Twin {
         let version = KubernetesVersion::new(1, 30, 4);
         let twin = Twin::new(Shape { control_planes: 1, workers: 0, version, offered: version });

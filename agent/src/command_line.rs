@@ -99,8 +99,8 @@ pub enum RedeployVerb {
 /// Options of `join`.
 #[derive(Debug, Args)]
 pub struct JoinArgs {
-    /// The node name that this machine must have: the name for which the token was created. If the
-    /// names differ, the command fails and changes nothing. Without NODE, this check is skipped.
+    /// The name of the node for which the token was created. If this machine has a different node
+    /// name, the command fails and changes nothing. Without NODE, this check is skipped.
     #[arg(value_name = "NODE")]
     pub expected: Option<NodeName>,
     /// Options of every verb that works on this node.

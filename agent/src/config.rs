@@ -36,8 +36,8 @@ const TOKEN_FILE: &str = "/etc/liftlock/join-token";
 /// The default folder for the agent's state. The path is below the node's root folder.
 const STATE_DIR: &str = "/var/lib/liftlock";
 
-/// The default limits for keeping backups. They allow the backups of several minor upgrades within
-/// half a year.
+/// The default limits for keeping backups. A backup is kept for at most half a year, and there is
+/// room for the backups of several minor upgrades.
 const KEEP: Retention =
     Retention { keep: Some(3), age: Some(Age(Duration::from_hours(180 * 24))), size: Some(Size(10 << 30)) };
 
@@ -188,8 +188,9 @@ impl Config {
         self.settings.node.as_ref()
     }
 
-    /// The node's name. If no name is configured, this is the name that the kubelet uses. If that
-    /// name is unknown too, this is the host name in lower case, as in kubeadm.
+    /// The node's name. Uses the first of these names that is known: the configured name, the name
+    /// that the kubelet uses, and the host name. Like kubeadm, the agent converts the host name to
+    /// lower case.
     pub fn node_name(&self, disk: &dyn Disk) -> Result<NodeName, ConfigError> {
         let known = self.node().cloned().or_else(|| own_node::of_kubelet(disk, &self.layout()));
         if let Some(node) = known {

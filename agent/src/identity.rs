@@ -34,8 +34,9 @@ const NEXT_KEY: &str = "next-key.pem";
 /// two files.
 const RENEWED_KEY: &str = "renewed-key.pem";
 
-/// The longest time for which the agent uses one key, in milliseconds: 12 hours. This limit is
-/// needed because older coordinators issue certificates that are valid for 30 days.
+/// The longest time for which the agent uses one key, in milliseconds: 12 hours. Older coordinators
+/// issue certificates that are valid for 30 days. Without this limit, the agent would keep such a
+/// certificate and its key for 15 days.
 const LONGEST_USE_MS: u64 = 12 * 3600 * 1000;
 
 /// Asks the coordinator for a certificate, on a connection without a client certificate.
@@ -133,8 +134,8 @@ impl IdentityStore {
         Ok(renewed.map_or(first, |key_pem| enrolled(Identity { key_pem, ..identity }, coordinator.clone())))
     }
 
-    /// Exchanges the join token in a file for an identity, stores the identity, and removes the
-    /// file, because a token works only once.
+    /// Reads the join token from `token_file`, exchanges it for an identity, and stores the
+    /// identity. Then removes `token_file`, because a token works only once.
     pub async fn enroll(
         &self,
         issuer: &dyn Issuer,
@@ -398,7 +399,7 @@ mod tests {
 
     // Invariant: ACCESS-10
     #[test]
-    fn only_a_valid_renewed_certificate_makes_the_agent_use_its_new_key() {
+    fn agent_switches_to_its_new_key_only_if_the_renewed_certificate_is_valid() {
         let (disk, store, _, old) = stored();
         store.renewal(&old).unwrap();
         let key = renewed_key(&disk);

@@ -1,10 +1,10 @@
 //! The data with which a machine joins the cluster. The joining machine asks for this data during
 //! its lease. A control plane that has no lease at that moment creates the data.
 //!
-//! The data is secret and exists only during the join. It passes through the coordinator,
-//! encrypted with the public key of the joining machine. If an old agent has no such key, the data is
-//! not encrypted, and a signed plan refuses the join. On the joining machine, the data is in a file
-//! of the agent while kubeadm reads it.
+//! The data is secret and exists only during the join. It passes through the coordinator, encrypted
+//! with the public key of the joining machine. An old agent may have no such key. Then the data is
+//! sent unencrypted or, if the plan is signed, the join is refused. On the joining machine, the
+//! data is in a file of the agent while kubeadm reads it.
 //!
 //! The agent creates the bootstrap token through the API, because `kubeadm token create` would
 //! print it. kubeadm uploads the certificates, because only kubeadm knows their format.
@@ -37,7 +37,7 @@ pub const TOKEN_TTL: Duration = Duration::from_mins(30);
 /// kubeadm's default port for the API server.
 const PORT: u16 = 6443;
 
-/// The data with which a machine joins.
+/// The credentials and settings that a machine needs to join the cluster.
 #[derive(Debug, Clone)]
 pub struct Invitation {
     /// A bootstrap token that expires automatically.

@@ -25,9 +25,9 @@ const WITNESSES: [(&str, &str, &str); 2] = [
 /// The folder of this node's certificates. The path is absolute and does not include the root
 /// folder of a simulated node.
 ///
-/// On a worker, the result is always kubeadm's default folder, even if the kubelet's CA is
-/// elsewhere. `kubeadm reset` empties the returned folder, and the CA's folder may contain files
-/// that must stay.
+/// `kubeadm reset` empties the returned folder. On a worker, the kubelet's CA may be in another
+/// folder, together with files that must stay. So on a worker, the result is always kubeadm's
+/// default folder.
 pub async fn certificates(files: &dyn Files, layout: &Layout) -> HostResult<Utf8PathBuf> {
     for (pod, flag, name) in WITNESSES {
         let pod = manifest(files, layout, pod).await?;

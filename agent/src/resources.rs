@@ -1,5 +1,5 @@
-//! Values that only some steps need: settings of this node, and the source of the data with which a
-//! new machine joins the cluster.
+//! Values that only some steps need: the settings of this node, and the source from which a new
+//! machine gets the credentials to join the cluster.
 
 use std::sync::Arc;
 

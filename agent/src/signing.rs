@@ -90,7 +90,10 @@ mod tests {
             ("required = 1".to_owned(), "missing field `keys`"),
             (format!("keys = ['{key} {key}']"), "has several keys"),
             ("keys = []".to_owned(), "`keys` is empty"),
-            (format!("keys = ['{key}', '~/.ssh/id_ed25519.pub']"), "key 2 in `keys`: it is not a public key"),
+            (
+                format!("keys = ['{key}', '~/.ssh/id_ed25519.pub']"),
+                "key 2 in `keys`: it is not an SSH public key",
+            ),
             (format!("keys = ['{key} alice', '{key} bob']\nrequired = 2"), "from 1 to 1"),
             (format!("keys = ['{key}']\nrequired = 0"), "`required` is 0"),
             (format!("keys = ['{key}']\ncluster-ca = ['abc']"), "not the hash of a CA"),

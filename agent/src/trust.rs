@@ -46,7 +46,7 @@ mod tests {
     use crate::host::real::RealTrees;
 
     // Invariant: PKG-3
-    /// Also checks that a file is not trusted if its path contains a symbolic link.
+    /// A file whose path contains a symbolic link is not trusted either.
     #[tokio::test]
     async fn file_that_other_users_can_change_is_not_trusted() {
         let folder = TempDir::new().unwrap();

@@ -24,7 +24,7 @@ pub(crate) fn assert_has(text: &str, parts: &[&str]) {
     }
 }
 
-/// Checks that a call has failed, with an error that has all of these parts.
+/// Checks that a call has failed, and that its error message contains every text in `parts`.
 #[track_caller]
 pub(crate) fn assert_fails<T>(result: Result<T, impl Display>, parts: &[&str]) {
     let Err(error) = result else { panic!("the call succeeded instead of failing with {parts:?}") };

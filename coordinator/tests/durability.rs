@@ -1,9 +1,9 @@
 //! Tests that an acknowledged commit survives a power cut and a kill.
 //!
-//! The test does not cut the power. It follows all threads of a child process with ptrace while the
-//! child commits and acknowledges. At each acknowledgement, every file of the store that was
-//! written must have been synced after its last write. A second test shows that this method detects
-//! a store without fsync, which relies only on sled's own `flush`.
+//! The tests do not cut the power. A child process makes commits and acknowledges each of them, and
+//! the test traces all its threads with ptrace. At each acknowledgement, every file of the store
+//! must have been synced since it was last written. Another test uses a store that calls only
+//! sled's `flush` and never fsync. That test shows that the trace detects the missing fsync.
 
 #![allow(
     clippy::unwrap_used,
@@ -202,7 +202,8 @@ impl Trace {
     }
 }
 
-/// Runs a child process for this kind of test under ptrace until the process ends.
+/// Starts a child process and traces it with ptrace until it ends. `kind` selects the store that
+/// the child uses: `durable` or `flush-only`.
 fn follow(kind: &str) -> Trace {
     let folder = tempfile::tempdir().unwrap();
     let store = folder.path().join("store");

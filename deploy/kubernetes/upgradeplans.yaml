@@ -70,8 +70,8 @@ spec:
                       minItems: 1
                       type: array
                     description: |-
-                      Only alerts with all of these labels block the next node. A label needs one of the given
-                      values.
+                      Only alerts with all of these labels block the next node. Each label must have one of its
+                      listed values.
                     type: object
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
@@ -87,8 +87,8 @@ spec:
                     type: array
                   strategy:
                     description: |-
-                      `in-place`: control planes are upgraded and stay. `surge`: after the upgrade, other machines
-                      replace the control planes that `nodes` does not name, one at a time.
+                      `in-place`: control planes are upgraded and stay. `surge`: after the upgrade, new machines
+                      replace control planes, one at a time. Control planes that are listed in `nodes` stay.
                     enum:
                     - in-place
                     - surge
@@ -105,13 +105,15 @@ spec:
                       properties:
                         name:
                           description: |-
-                            The hook's name in the configuration of the coordinator or of the node's agent. The command
-                            is there, never in a document.
+                            The hook's name in the configuration of the coordinator or of the node's agent. A document
+                            never contains the command itself.
                           maxLength: 63
                           pattern: ^[a-z0-9-]+$
                           type: string
                         "on":
-                          description: "Who runs the command of a hook with a `name`. Default: the coordinator."
+                          description: |-
+                            Who runs the command: the coordinator (default) or the node's agent. Applies only to a hook
+                            that has a `name`.
                           enum:
                           - coordinator
                           - node
@@ -139,13 +141,15 @@ spec:
                       properties:
                         name:
                           description: |-
-                            The hook's name in the configuration of the coordinator or of the node's agent. The command
-                            is there, never in a document.
+                            The hook's name in the configuration of the coordinator or of the node's agent. A document
+                            never contains the command itself.
                           maxLength: 63
                           pattern: ^[a-z0-9-]+$
                           type: string
                         "on":
-                          description: "Who runs the command of a hook with a `name`. Default: the coordinator."
+                          description: |-
+                            Who runs the command: the coordinator (default) or the node's agent. Applies only to a hook
+                            that has a `name`.
                           enum:
                           - coordinator
                           - node
@@ -171,13 +175,15 @@ spec:
                       properties:
                         name:
                           description: |-
-                            The hook's name in the configuration of the coordinator or of the node's agent. The command
-                            is there, never in a document.
+                            The hook's name in the configuration of the coordinator or of the node's agent. A document
+                            never contains the command itself.
                           maxLength: 63
                           pattern: ^[a-z0-9-]+$
                           type: string
                         "on":
-                          description: "Who runs the command of a hook with a `name`. Default: the coordinator."
+                          description: |-
+                            Who runs the command: the coordinator (default) or the node's agent. Applies only to a hook
+                            that has a `name`.
                           enum:
                           - coordinator
                           - node
@@ -203,13 +209,15 @@ spec:
                       properties:
                         name:
                           description: |-
-                            The hook's name in the configuration of the coordinator or of the node's agent. The command
-                            is there, never in a document.
+                            The hook's name in the configuration of the coordinator or of the node's agent. A document
+                            never contains the command itself.
                           maxLength: 63
                           pattern: ^[a-z0-9-]+$
                           type: string
                         "on":
-                          description: "Who runs the command of a hook with a `name`. Default: the coordinator."
+                          description: |-
+                            Who runs the command: the coordinator (default) or the node's agent. Applies only to a hook
+                            that has a `name`.
                           enum:
                           - coordinator
                           - node
@@ -235,13 +243,15 @@ spec:
                       properties:
                         name:
                           description: |-
-                            The hook's name in the configuration of the coordinator or of the node's agent. The command
-                            is there, never in a document.
+                            The hook's name in the configuration of the coordinator or of the node's agent. A document
+                            never contains the command itself.
                           maxLength: 63
                           pattern: ^[a-z0-9-]+$
                           type: string
                         "on":
-                          description: "Who runs the command of a hook with a `name`. Default: the coordinator."
+                          description: |-
+                            Who runs the command: the coordinator (default) or the node's agent. Applies only to a hook
+                            that has a `name`.
                           enum:
                           - coordinator
                           - node
@@ -267,13 +277,15 @@ spec:
                       properties:
                         name:
                           description: |-
-                            The hook's name in the configuration of the coordinator or of the node's agent. The command
-                            is there, never in a document.
+                            The hook's name in the configuration of the coordinator or of the node's agent. A document
+                            never contains the command itself.
                           maxLength: 63
                           pattern: ^[a-z0-9-]+$
                           type: string
                         "on":
-                          description: "Who runs the command of a hook with a `name`. Default: the coordinator."
+                          description: |-
+                            Who runs the command: the coordinator (default) or the node's agent. Applies only to a hook
+                            that has a `name`.
                           enum:
                           - coordinator
                           - node
@@ -596,8 +608,8 @@ spec:
             properties:
               conditions:
                 description: |-
-                  Accepted, Progressing, Succeeded and Degraded. Ready, Reconciling and Stalled express the
-                  same for tools that use kstatus.
+                  The conditions of the types Accepted, Progressing, Succeeded and Degraded. For tools that
+                  use kstatus, the types Ready, Reconciling and Stalled repeat this information.
                 items:
                   description: A condition of the object.
                   properties:
@@ -606,7 +618,7 @@ spec:
                       format: date-time
                       type: string
                     message:
-                      description: The reason for people, and what to do.
+                      description: A message for people that explains the reason and says what to do.
                       type: string
                     observedGeneration:
                       description: The generation of the spec that the condition describes.
@@ -667,7 +679,7 @@ spec:
                     minimum: 0
                     type: integer
                   step:
-                    description: The step that this node is carrying out.
+                    description: The step that is running on the node in `current`.
                     nullable: true
                     type: string
                   total:
@@ -711,9 +723,9 @@ spec:
                 nullable: true
                 type: string
               planVersion:
-                description: >-
-                  The version to which the plan in `planId` upgrades. A longer upgrade has
-                  several such plans.
+                description: |-
+                  The version to which the plan in `planId` upgrades. An upgrade over several minor versions
+                  has one plan for each of them.
                 nullable: true
                 type: string
               startedAt:

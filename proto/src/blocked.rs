@@ -23,7 +23,7 @@ named! {
         Pause = "pause",
         /// The node is rolled back, and the rollout continues without it.
         Skip = "skip",
-        /// The pods that `PodDisruptionBudget`s protect are deleted.
+        /// Liftlock deletes the pods, although `PodDisruptionBudget`s protect them.
         Force = "force",
     }
 }

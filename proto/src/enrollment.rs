@@ -35,7 +35,8 @@ pub enum DialError {
     /// The server accepts the connection and then sends nothing.
     #[error("the server accepted the connection but sent no answer within {} s", CONNECT_TIMEOUT.as_secs())]
     Silent,
-    /// Another process tried to connect, and has reported this error.
+    /// The agent's network half, which is a separate process, could not connect and has reported
+    /// this error.
     #[error("{0}")]
     Reported(String),
 }
@@ -69,8 +70,9 @@ impl CertificateRequest {
         Self::for_key(&new_key()?, subject)
     }
 
-    /// Creates a request to certify this key. `subject` is only the name in the request. The
-    /// coordinator issues the certificate to the name for which the join token was created.
+    /// Creates a request to certify this key. `subject` is the common name in the request, but it
+    /// does not determine the name in the certificate. The coordinator takes that name from the
+    /// join token.
     pub fn for_key(key_pem: &str, subject: &str) -> Result<Self, rcgen::Error> {
         let key = KeyPair::from_pem(key_pem)?;
         let mut params = CertificateParams::default();

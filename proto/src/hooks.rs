@@ -13,8 +13,8 @@ pub const LONGEST_NAME: u32 = 63;
 /// The pattern of a hook's name.
 pub const NAME_PATTERN: &str = "^[a-z0-9-]+$";
 
-/// The text is not the name of a hook. The error message starts with "is not a hook name", so the
-/// caller must print the invalid text in front of it.
+/// The error if a text is not a valid hook name. The error message starts with "is not a hook
+/// name", so the caller must print the invalid text in front of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("is not a hook name: write up to {LONGEST_NAME} lower-case letters, digits and dashes")]
 pub struct NoHookName;
@@ -42,7 +42,7 @@ pub struct NodeHooks {
     pub after: Vec<NodeHook>,
 }
 
-/// A hook that the agents of a plan's nodes call.
+/// A hook that each node's agent calls before or after the upgrade of its node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct NodeHook {

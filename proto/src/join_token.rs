@@ -59,7 +59,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn token_is_read_as_it_was_written(id in "[0-9a-f]{8}", secret in "[0-9a-f]{64}", ca_sha256 in "[0-9a-f]{64}", end in "[ \r\n]{0,3}") {
+        fn printed_join_token_parses_to_the_same_token(id in "[0-9a-f]{8}", secret in "[0-9a-f]{64}", ca_sha256 in "[0-9a-f]{64}", end in "[ \r\n]{0,3}") {
             let token = JoinToken { id, secret, ca_sha256 };
             let (text, debug) = (format!("{token}{end}"), format!("{token:?}"));
             prop_assert!(!debug.contains(&token.secret));

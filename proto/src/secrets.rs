@@ -10,7 +10,8 @@ use serde_json::Value;
 /// What is shown instead of a secret.
 pub const MASK: &str = "***";
 
-/// Parts of the names of settings that contain a secret, in lower case.
+/// If the name of a setting contains one of these words, its value is a secret. The words are in
+/// lower case.
 const SECRETS: [&str; 8] =
     ["password", "passwd", "passphrase", "secret", "token", "credential", "private", "cookie"];
 
@@ -62,11 +63,12 @@ pub fn cleaned(name: &str, value: Value) -> Value {
     }
 }
 
-/// Returns whether `words` is an operator's own command with at least one argument. `words` is the
-/// value of the field `name`.
+/// Returns whether `words` is a command that an operator has configured, and has at least one
+/// argument. `words` is the value of the JSON field `name`.
 ///
-/// The field `commands` can also contain Liftlock's own commands. These start with the bare name of
-/// a program, whereas an operator's command starts with a path.
+/// The field `command` always holds an operator's command. The field `commands` can also contain
+/// Liftlock's own commands. These start with the bare name of a program, whereas an operator's
+/// command starts with a path.
 fn is_own_command(name: &str, words: &[Value]) -> bool {
     let Some(program) = words.first().and_then(Value::as_str) else { return false };
     words.len() > 1 && (name == "command" || (name == "commands" && is_operators_own(program)))
@@ -355,7 +357,7 @@ mod tests {
         }
     }
 
-    /// Both the arguments and the output are masked.
+    /// Both the arguments and the output of an operator's command are masked.
     #[test]
     fn commands_configured_by_operators_are_masked() {
         assert_eq!(masked_command("/opt/lb --pin 1234"), "/opt/lb ***");
@@ -377,7 +379,8 @@ mod tests {
         );
     }
 
-    /// File paths and host names stay visible.
+    /// The arguments of a command are masked. File paths and host names in the settings stay
+    /// visible.
     #[test]
     fn command_arguments_in_settings_are_masked() {
         let settings = json!({
@@ -401,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn configuration_is_described_without_comments_and_secrets() {
+    fn description_of_a_configuration_file_omits_comments_and_secrets() {
         let file = "coordinator.toml";
         assert!(described(file, None).starts_with("coordinator.toml does not exist"));
         let text = "# pin 1234\nnames = [\"lift.example\"]\n[hooks.x]\ncommand = [\"/opt/x\", \"--pin\", \"1234\"]\n";

@@ -96,9 +96,8 @@ pub enum Step {
         /// The role of the node. On a control plane, the step also checks and restores static pods.
         role: Role,
     },
-    /// Lets kubeadm upgrade only this node's etcd, to another patch release of the same etcd minor
-    /// version. The step writes this release to kubeadm-config, and restores kubeadm-config
-    /// afterwards.
+    /// Upgrades only this node's etcd, to another patch release of the same etcd minor version. The
+    /// step writes this release to kubeadm-config, runs kubeadm, and then restores kubeadm-config.
     UpgradeEtcd {
         /// The Kubernetes version of the cluster, which this step does not change.
         version: KubernetesVersion,
@@ -178,7 +177,8 @@ pub enum Step {
     },
     /// Reloads systemd and restarts the kubelet.
     RestartKubelet {
-        /// The version that the running kubelet must have.
+        /// The kubelet version to start. If another version is installed, the step fails and does
+        /// not restart the kubelet.
         version: KubernetesVersion,
     },
     /// Checks that the Node is Ready and that its kubelet reports the target version.
@@ -226,7 +226,8 @@ pub enum Reversal {
     /// To undo the step, the agent runs `kubeadm upgrade apply --force` with the earlier version.
     /// This works only if the upgrade did not change etcd's minor version.
     KubeadmForce,
-    /// Only an operator can undo the step, because the earlier state is lost.
+    /// The agent cannot undo the step, because the earlier state is lost. Only an operator can undo
+    /// it.
     Never,
 }
 

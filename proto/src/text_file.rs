@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use encoding_rs::UTF_8;
 
-/// A file is not text. Lines and columns are counted from 1.
+/// The error if a file is not valid text in its encoding. Lines and columns are counted from 1.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}, column {column}: this is not {encoding} text")]
 pub struct NotText {

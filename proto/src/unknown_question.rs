@@ -1,6 +1,6 @@
-//! The answer of an agent that is too old to know a question from the coordinator.
+//! The answer that an agent gives if it is too old to understand a question from the coordinator.
 
-/// Part of the answer that an agent gives if it is too old to know a question. `liftlock
-/// upgrade-agents` looks for this text. Do not change the text, because released agents send it
-/// too.
+/// Part of the answer that an agent gives if it is too old to understand a question from the
+/// coordinator. `liftlock upgrade-agents` looks for this text. Do not change the text, because
+/// released agents send it too.
 pub const UNKNOWN_QUESTION: &str = "does not know this question";

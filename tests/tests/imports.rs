@@ -13,8 +13,8 @@ use camino::{Utf8Path, Utf8PathBuf};
 use syn::visit::{self, Visit};
 use syn::{Attribute, Ident, Item, ItemMod, ItemUse, UseTree};
 
-/// Maps each module to the sibling modules that it imports. Each import has a description, which
-/// names a file that contains the import. Modules are written as paths, such as `host/real`.
+/// Maps each module to the sibling modules that it imports. For each import, the map stores a text
+/// such as "a uses b in a/x.rs". Modules are written as paths, such as `host/real`.
 type Imports = BTreeMap<Utf8PathBuf, BTreeMap<Utf8PathBuf, String>>;
 
 /// The modules that a source file declares, and the paths that it uses. Test code and the arguments
@@ -23,15 +23,15 @@ type Imports = BTreeMap<Utf8PathBuf, BTreeMap<Utf8PathBuf, String>>;
 struct Code {
     /// The module that is being read.
     module: Utf8PathBuf,
-    /// The modules that have files of their own.
+    /// The declared submodules that have files of their own.
     declared: Vec<Utf8PathBuf>,
     /// The paths that the code uses, relative to the crate root, such as `host/real/files/found`.
     used: BTreeSet<Utf8PathBuf>,
 }
 
 impl Code {
-    /// Records the paths in `tree`, which is an import or a part of one. `start` is the path before
-    /// this part.
+    /// Records every path that `tree` imports. `tree` is a whole `use` declaration or a part of
+    /// one. `start` is the path prefix of `tree`.
     fn import(&mut self, start: Utf8PathBuf, tree: &UseTree) {
         let path = match tree {
             UseTree::Path(path) => return self.import(follow(start, &path.ident), &path.tree),

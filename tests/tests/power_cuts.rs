@@ -293,7 +293,7 @@ fn store_is_whole(state: &State) -> Result<(), String> {
 }
 
 // Invariant: CRASH-6
-/// A power cut must also never leave a partial commit in the store.
+/// No acknowledged commit may be lost, and the store must never contain a partial commit.
 #[test]
 fn stored_commits_survive_a_power_cut() {
     let states = recorded("store").states(3, 200);
@@ -384,8 +384,8 @@ fn furnish(root: &Path) {
     }
 }
 
-/// Returns the root folder of the simulated node, which is next to `folder`. `folder` contains the
-/// node's backups, and the test records the changes in it.
+/// Returns the root folder of the simulated node. It is a sibling of `folder`, which holds the
+/// node's backups and whose changes the test records.
 fn node_of(folder: &Path) -> Utf8PathBuf {
     utf8(folder).with_file_name("node")
 }
@@ -436,7 +436,7 @@ fn check_backup(state: &State) {
 }
 
 // Invariant: BACKUP-2
-/// After a power cut, a partial backup must also never look complete.
+/// An unfinished backup must never look complete after a power cut.
 #[test]
 fn finished_backups_survive_a_power_cut() {
     let states = recorded("backup").states(2, 150);

@@ -38,14 +38,16 @@ fn rollout_recovers_automatically_from_a_crash_at_any_point() {
 
 /// Seeds whose schedules once broke an invariant.
 ///
-/// 1. The coordinator was restored from an old copy twice. A rollback of the cluster skipped a node
-///    that was upgraded under a lease which neither copy knew.
-/// 2. The end of the last lease was recorded, but for a long time no message reached the node. The
-///    simulation checked the node's final state before the node could know of this end.
-/// 3. A kubeadm that outlived its agent was replacing etcd's manifest. The next agent waited first
-///    for an API server and then for kubeadm. But no API server answered without both members of
-///    etcd.
-/// 4. A simulated machine lost a file in a power cut, although the file had been restored durably.
+/// - `7_009_532`: The coordinator was restored from an old copy twice. A node was upgraded under a
+///   lease that was in neither copy. A rollback of the cluster then skipped this node.
+/// - `19_330`: The end of the last lease was recorded, but for a long time no message reached the
+///   node. The simulation checked the node's final state before the node could learn that the lease
+///   had ended.
+/// - `36_574`: kubeadm outlived its agent and was replacing etcd's manifest. The restarted agent
+///   waited first for an API server and then for kubeadm. But no API server could answer while one
+///   of the two etcd members was down.
+/// - `2_432`: A simulated machine lost a file in a power cut, although the file had been restored
+///   durably.
 const LESSONS: [u64; 4] = [7_009_532, 19_330, 36_574, 2_432];
 
 #[test]
@@ -98,8 +100,8 @@ const FAULTY: [(Sabotage, &[Law], u64); 15] = [
     (Sabotage::ManifestLeftMissing, &[Law::ManifestsBack, Law::AsksNobody], 400),
 ];
 
-/// For each deliberate bug, the test also repeats the failing rollout without the bug. That run
-/// must pass.
+/// Each deliberate bug must make a simulated rollout fail. The same rollout must pass without the
+/// bug.
 #[test]
 fn simulation_detects_every_deliberate_fault_in_the_code() {
     let authority = authority().unwrap();

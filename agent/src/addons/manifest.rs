@@ -15,7 +15,7 @@ pub struct Manifest {
     pub file: String,
     /// The object's name.
     pub name: ObjectName,
-    /// The object with Liftlock's label.
+    /// The object, to which the parser has added Liftlock's label.
     pub object: Value,
 }
 

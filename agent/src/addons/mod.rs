@@ -37,8 +37,8 @@ const LEFT: [&str; 4] =
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
 pub struct Addons {
-    /// The folder that contains one folder for each version. The path is absolute and does not
-    /// include the configured root.
+    /// The folder that contains one folder for each version. The path is absolute. If the setting
+    /// `root` is set, the agent looks for this path below that root folder.
     #[serde(deserialize_with = "directory")]
     pub directory: Utf8PathBuf,
     /// Whether add-ons may also change fields that other field managers own.

@@ -195,7 +195,8 @@ mod tests {
         }
     }
 
-    /// The digest of an add-on set also depends on the file names and on the setting `take-over`.
+    /// The digest of an add-on set depends on the files' names and contents, and on the setting
+    /// `take-over`.
     #[test]
     fn addon_digest_changes_if_a_file_changes() {
         let digest = |files: &[(&str, &str)], take_over| set(files, take_over).unwrap().digest;

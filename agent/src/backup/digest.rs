@@ -10,8 +10,8 @@ use crate::host::{ChunkSink, Host, HostError, HostResult, NewFile};
 /// The size of the SHA-256 that etcd appends to a snapshot.
 const TRAILER: usize = 32;
 
-/// bbolt writes whole pages. So the size of a snapshot without its digest is a multiple of this
-/// number of bytes.
+/// The size of a snapshot without its digest is a multiple of this number of bytes, because bbolt
+/// writes whole pages.
 const SECTOR: u64 = 512;
 
 /// The size and SHA-256 of a file.

@@ -22,7 +22,8 @@ pub struct Inventory {
     pub backups: Vec<Stored>,
     /// The folders that kubeadm left beside the backups, sorted by name.
     pub leftovers: Vec<v1::KubeadmLeftover>,
-    /// The former names of folders whose removal was interrupted.
+    /// The original names of folders that are only partly removed. The agent renames a folder
+    /// before it removes the folder.
     pub half_removed: Vec<String>,
 }
 

@@ -66,9 +66,9 @@ const CLOSED: &str = "closed";
 /// The name of the file with the objects that add-ons change. It is written after the index.
 pub const ADDONS: &str = "addons.json";
 
-/// The name prefix of a backup's folders for changed protected files. When the agent restores a
-/// protected file, it keeps the changed version in such a folder. These folders are created after
-/// the backup's index.
+/// The name prefix of the folders in which the agent saves changed protected files. Before the
+/// agent restores a protected file, it saves the changed version in such a folder. These folders
+/// are inside the backup, and are created after its index is written.
 pub const FOUND: &str = "found-";
 
 /// A backup folder. It may be incomplete.
@@ -83,8 +83,8 @@ impl Folder {
         Self { path: host.layout.backups().join(name.to_string()) }
     }
 
-    /// The newest backup folder of this node and this plan. Folders that a rollback has closed are
-    /// ignored.
+    /// The newest backup folder of this node and this plan. Skips folders with the marker file
+    /// `closed`, which the agent writes after a rollback.
     pub async fn newest(cx: &Context) -> HostResult<Option<Self>> {
         let backups = cx.host.layout.backups();
         for name in cx.host.files.list(&backups).await?.iter().rev() {
@@ -97,7 +97,7 @@ impl Folder {
     }
 
     /// All backup folders of this node, the newest first. This includes folders of other plans, and
-    /// folders that a rollback has closed.
+    /// folders that were marked as `closed` after a rollback.
     pub async fn all(cx: &Context) -> HostResult<Vec<Self>> {
         let backups = cx.host.layout.backups();
         let mut names = cx.host.files.list(&backups).await?;
@@ -194,8 +194,8 @@ pub struct Backup {
 }
 
 impl Backup {
-    /// The newest backup for this plan; `None` if it is unfinished or does not exist. Backups that
-    /// a rollback has closed are ignored.
+    /// The newest backup for this plan; `None` if it is unfinished or does not exist. Skips backups
+    /// with the marker file `closed`, which the agent writes after a rollback.
     ///
     /// A damaged index causes an error. If the result were `None` instead, the agent would make a
     /// new backup of a node that has already changed.
@@ -265,8 +265,8 @@ impl Backup {
         })
     }
 
-    /// Reads a file of the backup that is not a copy of one of the node's files, such as
-    /// `node.json`. `None` if the backup does not contain it.
+    /// Reads one of the backup's own files, such as `node.json`. It is not meant for the copies of
+    /// the node's files. Returns `None` if the backup does not contain the file.
     pub async fn read(&self, cx: &Context, path: &str) -> Result<Option<Vec<u8>>, StepFailure> {
         let Some(entry) = self.index.entries.iter().find(|entry| entry.path == path) else { return Ok(None) };
         let file = self.folder.path.join(path);

@@ -32,15 +32,17 @@ const RESTORE: Limits = Limits { time: Duration::from_mins(15), silence: Duratio
 pub struct Rehearsal {
     /// The snapshot's revision and number of keys.
     pub contents: Contents,
-    /// The tool that restored the snapshot, with its version: `etcdctl 3.4.23`. It is `liftlock` if
-    /// the node has no suitable tool.
+    /// The program that restored the snapshot, with its version, such as `etcdctl 3.4.23`. The
+    /// value is `liftlock` if the node has no etcd program that can restore the snapshot.
     pub with: String,
 }
 
-/// Restores the etcd snapshot in a backup folder as a trial. `etcd` is the version of the member
-/// that sent the snapshot, if it is known; tools older than this version are not used. `unit` is
-/// the name of the tool's systemd unit. `clear` returns the permission ([`Clearance`]) to remove
-/// the trial's temporary folder.
+/// Restores the etcd snapshot in a backup folder as a trial.
+///
+/// - `etcd` is the version of the member that sent the snapshot, if it is known. The trial uses
+///   etcdutl or etcdctl only if that tool is not older than this version.
+/// - `unit` is the name of the systemd unit in which the tool runs.
+/// - `clear` returns the permission ([`Clearance`]) to remove the trial's temporary folder.
 pub async fn rehearse<C: Clearance>(
     host: &Host,
     folder: &Folder,

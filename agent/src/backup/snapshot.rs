@@ -24,8 +24,8 @@ pub struct SnapshotFacts {
     pub revision: u64,
     /// The number of keys in the snapshot.
     pub keys: u64,
-    /// The tool of the trial restore: `etcdctl 3.4.23`, or `liftlock` if the node has no such
-    /// program.
+    /// The program that did the trial restore, such as `etcdctl 3.4.23`. The value is `liftlock` if
+    /// the node has no etcd program that can restore snapshots.
     pub rehearsed_with: String,
 }
 
@@ -36,7 +36,8 @@ impl SnapshotFacts {
         folder.read_json(host, FACTS).await
     }
 
-    /// Writes the description. From now on the snapshot counts as tested.
+    /// Writes this description of the snapshot to the backup folder. The written file shows that
+    /// the snapshot has passed its trial restore.
     pub async fn write(&self, cx: &Context, folder: &Folder) -> HostResult<()> {
         folder.write_json(cx, FACTS, self).await.map(drop)
     }

@@ -5,10 +5,12 @@ use super::Folder;
 use crate::host::{Host, HostResult};
 use crate::kubeadm_addons::{Addon, KUBE_PROXY};
 
-/// The name of the folder with the workloads in a backup.
+/// The name of the folder in a backup that contains the copies of the `CoreDNS` Deployment and the
+/// kube-proxy `DaemonSet`.
 pub const FOLDER: &str = "workloads";
 
-/// The path of an add-on's workload, relative to the backup folder.
+/// The path of the saved copy of an add-on's Deployment or `DaemonSet`, relative to the backup
+/// folder.
 pub fn file(addon: &Addon) -> String {
     format!("{FOLDER}/{}.json", addon.name)
 }

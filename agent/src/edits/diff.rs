@@ -74,8 +74,8 @@ async fn without_runtime(host: &Host) -> HostResult<HostError> {
     })
 }
 
-/// Parses kubeadm's output: its own messages, followed by a unified diff with all lines of several
-/// files.
+/// Parses the output of `kubeadm upgrade diff`: kubeadm's own messages, and then a unified diff for
+/// each manifest. Each diff contains the unchanged lines of its manifest too.
 fn parse(diff: &str) -> Vec<Difference> {
     let mut found: Vec<Difference> = Vec::new();
     for line in diff.lines() {

@@ -68,9 +68,9 @@ pub(super) async fn difference(host: &Host) -> HostResult<Option<Difference>> {
     Ok((!lines.is_empty()).then(|| Difference { path, lines, ..Difference::default() }))
 }
 
-/// Returns the manifest `found` as kubeadm would write it, without the operator's changes.
-/// `configured` and `variables` are the flags and the environment variables that kubeadm-config
-/// sets for etcd.
+/// Takes etcd's current manifest (`found`), and returns it as kubeadm would write it, without the
+/// operator's changes. `configured` contains the flags that kubeadm-config sets for etcd.
+/// `variables` contains the environment variables that kubeadm-config sets for etcd.
 fn made(found: &Value, configured: &[(String, String)], variables: &[&str]) -> Value {
     let mut made = found.clone();
     let is_ours = |item: &Value| VOLUMES.iter().any(|name| item["name"] == *name);
@@ -138,7 +138,8 @@ mod tests {
         }
     }
 
-    /// The kubeadm in this test is too old to support all of Liftlock's patches.
+    /// The kubeadm in this test is too old to patch the kubelet's configuration, so Liftlock makes
+    /// no patches at all.
     #[test]
     fn edited_etcd_manifest_is_reported_even_with_an_old_kubeadm() {
         let version = "v1.24.9".parse().unwrap();

@@ -34,8 +34,8 @@ pub const FIRST_WITH_PATCHES: u16 = 25;
 /// The file to which kubeadm writes the kubelet's configuration.
 pub const KUBELET_CONFIGURATION: &str = "/var/lib/kubelet/config.yaml";
 
-/// The files that `kubeadm upgrade` overwrites, without the root folder of a simulated node.
-/// Workers have only the first file.
+/// The files that `kubeadm upgrade` overwrites. Workers have only the first file. On a simulated
+/// node, these paths are below the node's root folder.
 pub const REWRITTEN: [&str; 5] = [
     KUBELET_CONFIGURATION,
     "/etc/kubernetes/manifests/etcd.yaml",
@@ -103,8 +103,8 @@ impl Patch {
 
 impl Edits {
     /// Finds an operator's changes on this node. `kubeadm` is the version of the installed kubeadm.
-    /// Returns `None` if that version does not support all patches. `manifests` is the result of
-    /// [`diff::find`]; a worker has none.
+    /// Returns `None` if that version is older than [`FIRST_WITH_PATCHES`]. On a control plane,
+    /// `manifests` is the result of [`diff::find`]. On a worker, `manifests` is `None`.
     pub async fn find(
         host: &Host,
         kubeadm: KubernetesVersion,
@@ -199,8 +199,8 @@ fn component(path: &str) -> &str {
     Utf8Path::new(path).file_stem().unwrap_or_default()
 }
 
-/// Returns the operator's settings in `file` that no patch keeps when kubeadm overwrites the file.
-/// Each setting comes with its current value, such as `clusterDomain=a`.
+/// Returns the operator's settings in `file` that will be lost: kubeadm overwrites the file, and no
+/// patch sets them again. Each setting comes with its current value, such as `clusterDomain=a`.
 pub fn not_kept(file: &EditedFile) -> impl Iterator<Item = String> {
     let now = |Edit { setting, value, .. }: &Edit| {
         if value.is_empty() { format!("{setting} (removed)") } else { format!("{setting}={value}") }

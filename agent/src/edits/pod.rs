@@ -38,9 +38,13 @@ const LISTS: [&str; 9] = [
     "--service-account-issuer",
 ];
 
-/// Finds the operator's changes in a component's manifest `found`, and makes patches that keep as
-/// many of them as possible. `made` is the manifest that kubeadm would write. `configured` contains
-/// the flags that kubeadm-config sets. These flags override the flags in the manifest.
+/// Finds the operator's changes in a component's manifest, and makes patches that keep as many of
+/// them as possible.
+///
+/// - `found` is the manifest on the node.
+/// - `made` is the manifest that kubeadm would write.
+/// - `configured` contains the flags that kubeadm-config sets. These flags override the flags in
+///   the manifest.
 pub(super) fn compare(
     component: &str,
     made: &Value,
@@ -100,8 +104,9 @@ fn flags(command: &[String]) -> BTreeMap<String, Vec<String>> {
     flags
 }
 
-/// Returns the flags that must be added to kubeadm's command so that the component keeps its
-/// current flags. Adds the operator's changes to `edits`.
+/// Compares a component's current flags with the flags that kubeadm would write, and adds the
+/// operator's changes to `edits`. Returns the flags that a patch must append to the component's
+/// command to keep these changes.
 fn compare_flags(
     made: &Own,
     found: &Own,
@@ -302,8 +307,8 @@ mod tests {
         assert_eq!(patches, [json!({"spec": spec})]);
     }
 
-    /// Generates an object with some fields of a pod. Its field `resources` can contain the same
-    /// fields again. The names in each list `env` are unique.
+    /// Generates a JSON object with some fields of a pod. The field `resources` may contain a
+    /// second such object. Within each `env` list, the names are unique.
     fn fields() -> impl Strategy<Value = Value> {
         let env = btree_map("[A-C]", 0..3_u8, 0..4).prop_map(|env| {
             let variable = |(name, value): (String, u8)| json!({"name": name, "value": value});

@@ -10,9 +10,11 @@ use crate::backup::digest::FileDigest;
 use crate::host::{Host, HostResult};
 
 /// Lists the files and objects that kubeadm overwrites, each with the operator's settings that an
-/// upgrade would lose. `edits` is `None` if the installed kubeadm cannot keep any setting.
-/// `manifests` contains the differences that `kubeadm upgrade diff` found. If these differences
-/// could not be read, `unread` contains the reason. Otherwise `unread` is empty.
+/// upgrade would lose.
+///
+/// - `edits` is `None` if the installed kubeadm cannot keep any setting.
+/// - `manifests` contains the differences that `kubeadm upgrade diff` found.
+/// - `unread` says why these differences could not be read. It is empty if they were read.
 pub async fn rewritten(
     host: &Host,
     edits: Option<&EditFacts>,
@@ -68,7 +70,7 @@ mod tests {
 
     const SCHEDULER: &str = "/etc/kubernetes/manifests/kube-scheduler.yaml";
 
-    /// Returns the report of the simulated control plane cp1 about the file or object at `path`.
+    /// Returns what the simulated control plane cp1 reports about the file or object at `path`.
     fn reported(path: &str, edits: Option<&EditFacts>, manifests: &[Difference]) -> RewrittenFile {
         let version = "v1.30.4".parse().unwrap();
         let twin = Twin::new(Shape { control_planes: 1, workers: 0, version, offered: version });

@@ -64,8 +64,8 @@ pub struct Context {
     pub step: &'static str,
     /// The lease under which the step runs.
     pub lease: Arc<Lease>,
-    /// The state of this node before each step of the plan, as the step captured it. Only steps
-    /// that have started have an entry.
+    /// The state that each step of the plan captured on this node before it ran. Only steps that
+    /// have started have an entry.
     pub captured: Arc<Captured>,
     /// Receives the step's output, and how long its commands and waits took.
     pub reporter: Arc<dyn Reporter>,
@@ -106,9 +106,9 @@ impl Context {
         Ok(self.running(what).await?.is_some())
     }
 
-    /// The full command line of the command with the short name `what`. `None` unless an earlier
-    /// agent process started this command and its result is still unread. An argument that contains
-    /// a space is returned as several arguments.
+    /// If an earlier agent process started the command with the short name `what`, and no agent has
+    /// read its result yet, returns its full command line. Otherwise returns `None`. An argument
+    /// that contains a space is returned as several arguments.
     pub async fn running(&self, what: &str) -> HostResult<Option<Argv>> {
         let unit = format!("{}.service", self.unit(what));
         let state = self.timed(TimeSpent::Child, self.host.commands.unit_state(&unit)).await?;

@@ -106,8 +106,8 @@ pub enum JournalError {
         /// The cause: no space, a quota, or a limit on the size of files.
         source: io::Error,
     },
-    /// An operation on the disk failed. If a record does not fit on the disk, the error is
-    /// [`Self::NoRoom`].
+    /// An operation on the disk failed. A record that does not fit on the disk causes
+    /// [`Self::NoRoom`] instead.
     #[error("cannot {doing} {path}: {source}")]
     Io {
         /// What failed, such as `read the journal`.
@@ -137,8 +137,8 @@ pub enum JournalError {
         /// Why the record is invalid.
         why: String,
     },
-    /// The plan cannot be rolled back, because a journal with the plan's changes to this node is
-    /// missing.
+    /// The plan cannot be rolled back, because one of its journals is missing. So the agent does
+    /// not know what the plan changed on this node.
     #[error(
         "cannot roll back this node: {folder} does not have all journals of plan {plan}, so the agent does not know \
          what the plan changed here. If you have a copy, restore the journals and roll back again. Otherwise, repair \

@@ -266,8 +266,10 @@ impl Journals {
 }
 
 /// Whether the journal of a plan's first lease is lost. The argument is the plan's newest journal.
-/// The loss shows if the step `back-up-node` found an existing backup, but no journal records that
-/// this step ever ran. The lost journal may list more steps that a rollback must undo.
+///
+/// If the step `back-up-node` found an existing backup, an earlier lease must have run this step.
+/// If no journal records that run, the journal of that lease is lost. The lost journal may list
+/// more steps that a rollback must undo.
 fn lacks_first_lease(Reading { header, state, .. }: &Reading) -> bool {
     header.steps.iter().enumerate().any(|(index, step)| {
         matches!(step, Step::BackUpNode { .. })
@@ -420,7 +422,7 @@ mod tests {
         assert!(journals(&disk).held().unwrap().is_none());
     }
 
-    /// The damaged journal blocks both its own lease and the next lease.
+    /// Neither the lease of the damaged journal nor the next lease can start.
     #[test]
     fn lease_cannot_start_while_a_journal_is_damaged() {
         let disk = MemoryDisk::default();

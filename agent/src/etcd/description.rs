@@ -128,7 +128,7 @@ mod tests {
     use crate::twin::{Shape, Twin};
 
     #[test]
-    fn error_suggests_restoring_the_manifest_only_for_stacked_etcd() {
+    fn error_suggests_restoring_the_etcd_manifest_unless_etcd_is_external() {
         let version = KubernetesVersion::new(1, 30, 4);
         let twin = Twin::new(Shape { control_planes: 1, workers: 1, version, offered: version });
         let why = || {
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn image_tag_contains_the_version_of_etcd() {
+    fn etcd_version_is_read_from_the_image_tag() {
         assert_eq!(version_of("registry.k8s.io/etcd:3.5.15-0").as_deref(), Some("3.5.15"));
         assert_eq!(version_of("mirror:5000/k8s/etcd:3.6.8-0@sha256:ab").as_deref(), Some("3.6.8"));
         assert_eq!(version_of("mirror:5000/etcd"), None);

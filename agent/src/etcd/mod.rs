@@ -55,7 +55,8 @@ struct Local {
 }
 
 impl RealEtcd {
-    /// Creates the client. `endpoint` replaces the endpoint in etcd's manifest.
+    /// Creates the client. If `endpoint` is given, the client connects to it and ignores the URL in
+    /// etcd's manifest.
     pub fn new(layout: Layout, files: Arc<dyn Files>, endpoint: Option<String>) -> Self {
         Self { layout, files, endpoint }
     }

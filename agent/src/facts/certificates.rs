@@ -14,9 +14,9 @@ use crate::host::{Host, HostResult};
 /// that long.
 const SOON_SECONDS: i64 = 30 * 24 * 60 * 60;
 
-/// The kubelet's client certificate. The kubelet renews it before the last tenth of its lifetime.
-/// For kubeadm's default lifetime of one year, this is at least 36 days before the certificate
-/// expires.
+/// The kubelet's client certificate. The kubelet renews it before 90 % of its lifetime has passed.
+/// With kubeadm's default lifetime of one year, the renewal happens at least 36 days before the
+/// certificate expires.
 const KUBELET_CLIENT: &str = "/var/lib/kubelet/pki/kubelet-client-current.pem";
 
 /// Certificates that must be renewed by hand within 30 days.

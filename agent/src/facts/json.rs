@@ -50,8 +50,8 @@ fn cluster(cluster: &ClusterFacts) -> Value {
     })
 }
 
-/// Converts a node's detailed facts to JSON, such as the facts about the kubelet and swap. If one
-/// of these facts could not be read, its field `unread` contains the reason.
+/// Converts a node's detailed facts, such as those about the kubelet and swap, to JSON. If one of
+/// these facts could not be read, its field `unread` contains the reason.
 fn findings(facts: &NodeFacts) -> Value {
     let settings = |all: &[FileSetting]| list(all, |one| json!({"name": one.name, "file": one.file}));
     let cluster = facts.cluster.as_ref();

@@ -14,8 +14,8 @@ use crate::host::{Host, HostError, HostResult};
 use crate::kubeadm_config::spelled;
 use crate::yaml;
 
-/// The files with the kubelet's flags: kubeadm's own, and those for administrators on Debian and
-/// Red Hat.
+/// The files with the kubelet's flags. kubeadm writes the first file. Administrators edit the
+/// second file on Debian, and the third file on Red Hat.
 const FLAG_FILES: [&str; 3] =
     ["/var/lib/kubelet/kubeadm-flags.env", "/etc/default/kubelet", "/etc/sysconfig/kubelet"];
 
@@ -87,7 +87,8 @@ async fn read(host: &Host) -> HostResult<KubeletFacts> {
     })
 }
 
-/// The paths of all files that may set the kubelet's flags, without the root of a simulated node.
+/// The paths of all files that may set the kubelet's flags. On a simulated node, the paths do not
+/// include the node's root folder.
 async fn flag_files(host: &Host) -> HostResult<Vec<Utf8PathBuf>> {
     let mut files: Vec<Utf8PathBuf> = FLAG_FILES.map(Utf8PathBuf::from).into();
     let mut found = false;
@@ -152,8 +153,9 @@ struct Layer {
     configuration: Configuration,
 }
 
-/// The configuration that the upgraded kubelet will use: its file as kubeadm will write it, and the
-/// files in the folder of `--config-dir`.
+/// The configuration that the upgraded kubelet will use. It consists of the kubelet's configuration
+/// file, in the form that kubeadm will write, and the files in the folder that `--config-dir`
+/// names.
 async fn layers(host: &Host, path: &Utf8Path, folder: Option<&str>) -> HostResult<Vec<Layer>> {
     let mut layers = Vec::new();
     // If no API server answers, the current file is the best source. Other gates report that no API
@@ -274,7 +276,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn flags_are_found_in_every_notation(
+        fn randomly_generated_kubelet_flags_are_parsed_in_every_notation(
             flags in prop::collection::vec(("--[a-z]{1,6}(-[a-z]{1,6})?", "[a-z0-9/][a-zA-Z0-9/=,.:]{0,12}", "[= ]"), 0..6),
             (before, after) in prop::sample::select(vec![("ARGS=\"", "\""), ("ARGS='", "'"), ("ARGS=", ""), ("Environment=\"ARGS=", "\"")]),
             line_end in "\r?\n",

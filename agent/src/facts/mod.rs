@@ -161,7 +161,8 @@ async fn machine(host: &Host) -> HostResult<String> {
     Ok(mark(&String::from_utf8_lossy(&bytes)).unwrap_or_default())
 }
 
-/// Whether this machine belongs to no cluster: kubeadm has neither initialised nor joined it.
+/// Whether this machine is outside any cluster, because it has not been set up with `kubeadm init`
+/// or `kubeadm join`.
 pub(crate) async fn not_joined(host: &Host) -> HostResult<bool> {
     let kubelet = host.files.exists(&host.layout.kubelet_kubeconfig()).await?;
     let bootstrap = host.files.exists(&host.layout.at("/etc/kubernetes/bootstrap-kubelet.conf")).await?;

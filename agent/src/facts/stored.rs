@@ -7,8 +7,8 @@ use super::told;
 use crate::host::{Host, HostResult};
 
 /// The kinds of objects that some minor version of Kubernetes removes. Each entry has the kind and
-/// the API paths that list its objects. The paths are those of the last versions before the
-/// removal. A table in the coordinator says which minor version removes each kind, and why.
+/// the API paths that list its objects. The paths use the last API versions that served the kind. A
+/// table in the coordinator says which minor version removes each kind, and why.
 pub const VANISHING: [(&str, &[&str]); 11] = [
     ("podpresets.settings.k8s.io", &["/apis/settings.k8s.io/v1alpha1/podpresets"]),
     ("podsecuritypolicies.policy", &["/apis/policy/v1beta1/podsecuritypolicies"]),

@@ -17,8 +17,8 @@ const CONFIGURATIONS: [&str; 2] = [
     "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations",
 ];
 
-/// Finds webhooks that run on only one node and that block new pods while they are unavailable.
-/// Returns each webhook with the name of its node.
+/// Finds each webhook that runs on only one node and whose outage would block new pods. Returns
+/// each webhook with the name of its node.
 pub(super) async fn lone(host: &Host) -> HostResult<Vec<LoneWebhook>> {
     let mut lone = Vec::new();
     for path in CONFIGURATIONS {
@@ -31,8 +31,8 @@ pub(super) async fn lone(host: &Host) -> HostResult<Vec<LoneWebhook>> {
     Ok(lone)
 }
 
-/// Whether new pods are refused while the webhook is unavailable. A webhook with CEL conditions
-/// does not count, because they may exempt any pod.
+/// Whether the API server refuses new pods while this webhook is unavailable. False for a webhook
+/// with `matchConditions`, because these CEL expressions may exempt any pod from the webhook.
 fn guards_pods(webhook: &Value) -> bool {
     let any_of = |words: &Value, wanted: &[&str]| {
         items(words).filter_map(Value::as_str).any(|word| wanted.contains(&word))
@@ -48,7 +48,8 @@ fn guards_pods(webhook: &Value) -> bool {
 }
 
 /// Finds the node that runs all ready pods of a webhook. Returns `None` if these pods do not all
-/// run on one node, or if the webhook does not apply to its own pods.
+/// run on one node. Also returns `None` if the webhook's selectors exclude the webhook's own pods,
+/// because these pods can then be created again while the webhook is unavailable.
 async fn only_node(host: &Host, webhook: &Value) -> HostResult<Option<LoneWebhook>> {
     let service = ["/clientConfig/service/namespace", "/clientConfig/service/name"];
     let [Some(namespace), Some(name)] = service.map(|path| text(webhook, path)) else { return Ok(None) };
@@ -147,9 +148,10 @@ mod tests {
         assert_eq!(found(), [""; 0], "the webhook does not judge its own pods");
     }
 
-    /// A webhook is mandatory if its failure policy is `Fail` and it has no match conditions.
+    /// A webhook counts as blocking new pods only if it applies to their creation, its failure
+    /// policy is `Fail`, and it has no match conditions.
     #[test]
-    fn only_mandatory_pod_webhooks_can_block_new_pods() {
+    fn only_pod_webhooks_with_failure_policy_fail_can_block_new_pods() {
         let webhook = |operation: &str, group: &str, resource: &str| {
             let rule = json!({"operations": [operation], "apiGroups": [group], "resources": [resource]});
             json!({"name": "v.example", "failurePolicy": "Fail", "rules": [rule]})

@@ -2,7 +2,8 @@
 
 use camino::Utf8PathBuf;
 
-/// Checks that a path is absolute and has no redundant parts. Removes a slash at the end.
+/// Checks that a path is absolute, is not `/`, and has no control characters. No component of the
+/// path may be empty, `.` or `..`. Removes a slash at the end.
 pub(crate) fn clean(path: &str) -> Result<Utf8PathBuf, &'static str> {
     if !path.starts_with('/') {
         return Err("is not an absolute path");

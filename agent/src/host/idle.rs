@@ -10,8 +10,8 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 #[derive(Debug, Clone, Default)]
 pub struct Turn(Arc<Mutex<()>>);
 
-/// The guard that the engine holds on the lock [`Turn`] until it stops. So housekeeping, such as
-/// the removal of old backups, cannot run during a lease.
+/// The engine's guard for the lock [`Turn`]. The engine keeps this guard until the engine stops. So
+/// housekeeping, such as the removal of old backups, cannot run during a lease.
 #[derive(Debug)]
 pub struct Busy(#[expect(dead_code, reason = "dropping the guard releases the lock")] OwnedMutexGuard<()>);
 
@@ -20,8 +20,8 @@ pub struct Busy(#[expect(dead_code, reason = "dropping the guard releases the lo
 pub struct Idle(#[expect(dead_code, reason = "dropping the guard releases the lock")] OwnedMutexGuard<()>);
 
 impl Turn {
-    /// Takes the lock for a lease. Waits until housekeeping has finished, which takes a short time.
-    /// The agent renews the lease meanwhile.
+    /// Takes the lock so that the engine can run a lease. Waits until housekeeping has finished,
+    /// which takes a short time. The agent renews the lease meanwhile.
     pub async fn take(&self) -> Busy {
         Busy(Arc::clone(&self.0).lock_owned().await)
     }
@@ -38,7 +38,7 @@ mod tests {
 
     use super::*;
 
-    /// Housekeeping is work such as the removal of old backups.
+    /// Housekeeping, such as the removal of old backups, never runs at the same time as a lease.
     // Invariant: BACKUP-3
     #[tokio::test]
     async fn housekeeping_and_a_lease_never_run_at_the_same_time() {

@@ -69,9 +69,9 @@ impl Lease {
         Self { known, ..self }
     }
 
-    /// The files that kubeadm will overwrite, in the state that the agent reported before the
-    /// lease. The coordinator sends this list back with the lease. Empty if the coordinator sent no
-    /// list.
+    /// The description of the files that kubeadm will overwrite. The agent reported this
+    /// description before it got the lease, and the coordinator sent it back with the lease. Empty
+    /// if the coordinator sent no description.
     pub fn known(&self) -> &[RewrittenFile] {
         &self.known
     }
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn lease_permits_changes_only_before_its_deadline() {
+    fn agent_may_change_the_node_only_before_the_deadline_of_its_lease() {
         assert_eq!(lease(30).permit(&At(29)).unwrap().token(), FencingToken(7));
         let lost = lease(30).permit(&At(30)).unwrap_err().to_string();
         assert!(lost.contains("lease 7") && lost.contains("could not be renewed in time"), "{lost}");

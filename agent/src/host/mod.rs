@@ -198,10 +198,10 @@ pub trait Files: Send + Sync {
     /// size and SHA-256 of each regular file, or an empty list if `from` does not exist.
     async fn copy_tree(&self, permit: &Permit, from: &Utf8Path, to: &Utf8Path)
     -> HostResult<Vec<CopiedFile>>;
-    /// Copies a file to `to` in the agent's state folder (0600) and creates missing parents (0700).
-    /// `to` appears only when it is complete, and later changes of `from` do not affect it. This
-    /// needs no lease, because only the agent's own folder changes. `None` if `from` does not
-    /// exist.
+    /// Copies the file `from` to `to`, which must be in the agent's state folder. The copy gets
+    /// mode 0600, and missing parent folders are created with mode 0700. The copy appears only when
+    /// it is complete, and later changes of `from` do not affect it. This method needs no lease,
+    /// because only the agent's own folder changes. Returns `None` if `from` does not exist.
     async fn take(&self, from: &Utf8Path, to: &Utf8Path) -> HostResult<Option<CopiedFile>>;
     /// Removes a copy that [`Files::take`] made; succeeds if the copy does not exist.
     async fn discard(&self, taken: &Utf8Path) -> HostResult<()>;
@@ -266,7 +266,8 @@ pub trait NewFile: Send {
 /// The space on a file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Space {
-    /// The bytes that can still be written, without the file system's reserve for root.
+    /// How many bytes can still be written. The space that the file system reserves for root does
+    /// not count.
     pub free: u64,
     /// The size of the file system in bytes.
     pub total: u64,
@@ -319,9 +320,9 @@ pub trait Commands: Send + Sync {
     /// Waits until every command that changes the node has ended. An earlier agent process may have
     /// started such a command. If a command still runs, calls `waits` with the name of its unit.
     async fn until_idle(&self, waits: &(dyn for<'a> Fn(&'a str) + Send + Sync)) -> HostResult<()>;
-    /// Runs `kubeadm init phase upload-certs`, so that a control plane can join within two hours.
-    /// Returns the key that encrypts the certificates. The key appears in no log and in no process
-    /// list.
+    /// Runs `kubeadm init phase upload-certs`. After that, a new control plane can join the cluster
+    /// during the next two hours. Returns the key that encrypts the certificates. The key appears
+    /// in no log and in no process list.
     async fn upload_certificates(&self, by: &Idle, version: KubernetesVersion) -> HostResult<SecretString>;
     /// The state of a unit such as `kubelet.service`, and when its main process started.
     async fn unit_state(&self, unit: &str) -> HostResult<UnitState>;
@@ -505,8 +506,8 @@ pub trait Kube: Send + Sync {
     async fn kubeadm_config_version(&self) -> HostResult<KubernetesVersion>;
     /// The etcd release that kubeadm-config names, and the registry of its image.
     async fn etcd_pin(&self) -> HostResult<EtcdPin>;
-    /// Sets the tag of etcd's image in kubeadm-config. `None` restores the earlier tag. Succeeds if
-    /// nothing has to change. Needs admin.conf.
+    /// Sets the tag of etcd's image in kubeadm-config. If `tag` is `None`, restores the operator's
+    /// own setting. Succeeds if nothing has to change. Needs admin.conf.
     async fn pin_etcd(&self, permit: &Permit, tag: Option<&str>) -> HostResult<()>;
     /// A `ConfigMap` of kube-system as YAML; `None` if it does not exist. Needs admin.conf.
     async fn config_map(&self, name: &str) -> HostResult<Option<String>>;
@@ -601,7 +602,7 @@ pub const CORDONED_BY: &str = "liftlock.dev/cordoned-by";
 /// 1.34, kubeadm removes this annotation.
 pub const CRI_SOCKET: &str = "kubeadm.alpha.kubernetes.io/cri-socket";
 
-/// The desired and the ready number of pods of a workload, such as a Deployment.
+/// How many pods a workload, such as a Deployment, should have, and how many of its pods are ready.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Replicas {
     /// The number of pods that the workload wants.
@@ -784,7 +785,7 @@ pub trait ContainerRuntime: Send + Sync {
     async fn endpoint(&self) -> HostResult<RuntimeEndpoint>;
     /// The running containers.
     async fn running(&self) -> HostResult<Vec<RunningContainer>>;
-    /// The uids of the pods that have a ready sandbox. All other pods have no running containers.
+    /// The uids of the pods that have a ready sandbox. Only these pods can have running containers.
     async fn pods_with_sandboxes(&self) -> HostResult<BTreeSet<String>>;
     /// Stops a running container, and kills it after the grace period. A running kubelet may start
     /// it again.

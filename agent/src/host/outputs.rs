@@ -45,7 +45,7 @@ pub struct Record {
     /// The position of this command among the commands that the step ran for this plan, counted
     /// from 1.
     pub number: u32,
-    /// How often the step has started the same command so far.
+    /// How many times the step has started this command, including this run.
     pub attempt: u32,
     /// The fencing token of the lease under which the step ran. 0 if the command only prepared the
     /// node, without a lease.
@@ -99,7 +99,8 @@ pub fn folder(layout: &Layout) -> Utf8PathBuf {
     layout.state_dir.join("output")
 }
 
-/// Returns the names in `files` that belong to records of commands, without their extension.
+/// Selects the record files from the file names in `files`. Returns their names without the
+/// extension.
 pub fn names(files: &[String]) -> impl Iterator<Item = &str> {
     files.iter().filter_map(|file| file.strip_suffix(RECORD))
 }

@@ -25,8 +25,9 @@ pub trait Trees: Send + Sync {
     async fn survey(&self, survey: Survey) -> HostResult<Tree>;
     /// Sends a regular file to `sink` in chunks. False if the file does not exist.
     async fn read(&self, place: &Place, sink: &mut dyn ChunkSink) -> HostResult<bool>;
-    /// Restores an entry with its owner, mode, times and extended attributes, in one durable
-    /// rename. For a folder, only the metadata are restored and `content` is ignored.
+    /// Restores an entry with its owner, mode, times and extended attributes. The entry is put in
+    /// place atomically by a rename, and survives a crash. For a folder, only the metadata are
+    /// restored and `content` is ignored.
     async fn put_back(
         &self,
         by: &dyn Clearance,
@@ -34,8 +35,9 @@ pub trait Trees: Send + Sync {
         entry: &Entry,
         content: Content,
     ) -> HostResult<()>;
-    /// Creates a hard link at `place` to the existing file whose path is in the argument `of`. Both
-    /// paths are relative to the same surveyed folder. The link appears in one durable rename.
+    /// Creates a hard link at `place` that points to the existing file `of`. Both paths are
+    /// relative to the same surveyed folder. The link is put in place atomically, and survives a
+    /// crash.
     async fn link(&self, by: &dyn Clearance, place: &Place, of: &Name) -> HostResult<()>;
     /// Moves the file or folder at `place` to `to`, and creates the folder of `to` (0700). Succeeds
     /// if nothing exists at `place`. A folder can only be moved within its file system.
@@ -120,17 +122,17 @@ impl Place {
     }
 }
 
-/// The name of the temporary file that the agent writes when it restores a file. Both files are in
-/// the same folder.
+/// The name of the temporary file that the agent writes when it restores a file. The temporary file
+/// is in the same folder as the restored file.
 pub const PART: &str = ".liftlock-part";
 
 /// A description of a folder and everything in it, as one survey found it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Tree {
-    /// The time at which the survey started. The next survey rereads every file that changed less
-    /// than two seconds before this time. The reason is that timestamps can be coarse, so a second
-    /// change may leave the file's timestamps the same.
+    /// The time at which the survey started. Timestamps can be so coarse that two changes give a
+    /// file the same timestamps. So the next survey rereads every file that changed less than two
+    /// seconds before this time.
     pub began: Moment,
     /// The file system that contains the surveyed folder. `None` if this folder does not exist.
     pub mount: Option<Mount>,
@@ -431,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn path_counts_as_inside_itself_and_its_ancestors_only() {
+    fn path_is_within_another_path_only_if_it_is_equal_to_it_or_below_it() {
         let path = Name::from("pki/etcd/ca.crt");
         for above in ["", "pki", "pki/etcd", "pki/etcd/ca.crt"] {
             assert!(path.is_within(&above.into()), "{above}");

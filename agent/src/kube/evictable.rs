@@ -170,12 +170,15 @@ impl Asked {
 }
 
 impl PodSpec {
-    /// The resources that the scheduler reserves for the pod. The scheduler takes the larger of two
-    /// sums. The first adds the requests of all containers and sidecars. The second adds the
-    /// requests of one init container and of the sidecars that start before it
+    /// The resources that the scheduler reserves for the pod.
+    ///
+    /// While the pod runs, it needs the requests of all containers and sidecars together. While an
+    /// init container runs, the pod needs the requests of this container and of the sidecars that
+    /// start before it. The scheduler reserves the largest of these sums
     /// (<https://kubernetes.io/docs/concepts/workloads/pods/sidecar-containers/#resource-sharing-within-containers>).
     /// Pod-level requests override these sums
     /// (<https://kubernetes.io/docs/tasks/configure-pod-container/assign-pod-level-resources/>).
+    /// The pod's overhead is added to the result.
     fn asked(&self) -> Asked {
         let requests = |container: &Container| container.resources.requests.cpu_and_memory();
         let (mut sidecars, mut starting) = (Asked::default(), Asked::default());

@@ -5,8 +5,9 @@
 /// Kubernetes 1.19 (<https://kubernetes.io/blog/2020/09/03/warnings/>).
 const REQUESTED: &str = "apiserver_requested_deprecated_apis{";
 
-/// The API version in this line, such as `policy/v1beta1/podsecuritypolicies`, and the minor that
-/// removes it; `None` for other lines. The minor is 0 if the removal is not announced yet.
+/// Parses one line of the API server's metrics. Returns the deprecated API that the line names,
+/// such as `policy/v1beta1/podsecuritypolicies`, and the minor that removes this API. The minor is
+/// 0 if the removal is not announced yet. Returns `None` if the line names no deprecated API.
 pub(super) fn deprecated_api(line: &str) -> Option<(String, u16)> {
     let labels = line.strip_prefix(REQUESTED)?.split_once('}')?.0;
     // The values of these labels never contain a comma or a quote.
@@ -50,7 +51,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn order_of_the_labels_does_not_matter(
+        fn deprecated_api_metric_is_parsed_with_its_labels_in_any_order(
             (group, resource, minor) in ("[a-z][a-z.]{0,9}", "[a-z]{1,9}", 1..99_u16),
             order in Just([0, 1, 2, 3, 4]).prop_shuffle(),
         ) {
@@ -66,7 +67,7 @@ mod tests {
         }
 
         #[test]
-        fn line_without_a_version_is_ignored(rest in "(resource=|[\"{},=a-u]|\\PC){0,30}") {
+        fn metric_line_without_an_api_version_is_ignored(rest in "(resource=|[\"{},=a-u]|\\PC){0,30}") {
             prop_assert_eq!(deprecated_api(&[REQUESTED, &rest].concat()), None);
         }
     }

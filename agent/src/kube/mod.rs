@@ -78,8 +78,8 @@ const SYSTEM_WORKLOADS: [(&str, &str); 2] = [
     ("DaemonSet", "/apis/apps/v1/namespaces/kube-system/daemonsets"),
 ];
 
-/// The API paths of `PodDisruptionBudget`s. Before 1.21 only the second path exists, from 1.25 on
-/// only the first path.
+/// The API paths of `PodDisruptionBudget`s. `policy/v1` exists from Kubernetes 1.21 on, and
+/// `policy/v1beta1` exists until 1.24.
 const BUDGETS: [&str; 2] =
     ["/apis/policy/v1/poddisruptionbudgets", "/apis/policy/v1beta1/poddisruptionbudgets"];
 

@@ -199,8 +199,8 @@ pub(super) struct Version {
     pub(super) git_version: String,
 }
 
-/// The labels that mark a Node as a control plane. kubeadm introduced the first label in 1.20, and
-/// dropped the second label in 1.24.
+/// The labels that mark a Node as a control plane. kubeadm introduced the `control-plane` label in
+/// 1.20, and dropped the `master` label in 1.24.
 const CONTROL_PLANE_LABELS: [&str; 2] =
     ["node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master"];
 /// The node controller sets this taint while `spec.unschedulable` is true.

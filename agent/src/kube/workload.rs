@@ -47,8 +47,9 @@ impl Workload {
         Replicas { wanted: self.spec.replicas, ready: self.status.ready_replicas }
     }
 
-    /// Whether all pods of a `DaemonSet` are available and follow the current template. Also true
-    /// if the `DaemonSet` runs on more than `few` nodes.
+    /// Whether the agent can stop waiting for the update of a `DaemonSet`. True if all its pods are
+    /// available and use the current template. Also true if the `DaemonSet` runs on more than `few`
+    /// nodes, because the agent does not wait in large clusters.
     pub(super) fn is_settled(&self, few: u32) -> bool {
         let Status { desired_number_scheduled: desired, updated_number_scheduled, .. } = self.status;
         desired > few
@@ -74,8 +75,9 @@ impl Workload {
         unready.then(|| (format!("{kind} {}", self.metadata.name), pods))
     }
 
-    /// The number of ready pods with the current template. The number is 0 until the controller has
-    /// seen this template, because the status still counts the pods of the earlier template.
+    /// The number of ready pods with the current template. Until the controller has seen this
+    /// template, the status still counts the pods of the earlier template, so the result is 0. With
+    /// the update strategy `OnDelete`, every ready pod counts, whatever its template is.
     fn ready(&self) -> u32 {
         let status = &self.status;
         let ready = status.ready_replicas + status.number_ready;

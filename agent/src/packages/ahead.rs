@@ -1,9 +1,9 @@
-//! Lets apt read the repositories of later Kubernetes minors while the node's own apt source files
+//! Lets apt read the repository of a later Kubernetes minor while the node's own apt source files
 //! still name an earlier minor.
 //!
 //! Without a lease nothing on the node may change. So apt uses separate source files and package
 //! lists in the agent's state folder. Downloaded packages go to apt's normal archive folder. apt
-//! finds them there after the node's source files are switched to that minor.
+//! finds them there after the node's source files are switched to the later minor.
 
 use std::sync::Arc;
 

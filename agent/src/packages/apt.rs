@@ -76,7 +76,8 @@ impl Apt {
         self.hold(permit, lines).await
     }
 
-    /// Sets the packages in the file [`Self::note`] on hold, and removes the file.
+    /// Reads the packages that the file [`Self::note`] lists, and sets them on hold. Then removes
+    /// the file.
     async fn hold(&self, permit: &Permit, lines: &dyn Lines) -> HostResult<()> {
         let held = self.noted().await?;
         if held.is_empty() {
@@ -88,7 +89,8 @@ impl Apt {
         self.machine.files.remove_file(permit, &self.note()).await
     }
 
-    /// The versions that a command lists for all of kubeadm, kubelet and kubectl.
+    /// Runs a command that lists package versions. Returns the Kubernetes versions for which
+    /// kubeadm, kubelet and kubectl are all available.
     async fn offers(&self, argv: &Argv) -> HostResult<Vec<KubernetesVersion>> {
         Ok(output::offered(&self.machine.ask(argv).await?, &KUBERNETES_PACKAGES))
     }

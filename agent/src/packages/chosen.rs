@@ -137,7 +137,8 @@ pub(super) async fn rpm_installer(files: &dyn Files, layout: &Layout) -> HostRes
     Ok(if by_zypper { &ZYPPER } else { &DNF })
 }
 
-/// The file of a package, from the node's folder with packages or else from a download.
+/// Returns the path of a package file. The file comes from the node's package folder if one is
+/// configured. Otherwise it is the file that was downloaded from a repository.
 async fn file_of(manager: &dyn Manager, name: &str, version: KubernetesVersion) -> HostResult<Utf8PathBuf> {
     match manager.directory() {
         Some(directory) => directory.package(name, version).await,

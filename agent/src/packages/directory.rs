@@ -38,7 +38,7 @@ pub(super) struct Directory {
     format: PackageFormat,
 }
 
-/// A file in the package folder with kubeadm, kubelet or kubectl.
+/// A package or program file of kubeadm, kubelet or kubectl in the package folder.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Offer {
     /// The program's name: `kubeadm`.
@@ -86,7 +86,8 @@ impl Directory {
         Self { layout, files, trees, path, format }
     }
 
-    /// The path of the package folder, without the root of a simulated node.
+    /// The path of the package folder, as it would be on a real node. The root folder of a
+    /// simulated node is left out.
     pub(super) fn folder(&self) -> String {
         self.layout.on_node(&self.path).to_string()
     }
@@ -162,12 +163,14 @@ impl Directory {
         Ok(taken)
     }
 
-    /// A verified copy of a program at a Kubernetes version.
+    /// Returns the path of a verified copy of the package or program `name`, for the Kubernetes
+    /// release `version`.
     pub(super) async fn package(&self, name: &str, version: KubernetesVersion) -> HostResult<Utf8PathBuf> {
         self.found(name, Wanted::Release(version)).await
     }
 
-    /// Verified copies of these programs at a Kubernetes version.
+    /// Returns the paths of verified copies of the packages or programs `names`, for the Kubernetes
+    /// release `version`.
     pub(super) async fn at_version(
         &self,
         names: &[&str],

@@ -55,8 +55,9 @@ struct External {
     endpoints: Vec<String>,
 }
 
-/// Returns YAML with this Kubernetes version and the fields that select images. The fields come
-/// from the `ConfigMap` kubeadm-config, which `map` contains as YAML.
+/// Returns the `ClusterConfiguration` for `kubeadm config images list`, as YAML. It contains
+/// `version` and the fields that select images. These fields are copied from `map`, which is the
+/// `ConfigMap` kubeadm-config as YAML.
 pub(super) fn image_configuration(map: &str, version: KubernetesVersion) -> HostResult<String> {
     let configuration: ClusterConfiguration = kubeadm_config::parse(map)?;
     let raised = ClusterConfiguration { kubernetes_version: version.to_string(), ..configuration };

@@ -1,4 +1,5 @@
-//! The interface that all package managers implement, and the parts of a node that all of them use.
+//! The interface that all package managers implement. This file also defines `Machine`, through
+//! which they access the node's files and run commands.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -182,10 +183,11 @@ impl Machine {
         split_files(self.files.as_ref(), &self.layout).await
     }
 
-    /// Writes the package source files for another Kubernetes minor into the folder `to`. `from` is
-    /// the node's folder with the original files. `led` contains the files that differ for that
-    /// minor, with their new content. If `all` is true, `to` also gets links to the other files in
-    /// `from`.
+    /// Fills the folder `to` with package source files for another Kubernetes minor.
+    ///
+    /// `from` is the node's folder with the original files. `led` lists the files that must change
+    /// for the other minor, each with its new content. This function writes these files to `to`. If
+    /// `all` is true, it also adds a link to each remaining file in `from`.
     pub(super) async fn copy_sources(
         &self,
         from: &str,

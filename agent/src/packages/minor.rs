@@ -65,8 +65,8 @@ pub fn minors_of(files: &[SplitFile]) -> BTreeSet<u16> {
 }
 
 /// Switches package source files to `minor` in memory, and returns the changed files with their new
-/// content. Only the URLs of the newest minor in `files` are changed. The result is empty if a file
-/// already points to `minor`.
+/// content. If `files` point to several minors, only the URLs of the newest of these minors are
+/// changed. The result is empty if a file already points to `minor`.
 pub fn led_to(files: &[SplitFile], minor: u16) -> Vec<SplitFile> {
     let there = minors_of(files);
     let Some(newest) = there.last().copied().filter(|_| !there.contains(&minor)) else { return Vec::new() };

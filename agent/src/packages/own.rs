@@ -1,8 +1,8 @@
 //! The package of the agent itself. The node's package manager upgrades it from the repositories
 //! that the operator has configured.
 //!
-//! Liftlock upgrades the packages of Kubernetes although they are on hold or excluded. It upgrades
-//! the package of the agent only if the operator's settings allow this.
+//! Liftlock respects a hold or an exclusion that the operator has set for the agent's package. In
+//! contrast, it upgrades the packages of Kubernetes even if they are on hold or excluded.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -185,8 +185,9 @@ mod tests {
         100 /var/lib/dpkg/status
 ";
 
-    /// Calls `describe` on a simulated node, and returns the result. dnf has installed the agent's
-    /// package if `by_dnf` is true, and apt otherwise. `held` is the output of `apt-mark showhold`.
+    /// Calls `describe` on a simulated node, and returns the result. `by_dnf` says whether the
+    /// agent's package was installed with dnf instead of apt. `held` is the output of `apt-mark
+    /// showhold`.
     fn described(by_dnf: bool, held: &'static str, wanted: &str) -> HostResult<AgentPackage> {
         let twin = twin();
         let commands =

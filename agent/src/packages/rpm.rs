@@ -30,9 +30,10 @@ pub(super) struct Installer {
     pub(super) commands: &'static dyn RpmCommands,
     /// The folder with the package manager's repository files.
     pub(super) repositories: &'static str,
-    /// Whether the package manager also uses the node's other repositories when it downloads a
-    /// package of a later Kubernetes minor. False for a package manager that would download all
-    /// metadata of these repositories again.
+    /// Whether the package manager gets all of the node's repositories when it downloads a package
+    /// of a later Kubernetes minor. If false, it gets only the repository files that are switched
+    /// to this minor. This is false for zypper, which would otherwise download the metadata of all
+    /// other repositories again.
     pub(super) looks_at_all: bool,
     /// Refuses a version of the package manager that Liftlock does not support.
     pub(super) admit: fn(version: &str) -> HostResult<()>,

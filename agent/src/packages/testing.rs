@@ -40,7 +40,7 @@ pub(super) fn sha256(content: &str) -> String {
     FileDigest::of(content.as_bytes()).sha256
 }
 
-/// Runs a call without faults, and returns its result.
+/// Runs `call` on the simulated node without injecting faults, and returns its result.
 pub(super) fn run<T>(twin: &Twin, call: impl Future<Output = HostResult<T>>) -> HostResult<T> {
     twin.drive(call).done().unwrap()
 }

@@ -43,8 +43,8 @@ pub enum Cure {
     Link(Name),
     /// Move the file or folder to the backup folder, because it did not exist before the upgrade.
     Aside,
-    /// Do nothing. Only the file's hard links have changed. Restoring the other paths of the same
-    /// file repairs these links.
+    /// Do nothing. The file's content is intact, and only its hard links have changed. The agent
+    /// links the file's other paths to this path again when it restores them.
     Follows,
     /// The file or folder cannot be restored. The field gives the reason.
     None(&'static str),
@@ -86,12 +86,12 @@ impl Finding {
     }
 }
 
-/// Compares every protected path with its earlier state, which `manifest` records. Ignores changes
-/// that the current rules allow, because the operator may have added a rule in the meantime.
+/// Compares every protected path with its earlier state, which `manifest` records. The operator may
+/// have added a rule since then, so changes that the current rules allow are ignored.
 ///
 /// `plan` is the plan whose backup contains `manifest`. If this plan has replaced the node's whole
-/// system, the agent has recreated the saved folders. A recreated folder may be new or on another
-/// mount without counting as changed.
+/// system, the agent has recreated the saved folders. Such a folder may have a new inode or be on
+/// another mount. This does not count as a change.
 pub async fn find(
     host: &Host,
     plan: &PlanId,

@@ -24,9 +24,10 @@ pub const FOLDER: &str = "/etc/liftlock/protect.d";
 /// The file in which Jelastic's add-on lists the paths to keep, one on each line.
 pub const REDEPLOY: &str = "/etc/jelastic/redeploy.conf";
 
-/// The folders of the class `sealed` into which Kubernetes packages install files. In
-/// `/etc/default` and `/etc/sysconfig`, packages have configuration files, which dpkg replaces with
-/// a rename. Only old packages of the network plugins have files in `/etc/cni`.
+/// The folders in which the package manager may write to paths of the class `sealed`, because
+/// Kubernetes packages install files there. `/etc/default` and `/etc/sysconfig` contain
+/// configuration files of these packages. dpkg replaces such a file with a rename, so it needs
+/// write access to the folder. `/etc/cni` is needed only for old packages of the network plugins.
 const OF_PACKAGES: [&str; 3] = ["/etc/cni", "/etc/default", "/etc/sysconfig"];
 
 /// A protected path and its class.
@@ -147,7 +148,7 @@ impl Rules {
         self.0.iter()
     }
 
-    /// The class of exactly this path.
+    /// The class of the rule for `path` itself. Rules for its parent folders are ignored.
     pub fn class_of(&self, path: &Utf8Path) -> Option<Class> {
         self.0.iter().find(|rule| rule.path == path).map(|rule| rule.class)
     }
@@ -310,8 +311,8 @@ mod tests {
         Limits { time: Duration::from_secs(1), silence: Duration::from_secs(1) }
     }
 
-    /// `sealed` is the class of protected paths that must not change. The package manager may still
-    /// write to some of these paths.
+    /// Protected paths of the class `sealed` must not change, so kubeadm cannot write to them. The
+    /// package manager may write to some of them, such as `/etc/default/kubelet`.
     // Invariant: PROTECT-5
     #[test]
     fn sealed_paths_are_read_only_for_kubeadm() {

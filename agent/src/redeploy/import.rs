@@ -123,9 +123,12 @@ pub enum ImportError {
     },
 }
 
-/// Restores this node's newest complete set of saved files from the folder `store`. Does nothing if
-/// this system has already seen the lease under which the files were saved, or a newer lease. With
-/// `key_file`, accepts only files that are encrypted and authenticated with this key.
+/// Restores this node's newest complete set of saved files from the folder `store`.
+///
+/// Only a new system needs these files. A system is not new if it has already seen the lease under
+/// which the files were saved, or a newer lease. In that case the function does nothing.
+///
+/// If `key_file` is given, the files must be encrypted and authenticated with that key.
 pub async fn import(
     host: &Host,
     node: &NodeName,
@@ -190,8 +193,9 @@ pub async fn import(
 /// with the fencing token. If this file is missing or damaged, the function searches the journals
 /// instead.
 ///
-/// If the file with the token is missing, an open journal of the lease that saved the files does
-/// not count. An interrupted import may have restored this journal, but not yet the token.
+/// An interrupted import may have restored the open journal of the lease that saved the files, but
+/// not yet the file with the token. So if that file is missing, the function ignores this open
+/// journal.
 async fn seen_since(
     host: &Host,
     export: &Export,

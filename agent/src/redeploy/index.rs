@@ -24,7 +24,8 @@ pub const PACK: &str = "content.pack";
 /// The format version. It increases when the meaning of a field changes.
 const FORMAT: u32 = 1;
 
-/// The content of an export.
+/// The index of an export. It describes the files that were saved before the node's system was
+/// replaced.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Index {

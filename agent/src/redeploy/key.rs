@@ -1,6 +1,6 @@
 //! Protects an export (the files that a node saves before its system is replaced) with the key in
 //! `key-file`. The export contains the node's secrets, and other users may be able to read or
-//! change its file system.
+//! change the file system on which the export is stored.
 //!
 //! The export's index and its pack of file contents are encrypted with age. Encryption alone does
 //! not show who made a file, because anybody with the public key can encrypt. So the index starts

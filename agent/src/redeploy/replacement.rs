@@ -31,7 +31,8 @@ pub struct Replacement {
     pub command: Argv,
     /// The folder for the exported data, which survives the replacement. The path is absolute.
     pub store: Utf8PathBuf,
-    /// Further paths that survive the replacement of the system. The agent does not save them.
+    /// The paths, besides `store`, that survive the replacement of the system. The agent does not
+    /// export them.
     pub keeps: Vec<Utf8PathBuf>,
     /// The file with the age key that encrypts and authenticates the exported data. The path is
     /// absolute.
@@ -186,11 +187,11 @@ async fn mount(host: &Host, path: Utf8PathBuf) -> HostResult<Option<Mount>> {
     Ok(host.trees.survey(Survey::at(path)).await?.mount)
 }
 
-/// Whether the first mount's source folder is inside the second mount's source folder. The caller
-/// must check that both mounts belong to the same file system.
+/// Whether the source folder of `mount` is inside the source folder of `of`. The caller must check
+/// that both mounts belong to the same file system.
 ///
-/// It is not enough to compare the file systems. A node in a container mounts many folders of its
-/// host's file system, and only some of them survive the replacement of the node's system.
+/// That check alone is not enough. A node in a container mounts many folders of its host's file
+/// system, and only some of these folders survive the replacement of the node's system.
 fn is_part(mount: &Mount, of: &Mount) -> bool {
     Utf8Path::new(&mount.root).starts_with(&of.root)
 }

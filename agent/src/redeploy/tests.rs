@@ -129,7 +129,8 @@ impl Bench {
     }
 }
 
-/// The test covers links, sparse files, extended attributes, modes and modification times.
+/// Restored files keep their extended attributes, modes and modification times. Links and sparse
+/// files are preserved too.
 // Invariant: HOST-1
 #[tokio::test]
 async fn restored_files_keep_their_metadata() {
@@ -236,7 +237,7 @@ async fn restoring_fails_if_a_persistent_folder_has_lost_its_content() {
 }
 
 #[tokio::test]
-async fn redeploy_is_refused_if_it_would_keep_the_agents_state_folder() {
+async fn redeploy_is_refused_if_the_agents_state_folder_would_survive_it() {
     let mut bench = Bench::new();
     assert_eq!(bench.replacement.refusal(&bench.host).await.unwrap(), None);
     bench.keep("/var");

@@ -90,7 +90,7 @@ mod tests {
     use crate::host::testing::recorded;
 
     #[test]
-    fn runtime_socket_in_real_kubelet_flags_is_found() {
+    fn runtime_socket_is_read_from_the_kubelet_flags_of_a_real_node() {
         let found = in_flags(recorded!("files/kubeadm-flags.env"));
         assert_eq!(found.as_deref(), Some("/run/containerd/containerd.sock"));
     }

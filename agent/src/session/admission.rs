@@ -228,8 +228,9 @@ fn same<T: PartialEq + ?Sized>(what: &str, signed: &T, ordered: &T) -> Result<()
 }
 
 /// Refuses a lease that runs `kubeadm reset` without a drain right before it. If this node runs
-/// etcd, the lease must also check etcd's quorum before the reset, unless the machine joined under
-/// the same plan.
+/// etcd, the lease must also check etcd's quorum before the reset. The quorum check is not required
+/// if the machine joined the cluster under the same plan: after a failed join, its etcd member may
+/// be unhealthy and must still be able to leave.
 async fn refuse_bare_reset(place: &Workplace, journals: &Journals, lease: &Header) -> Result<(), Refused> {
     let Some(reset) = lease.steps.iter().position(|step| matches!(step, Step::KubeadmReset { .. })) else {
         return Ok(());

@@ -151,7 +151,8 @@ impl Agent {
         }
     }
 
-    /// Puts the `Hello` into the channel before the stream opens.
+    /// Queues `Hello` as the first message to the coordinator. The agent does this before it opens
+    /// the stream.
     async fn greet(&self, say: &Sender<AgentMessage>) {
         let resources = &self.place.resources;
         let key = resources.invitation_key.as_ref().map(|key| key.recipient().to_string());

@@ -67,8 +67,8 @@ pub struct Workplace {
     pub retention: Retention,
 }
 
-/// After a lease is revoked, the agent checks whether its commands still run. If this check fails,
-/// the agent repeats it after this pause.
+/// The pause after the agent has failed to find out whether the commands of a revoked lease still
+/// run. After this pause, the agent tries again.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 /// All work in progress.

@@ -20,7 +20,8 @@ pub type Heard = BoxStream<'static, Result<CoordinatorMessage, Status>>;
 /// Opens streams to the coordinator.
 #[async_trait]
 pub trait Line: Issuer {
-    /// Opens a stream and sends the messages from `said`.
+    /// Opens a stream to the coordinator. Every message that arrives on the channel `said` is sent
+    /// on this stream.
     async fn open(
         &self,
         coordinator: &CoordinatorUrl,

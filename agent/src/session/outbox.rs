@@ -1,6 +1,6 @@
-//! The messages that wait to be sent to the coordinator, in order. The output of commands never
-//! blocks a step and never displaces a report: if the coordinator is slow or unavailable, the
-//! oldest lines are dropped.
+//! The queue of messages that wait to be sent to the coordinator. The output of commands never
+//! blocks a step, and never pushes a report out of the queue. If the coordinator is slow or
+//! unavailable, the queue drops the oldest lines of output.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -63,8 +63,8 @@ enum NoReply {
     Task(#[from] TaskFailed),
 }
 
-/// `Ok` with an [`Idle`] guard if no lease runs on this node. Otherwise the error says why the node
-/// may be busy.
+/// Says whether this node is idle. `Ok` holds an [`Idle`] guard and means that no lease runs on the
+/// node. `Err` says why the node may be busy.
 pub(crate) type Idleness = Result<Idle, String>;
 
 impl Questions {

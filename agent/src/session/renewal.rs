@@ -31,8 +31,8 @@ impl Agent {
         }
     }
 
-    /// Stores the CA certificates that the coordinator has sent. Returns true if the newest CA did
-    /// not issue the agent's certificate, so that the agent must request a new certificate now.
+    /// Stores the CA certificates that the coordinator has sent. Returns true if the agent must
+    /// request a new certificate now, because its certificate is not from the newest CA.
     pub(super) fn take_authorities(&mut self, ca_pem: String) -> bool {
         if ca_pem.is_empty() {
             return false;

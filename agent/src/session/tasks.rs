@@ -10,7 +10,7 @@ use futures::future::{AbortHandle, BoxFuture, abortable};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-/// Starts work that runs until it finishes or the process ends.
+/// Starts background tasks. A task runs until it has finished, or until the agent's process ends.
 pub trait Tasks: Send + Sync {
     /// Starts a background task that mostly waits, and so needs no thread of its own.
     fn start(&self, work: BoxFuture<'static, ()>);

@@ -755,7 +755,7 @@ async fn facts_are_collected_again_if_a_request_arrives_during_collection() {
 
 // Invariant: PATH-1
 #[tokio::test]
-async fn facts_requested_in_an_old_session_do_not_answer_new_requests() {
+async fn facts_collected_for_an_old_session_are_not_reused_for_a_new_request() {
     let (mut bench, agent, mut stream) = connected().await;
     stream.tell(facts_request(1_000_001, 1000)).await;
     stream.tell(facts_request(1_000_002, 0)).await;

@@ -125,8 +125,9 @@ mod tests {
         }
     }
 
-    /// The test also covers a lease that installs neither kubeadm nor the kubelet. The agent then
-    /// cannot prove that the node is unchanged, so the node counts as changed.
+    /// A node with a journal counts as changed. A node without a journal counts as changed too if
+    /// its lease installs neither kubeadm nor the kubelet, because the agent then cannot prove that
+    /// the node is unchanged.
     // Invariant: BACK-2
     #[test]
     fn node_with_a_journal_counts_as_changed() {

@@ -132,8 +132,9 @@ impl ApplyAddons {
         )))
     }
 
-    /// Writes a record to the cluster. It lists the objects that Liftlock has applied before, and
-    /// those that it will apply now. Call this before any object is applied.
+    /// Writes the record of the add-ons to the cluster. The record lists the objects that Liftlock
+    /// has applied before, and those that it will apply now. Call this method before any object is
+    /// applied.
     async fn begin(&self, cx: &Context, set: &Set) -> Result<Record, StepFailure> {
         let present = patiently(cx, || Record::read(cx.host.objects.as_ref())).await?;
         let applied = present.map_or_else(Vec::new, |record| record.objects);
@@ -238,9 +239,9 @@ async fn wait_for(cx: &Context, name: &ObjectName) -> Result<(), StepFailure> {
     cx.timed(TimeSpent::Wait, waiting).await
 }
 
-/// Deletes an object that Liftlock has applied. The argument `but` lists the uids of objects that
-/// must stay. Never deletes objects of some kinds, such as Namespaces, because deleting a Namespace
-/// would also delete objects that others have created.
+/// Deletes an object that Liftlock has applied, unless its uid is listed in `but`. Objects of some
+/// kinds, such as Namespaces, are never deleted, because this would also delete objects that others
+/// have created.
 async fn delete(cx: &Context, name: &ObjectName, but: &[String]) -> Result<(), StepFailure> {
     let Some(resource) = resource(cx, name).await? else { return Ok(()) };
     let found = patiently(cx, || cx.host.objects.object(&resource, name)).await?;

@@ -107,8 +107,9 @@ pub(super) async fn put_back(cx: &Context, backup: &Backup) -> Result<(), StepFa
     kubeadm_addons::put_back(cx, backup).await
 }
 
-/// Restores certificates and kubeconfigs before the manifests, because the manifests start the
-/// programs that read them. etcd's manifest comes before the API server's.
+/// Restores the files of the control plane and of the kubelet from the backup. Certificates and
+/// kubeconfigs are restored before the manifests, because the manifests start the programs that
+/// read these files. The manifest of etcd is restored before the manifest of the API server.
 pub(super) async fn put_back_files(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     // Certificates may be outside of /etc/kubernetes.
     let (manifests, rest): (Vec<_>, Vec<_>) = backup

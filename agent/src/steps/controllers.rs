@@ -20,9 +20,9 @@ const LEADERS: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
 /// (`--leader-elect-renew-deadline`).
 const AT_ONCE: Duration = Duration::from_secs(10);
 
-/// How long the agent waits for a leader. A controller-manager or a scheduler exits when it loses
-/// its API server. The kubelet restarts it, but it exits again until the API server is back. Before
-/// each restart the kubelet waits twice as long as before the last one, at most 5 min.
+/// How long the agent waits until kube-controller-manager or kube-scheduler has a leader. Both
+/// programs exit when they lose their API server. The kubelet restarts them, but they keep exiting
+/// until the API server is back. The kubelet doubles its delay before each restart, up to 5 min.
 const LIMIT: Duration = Duration::from_mins(6);
 
 /// Waits until kube-controller-manager and kube-scheduler have leaders. Without them, Services
@@ -58,19 +58,19 @@ async fn led_within(cx: &Context, limit: Duration) -> HostResult<()> {
     cx.timed(TimeSpent::Wait, try_join_all(leaders)).await.map(drop)
 }
 
-/// A drain that evicts only pods of kube-system waits for the new kube-proxy pods only in clusters
-/// with at most this many nodes. Most drains of control planes are of this kind. Other drains use
-/// the higher limit [`FEW_NODES`]. The wait matters less for pods of kube-system: the important
-/// ones have a second replica, and DNS clients retry.
+/// The largest cluster, in nodes, in which a drain waits for the new kube-proxy pods. This limit
+/// applies if the drain evicts only pods in `kube-system`, as most drains of control planes do.
+/// Other drains use the higher limit [`FEW_NODES`]. The wait matters less for pods in
+/// `kube-system`: the important ones have a second replica, and DNS clients retry.
 const FEW_NODES_WITHOUT_APPS: u32 = 3;
 
 /// How long the new kube-proxy of one node may take to start. A 1.20 kubelet may delay the start by
 /// a minute, because it deletes the old pod only at its next garbage collection of sandboxes.
 const KUBE_PROXY: Duration = Duration::from_mins(1);
 
-/// Decides how long a drain that evicts the pods in `going` waits for the new kube-proxy pods.
-/// Returns the largest cluster size, in nodes, at which the drain waits at all, and the time limit
-/// of the wait.
+/// Decides whether and how long a drain waits for the new kube-proxy pods. `going` lists the pods
+/// that the drain evicts. Returns a number of nodes and the time limit of the wait. The drain waits
+/// only if the cluster has at most this number of nodes.
 fn patience(going: &[PodState]) -> (u32, Duration) {
     let apps = going.iter().any(|pod| pod.namespace != "kube-system");
     let few = if apps { FEW_NODES } else { FEW_NODES_WITHOUT_APPS };

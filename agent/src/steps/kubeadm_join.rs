@@ -91,8 +91,9 @@ impl KubeadmJoin {
         Ok(cx.host.files.write(&cx.permit()?, &path, text, 0o600).await?)
     }
 
-    /// Creates kubeadm's configuration in JSON, which is valid YAML. As with `kubeadm join
-    /// --control-plane`, the API server uses the default address that kubeadm finds.
+    /// Creates the `JoinConfiguration` for kubeadm, in JSON, which is valid YAML. The configuration
+    /// sets no address for this node's API server. So kubeadm chooses the default address, as it
+    /// does for `kubeadm join --control-plane`.
     fn configuration(
         &self,
         cx: &Context,

@@ -59,9 +59,9 @@ impl StepRunner for KubeadmUpgradeApply {
         })
     }
 
-    /// Captures only which speed-ups of kubeadm the agent's configuration allows. A rollback needs
-    /// no captured files, because the node's backup contains everything that kubeadm changes. A
-    /// retry under another lease uses the same backup.
+    /// Captures only the list of shortcuts (ways to speed up kubeadm) that the agent's
+    /// configuration allows. A rollback needs no captured files, because the node's backup contains
+    /// everything that kubeadm changes. A retry under another lease uses the same backup.
     async fn capture(&self, cx: &Context) -> Result<PreState, StepFailure> {
         shortcuts::capture(cx)
     }

@@ -61,8 +61,9 @@ impl StepRunner for ControlPlane {
         control_plane::observe(cx, self.0.version).await
     }
 
-    /// Captures only which speed-ups of kubeadm the agent's configuration allows. A rollback needs
-    /// no captured files, because the node's backup contains everything that kubeadm changes.
+    /// Captures only the list of shortcuts (ways to speed up kubeadm) that the agent's
+    /// configuration allows. A rollback needs no captured files, because the node's backup contains
+    /// everything that kubeadm changes.
     async fn capture(&self, cx: &Context) -> Result<PreState, StepFailure> {
         shortcuts::capture(cx)
     }

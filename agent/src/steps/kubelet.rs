@@ -60,8 +60,8 @@ pub(super) async fn wait_until_ready(cx: &Context, version: Option<KubernetesVer
     cx.timed(TimeSpent::Wait, ready).await.map(drop)
 }
 
-/// The part of this node's Node object that a backup stores: the socket of the container runtime. A
-/// rollback needs this copy, because kubeadm may remove the socket from the Node.
+/// The part of this node's Node object that a backup stores: the path of the container runtime's
+/// socket. A rollback needs this copy, because kubeadm may remove the path from the Node.
 #[derive(Serialize, Deserialize)]
 struct KeptNode {
     cri_socket: Option<String>,
@@ -86,11 +86,11 @@ pub(super) async fn keep_node(cx: &Context, folder: &Folder) -> HostResult<Optio
 /// The file in which kubeadm stores the container runtime's socket from 1.34 on.
 const INSTANCE_CONFIGURATION: &str = "/var/lib/kubelet/instance-config.yaml";
 
-/// Writes the socket of the container runtime to the Node object, if kubeadm would find the socket
-/// nowhere else. The socket gets lost if somebody deletes the Node and the kubelet creates a new
-/// Node. Without the socket, kubeadm before 1.35 refuses to run, and later releases choose
-/// containerd if there are several runtimes. Does nothing if the machine has not joined, because it
-/// has no Node then.
+/// Writes the path of the container runtime's socket to the Node object, unless the Node or
+/// instance-config.yaml already has it. The path gets lost if somebody deletes the Node and the
+/// kubelet creates a new Node. Without the path, kubeadm before 1.35 refuses to run, and later
+/// releases choose containerd if there are several runtimes. Does nothing if the machine has not
+/// joined, because it has no Node then.
 pub(super) async fn name_runtime(cx: &Context) -> Result<(), StepFailure> {
     let (files, layout) = (&cx.host.files, &cx.host.layout);
     if !files.exists(&layout.kubelet_kubeconfig()).await?
@@ -113,9 +113,10 @@ async fn name_socket(cx: &Context, socket: &str) -> Result<(), StepFailure> {
     Ok(())
 }
 
-/// Writes the container runtime's socket to the Node again. From 1.34 on, kubeadm moves the socket
-/// from the Node to instance-config.yaml. A rollback removes this file, and the earlier kubeadm
-/// refuses to run if it finds the socket in neither place.
+/// Copies the path of the container runtime's socket from the backup to the Node object, if the
+/// Node no longer has it. From 1.34 on, kubeadm moves this path from the Node to
+/// instance-config.yaml. A rollback removes this file, and the earlier kubeadm refuses to run if it
+/// finds the path in neither place.
 pub(super) async fn put_back_node(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     let Some(json) = backup.read(cx, KEPT_NODE).await? else { return Ok(()) };
     let KeptNode { cri_socket: Some(socket) } = serde_json::from_slice(&json)? else { return Ok(()) };

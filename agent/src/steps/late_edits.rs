@@ -1,8 +1,10 @@
-//! Notices what an operator changes on a node after the coordinator has granted the node's lease.
+//! Detects changes that an operator makes on a node after the coordinator has granted the node's
+//! lease.
 //!
-//! The coordinator checks the settings in the node's files before it grants the lease, and the step
-//! `back-up-node` saves the operator's changes as patches. But kubeadm starts only later. If the
-//! node's upgrade fails, days may pass until an operator retries it and kubeadm runs.
+//! Earlier changes are already covered: the coordinator checks the settings in the node's files
+//! before it grants the lease, and the step `back-up-node` saves the operator's changes as patches.
+//! But the operator can change the files again before kubeadm starts. If the node's upgrade fails,
+//! days may pass until an operator retries it and kubeadm runs.
 
 use camino::Utf8PathBuf;
 use liftlock_proto::v1::EditedFile;
@@ -67,8 +69,8 @@ pub(super) async fn patches(cx: &Context, backup: &Backup) -> Result<Option<Utf8
 }
 
 /// Fails if kubeadm would overwrite a setting that an operator has changed since the coordinator
-/// granted the lease. `liftlock retry` gets past this check: it grants a new lease, and changes
-/// from before that lease may be overwritten.
+/// granted the lease. Changes from before the lease do not count. After `liftlock retry`, the node
+/// has a new lease, so the check passes and kubeadm overwrites the setting.
 pub(super) async fn refuse_new_losses(cx: &Context, edited: &[EditedFile]) -> Result<(), StepFailure> {
     let known = cx.lease.known();
     if known.is_empty() {

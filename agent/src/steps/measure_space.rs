@@ -31,8 +31,8 @@ const BACKUP: u64 = 32 * MIB;
 const ETCD_GROWTH: u64 = 256 * MIB;
 /// The space for downloaded packages, in bytes. The three packages have about 60 MiB, compressed.
 const DOWNLOADS: u64 = 256 * MIB;
-/// The space for unpacked packages, in bytes. dpkg unpacks new files next to the old ones. kubelet,
-/// kubeadm and kubectl have about 230 MiB.
+/// The space for unpacked packages, in bytes. dpkg unpacks new files next to the old ones.
+/// Together, kubelet, kubeadm and kubectl take about 230 MiB.
 const UNPACKING: u64 = 384 * MIB;
 /// The space for the journal and the output of commands, in bytes.
 const STATE: u64 = 32 * MIB;

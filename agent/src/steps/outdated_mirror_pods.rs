@@ -59,9 +59,10 @@ pub(super) async fn delete_each(cx: &Context) -> Result<(), StepFailure> {
     Ok(())
 }
 
-/// Finds the running static pods, and then reads their manifests. If kubeadm replaces a manifest in
-/// between, the agent records the new manifest as the old one. The agent then never notices the
-/// replacement, and leaves the mirror pod to the kubelet.
+/// Records the state of the running static pods before kubeadm replaces their manifests. The
+/// function first finds the pods, and then reads their manifests. If kubeadm replaces a manifest
+/// between these two actions, the agent mistakes the new manifest for the old one. The agent then
+/// never notices the replacement, and leaves the mirror pod to the kubelet.
 async fn find(cx: &Context) -> HostResult<Vec<Old>> {
     let mirrors = cx.host.kube.pods().await?;
     let running = cx.host.runtime.running().await?;

@@ -105,8 +105,9 @@ async fn has_room_to_import(cx: &PrepareContext, archive: &Utf8Path) -> Result<(
 }
 
 /// Refuses to pull images if the runtime's disk has no space for them. A runtime does not know the
-/// size of an image before it has pulled it. So this function assumes the size of the largest
-/// earlier version on the node, and adds the space for the unpacked layers.
+/// size of an image before it has pulled it. So this function assumes that each image is as large
+/// as the largest version of that image on the node. It then adds the space for the unpacked
+/// layers.
 async fn has_room_to_pull(cx: &PrepareContext, images: &[String]) -> Result<(), StepFailure> {
     let ImageStore { folder, sizes } = cx.host.runtime.image_store().await?;
     let of_before = |image: &String| {

@@ -43,9 +43,9 @@ const PROGRAMS: [&str; 2] = ["kubeadm", "kubelet"];
 /// succeeded. If the old system still runs after this time, the step fails.
 const LEAVES_WITHIN: Duration = Duration::from_mins(10);
 
-/// The keys under which the step's [`Mark`] describes the command that replaces the system. `LEASE`
-/// and `BOOT` say under which lease and in which boot the agent started the command. `ENDED` says
-/// whether the command succeeded.
+/// `LEASE`, `BOOT` and `ENDED` are keys in the step's [`Mark`]. They describe the command that
+/// replaces the system. `LEASE` names the lease under which the agent started the command, and
+/// `BOOT` identifies the boot in which it did so. `ENDED` says whether the command succeeded.
 const LEASE: &str = "lease";
 const BOOT: &str = "boot";
 const ENDED: &str = "ended";

@@ -1,8 +1,9 @@
-//! Removes a node's member from etcd after the node has left, if the other members have a quorum.
+//! Removes a node's member from etcd after the node has left the cluster. The other members must
+//! have a quorum.
 //!
-//! A member that is permanently unavailable still counts for the quorum, so it is removed before
-//! another one is added. Example: of three members one is dead. With a fourth member the quorum
-//! would be three, but only two members run until the new one has started
+//! A dead member still counts towards the size of the quorum. So it is removed before a new member
+//! is added. For example, suppose that one of three members is dead. Adding a fourth member would
+//! raise the quorum to three, but only two members run until the new one has started
 //! (<https://etcd.io/docs/v3.5/op-guide/runtime-configuration/>, "Replace a failed machine"; and
 //! etcd's FAQ, "Should I add a member before removing an unhealthy member?").
 
@@ -109,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn etcd_learners_are_not_counted_in_the_quorum_error() {
+    fn quorum_error_does_not_count_etcd_learners_as_voting_members() {
         let mut members = members(4);
         members[3].learner = true;
         for dead in &mut members[1..3] {
@@ -117,7 +118,7 @@ mod tests {
         }
         let step = RemoveEtcdMember { member: "cp3".parse().unwrap() };
         let why = step.judge(&members, &members[2]).unwrap_err().to_string();
-        assert!(why.contains("with a vote: 1 of 3, needed: 2"), "{why}");
+        assert!(why.contains("healthy voting members: 1 of 3, needed: 2"), "{why}");
     }
 
     // Invariant: ETCD-5
@@ -126,6 +127,6 @@ mod tests {
         let members = members(3);
         let step = RemoveEtcdMember { member: "cp3".parse().unwrap() };
         let refused = step.judge(&members, &members[2]).unwrap_err().to_string();
-        assert!(refused.contains("cp3 answers"), "{refused}");
+        assert!(refused.contains("cp3: it still answers"), "{refused}");
     }
 }

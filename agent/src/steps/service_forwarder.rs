@@ -19,10 +19,10 @@ use crate::kubeadm_addons::KUBE_PROXY;
 /// How long the program that forwards traffic to Services may take to reconnect after the API
 /// server has restarted.
 ///
-/// If the API server was unavailable for a while, client-go waits up to 60 s between two attempts
-/// (tools/cache/reflector.go), and it needs two attempts. The first one continues the old watch,
-/// which a restarted API server refuses as expired. The second one lists all objects again. The
-/// other 15 s are for the start of the API server.
+/// This time allows 60 s for each of two attempts to reconnect, and 15 s for the start of the API
+/// server. After a longer outage of the API server, client-go waits up to 60 s between attempts
+/// (tools/cache/reflector.go). Its first attempt continues the old watch, which a restarted API
+/// server refuses as expired. Its second attempt lists all objects again.
 const RECONNECTS_WITHIN: Duration = Duration::from_secs(2 * 60 + 15);
 
 /// The static pods that must run before the API server answers. An upgraded kubelet restarts both

@@ -1,5 +1,5 @@
-//! Makes kubeadm upgrade a control plane faster. During most of the upgrade the kubelet only waits,
-//! and the agent can end some of these waits early. The code calls each way to end such a wait a
+//! Speeds up kubeadm's upgrade of a control plane. During most of the upgrade the kubelet only
+//! waits, and the agent can end some of these waits early. A way to end such a wait is called a
 //! shortcut.
 
 use std::pin::pin;

@@ -39,9 +39,9 @@ const AT_ONCE: Duration = Duration::from_secs(5);
 /// waits for a container.
 const ASK_EVERY: Duration = Duration::from_millis(250);
 
-/// Says how a check of the static pods treats an old container that still runs beside the new one.
-/// An API server that was told to stop keeps its open watches for up to 30 s, while the new one
-/// already serves.
+/// Says whether a check of the static pods passes while an old container still runs beside the new
+/// one. Both containers can run at once: a stopping API server keeps its watches open for up to 30
+/// s, while the new API server already answers requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Earlier {
     /// The check passes even if a container with an earlier image is still stopping.
@@ -62,8 +62,9 @@ pub(super) struct Manifest {
 }
 
 impl Manifest {
-    /// Parses the manifest of this component. Returns `None` for any other file. For example, the
-    /// file is empty if the power failed before kubeadm's new manifest was written to the disk.
+    /// Parses `yaml` as the manifest of `component`. Returns `None` if `yaml` is invalid or
+    /// describes another component. For example, the file is empty if the power failed before
+    /// kubeadm's new manifest was written to the disk.
     pub(super) fn parse(component: &str, yaml: &[u8]) -> Option<Self> {
         #[derive(Deserialize)]
         struct Pod {
@@ -148,8 +149,9 @@ pub(super) async fn expected(cx: &Context, backup: Option<&Backup>) -> HostResul
     Ok(components)
 }
 
-/// Whether etcd is a static pod of this node. Its manifest may be missing after a power cut, so
-/// this also checks the backup and then kubeadm-config.
+/// Whether etcd is a static pod of this node. The manifest of etcd may be missing after a power
+/// cut. In that case, the function looks for the manifest in the backup. If there is no backup, it
+/// reads `kubeadm-config`.
 pub(super) async fn etcd_is_local(cx: &Context, backup: Option<&Backup>) -> HostResult<bool> {
     if Manifest::read(cx, ETCD).await?.is_some() {
         return Ok(true);

@@ -1,9 +1,12 @@
-//! Switches the node's package repositories to another minor, if each minor has its own repository.
+//! Switches the node's package repositories to another minor version, if each minor has its own
+//! repository.
 //!
-//! The switch happens immediately before kubeadm's package is installed. Until then apt finds the
-//! new minor through changed copies of the sources in the agent's own folder. A rollback reinstalls
-//! the earlier packages before it undoes this step. So the undo of the installation switches the
-//! repositories back itself.
+//! The switch happens immediately before kubeadm's package is installed. Until then, apt finds the
+//! new minor through edited copies of the package sources. These copies are in the agent's own
+//! folder.
+//!
+//! A rollback reinstalls the earlier packages before it undoes this step. So the code that
+//! reinstalls the packages must first switch the repositories back.
 
 use async_trait::async_trait;
 use camino::Utf8PathBuf;
@@ -78,11 +81,12 @@ impl StepRunner for SwitchRepository {
     }
 }
 
-/// Switches the node's package repositories to the minor of this version. Does nothing if they are
-/// switched already, or if one repository serves all minors. A rollback also calls this function
-/// before it reinstalls the earlier packages, because it undoes the step `switch-repository` only
-/// later. `purpose` says whether the lease upgrades the node or rolls it back, so that an error can
-/// name the right command.
+/// Switches the node's package repositories to the minor of `version`. Does nothing if they are
+/// switched already, or if one repository serves all minors. `purpose` says whether the lease
+/// upgrades the node or rolls it back, so that an error can name the right command.
+///
+/// A rollback reinstalls the earlier packages before it undoes the step `switch-repository`. So the
+/// rollback also calls this function, right before it reinstalls the packages.
 pub(super) async fn lead_to(
     cx: &Context,
     version: KubernetesVersion,

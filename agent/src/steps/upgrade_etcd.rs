@@ -1,8 +1,9 @@
-//! Upgrades only etcd, within its minor version, with the kubeadm of the current version.
+//! Upgrades only etcd, within its minor version. The step uses the kubeadm of the current
+//! Kubernetes version.
 //!
 //! kubeadm replaces the static pods whose manifests differ from kubeadm-config. So this step writes
-//! the new release to kubeadm-config, runs kubeadm, and restores kubeadm-config. If the step is
-//! interrupted, the content of kubeadm-config shows whether the restore is still needed.
+//! the new etcd release to kubeadm-config, runs kubeadm, and restores kubeadm-config. If the step
+//! is interrupted, the content of kubeadm-config shows whether the restore is still needed.
 
 use async_trait::async_trait;
 use liftlock_proto::argv;
@@ -42,9 +43,11 @@ impl UpgradeEtcd {
         patiently(cx, || async { cx.host.kube.pin_etcd(&cx.permit()?, tag).await }).await
     }
 
-    /// Fails unless kubeadm-config has the planned Kubernetes version and the installed kubeadm has
-    /// the same minor version. kubeadm generates the manifests from both versions. If either
-    /// differed, kubeadm would replace not only etcd but other static pods too.
+    /// Checks two versions: kubeadm-config must have the planned Kubernetes version, and the
+    /// installed kubeadm must have the planned minor version.
+    ///
+    /// kubeadm generates the manifests from both versions. If one of them were wrong, kubeadm would
+    /// replace other static pods in addition to etcd.
     async fn require_same_version(&self, cx: &Context) -> Result<(), StepFailure> {
         let cluster = patiently(cx, || cx.host.kube.kubeadm_config_version()).await?;
         let kubeadm = cx.host.packages.binary_version("kubeadm").await?;
@@ -75,9 +78,9 @@ impl StepRunner for UpgradeEtcd {
         })
     }
 
-    /// Captures only which speed-ups of kubeadm the agent's configuration allows. A rollback needs
-    /// no captured files: the manifests are in the node's backup, and the earlier tag of etcd's
-    /// image is in kubeadm-config.
+    /// Captures only the list of shortcuts (ways to speed up kubeadm) that the agent's
+    /// configuration allows. A rollback needs no captured files: the manifests are in the node's
+    /// backup, and the earlier tag of etcd's image is in kubeadm-config.
     async fn capture(&self, cx: &Context) -> Result<PreState, StepFailure> {
         shortcuts::capture(cx)
     }

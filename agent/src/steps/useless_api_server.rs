@@ -4,15 +4,17 @@
 //! From Kubernetes 1.33 on, a kubelet uses the API server of its own node. Two waits then make up
 //! most of kubeadm's time:
 //!
-//! - Before the kubelet starts the new etcd, it deletes the mirror pod of the old one. It sends
+//! - Before the kubelet starts the new etcd, it deletes the mirror pod of the old etcd. It sends
 //!   this request to an API server whose etcd has just stopped, and gives up after half a minute.
-//!   The agent must not stop the API server before this request. Otherwise the API server would
-//!   have restarted by then and would still not answer.
 //! - When the old API server has to stop, it waits its full grace period of 30 s for watches, which
 //!   never end on their own.
 //!
-//! In both cases the API server serves no one, so the agent stops it. Its clients have to reconnect
-//! half a minute later anyway.
+//! In both cases the API server serves no one, so the agent stops it. The clients of the API server
+//! would have to reconnect half a minute later anyway.
+//!
+//! In the first case, the agent stops the API server only after the kubelet has sent its request.
+//! If the agent stopped it earlier, the API server would restart, receive the request, and again
+//! not answer.
 //!
 //! If `end-useless-api-server = false` is in the agent's configuration, the agent does not stop the
 //! API server, and kubeadm waits in both cases.
@@ -188,8 +190,8 @@ mod tests {
         useless(etcd_replaced, new_image, running).map(|(why, _)| why)
     }
 
-    /// The agent must not stop the API server before the kubelet has asked it to delete the mirror
-    /// pod of the old etcd.
+    /// The kubelet deletes the mirror pod of the old etcd through the API server. The agent must
+    /// not stop the API server until the kubelet has sent this request.
     #[test]
     fn kubelet_deletes_the_etcd_mirror_pod_within_one_check_interval() {
         let at = Duration::from_secs;

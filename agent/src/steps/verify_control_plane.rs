@@ -1,5 +1,5 @@
-//! Checks the version of a control plane by its containers, its API server and kubeadm-config. The
-//! step does not rely on kubeadm's output.
+//! Checks that a control plane runs the planned version. The step gets the version from the
+//! containers, the API server and kubeadm-config. It does not rely on kubeadm's output.
 
 use std::time::Duration;
 

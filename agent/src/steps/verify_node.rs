@@ -1,8 +1,13 @@
-//! Checks that the Node is Ready and its kubelet reports the version. On a control plane the static
-//! pods must also have restarted with the new kubelet, and kube-controller-manager and
-//! kube-scheduler must have leaders. If the cluster uses another program instead of kube-proxy,
-//! this program must have reconnected to the API server. The drain of the next node depends on
-//! these conditions, and a worker has no permission to check them itself.
+//! Checks that the Node is Ready and that its kubelet reports the planned version.
+//!
+//! On a control plane, the step also checks these conditions:
+//!
+//! - The static pods have restarted with the new kubelet.
+//! - kube-controller-manager and kube-scheduler have leaders.
+//! - If another program replaces kube-proxy, this program has reconnected to the API server.
+//!
+//! The drain of the next node depends on these conditions. The control plane checks them because a
+//! worker has no permission to do so.
 
 use async_trait::async_trait;
 use futures::join;

@@ -7,8 +7,9 @@ use super::world::World;
 pub enum Fault {
     /// The change fails once.
     Fails,
-    /// If a command makes the change, the command is killed, and the files that it has moved stay
-    /// where they are. Any other change fails once.
+    /// The command that makes the change is killed. Files that the command has already moved are
+    /// not moved back. For a change that no command makes, this fault is the same as
+    /// [`Self::Fails`].
     ChildDies,
     /// The agent's process ends. Its commands continue.
     AgentDies,

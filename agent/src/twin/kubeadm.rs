@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn simulated_kubeadm_leaves_no_more_backup_files_than_real_kubeadm() {
+    fn simulated_kubeadm_leaves_only_backup_files_that_real_kubeadm_leaves_too() {
         const TMP: &str = "/etc/kubernetes/tmp";
         let twin = cluster();
         let apply = argv::kubeadm_upgrade_apply(TO, &[]);

@@ -168,8 +168,8 @@ impl Machine {
         self.minor_of_sources().is_none_or(|minor| minor == version.minor && self.listed.contains(&minor))
     }
 
-    /// The Kubernetes minor version whose repository the node's package sources name. `None` if one
-    /// repository has all minor versions.
+    /// The Kubernetes minor version in the repository URL of the node's package sources. `None` if
+    /// one repository has all minor versions.
     fn minor_of_sources(&self) -> Option<u16> {
         let sources = String::from_utf8_lossy(self.disk.read(Utf8Path::new(SOURCES))?).into_owned();
         sources.split("/v1.").nth(1)?.split('/').next()?.parse().ok()

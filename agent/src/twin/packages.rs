@@ -15,7 +15,7 @@ use super::node::NodeTwin;
 use crate::host::lease::Permit;
 use crate::host::{HostError, HostResult, Lines, Packages};
 
-/// How long the package manager may print nothing.
+/// The package manager counts as failed if it prints nothing for this long.
 const SILENCE: Duration = Duration::from_mins(10);
 
 impl NodeTwin {

@@ -217,7 +217,7 @@ mod tests {
     fn backup_in_a_newer_format_is_refused() {
         let newer = "{\"liftlockBackup\":2,\"version\":\"9.1.0\",\"parts\":[]}";
         let text = format!("{newer}{}", checksum(newer.as_bytes()));
-        assert_fails(parse(text.as_bytes()), &["Liftlock 9.1.0 has made the backup /backup"]);
+        assert_fails(parse(text.as_bytes()), &["the backup /backup was made by Liftlock 9.1.0"]);
     }
 
     proptest! {

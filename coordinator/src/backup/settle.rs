@@ -33,8 +33,8 @@ pub enum Stopped {
 }
 
 /// Makes a restored store safe to use: pauses its rollout or ends its rollback, skips fencing
-/// tokens, and revokes unused join tokens. Returns how the rollout was stopped, if it was. `now_ms`
-/// is in milliseconds since the Unix epoch.
+/// tokens, and revokes unused join tokens. Returns how the rollout was stopped, or `None` if no
+/// rollout was stopped. `now_ms` is in milliseconds since the Unix epoch.
 pub(super) fn settle(store: &dyn Store, now_ms: u64) -> Result<Option<Stopped>, StoreError> {
     let mut saved = Saved::load(store)?;
     let record = |kind, text: &str| HistoryRecord {

@@ -26,9 +26,10 @@ use crate::view::plan::{PlanAnswerView, PlanView};
 use crate::view::rollout::RolloutView;
 use crate::view::time::{clock, moment};
 
-/// How far the time of a plan's first signature may be in the future, in milliseconds. The limit is
-/// needed because a node refuses plans that are older than a plan it has already run. So a plan
-/// with a future time would block all new plans until that time.
+/// How far the time of a plan's first signature may be in the future, in milliseconds.
+///
+/// A node refuses a plan that is older than a plan that the node has already run. Without this
+/// limit, a plan with a future time would therefore block all new plans until that time.
 const CLOCK_SKEW_MS: u64 = 10 * 60 * 1000;
 
 /// The options for signing a plan: `--sign` and `--valid-for`.
@@ -209,8 +210,9 @@ impl Signer {
         Ok(ApproveRequest { terms: Some(proposal.terms.into()), signature: Some(signature.into()) })
     }
 
-    /// Signs the rollback of the current rollout. This function does not call [`review`], because
-    /// agents roll back a plan only if its upgrade was signed too.
+    /// Signs the rollback of the current rollout. Agents roll back a plan only if an operator has
+    /// signed its upgrade too. So the proposal has already passed [`review`], and this function
+    /// does not check it again.
     pub(super) async fn approve_rollback(&self, desk: &Desk, client: &mut Client) -> Result<(), CliError> {
         let answer = client.get_proposal(GetProposalRequest {}).await?.into_inner();
         self.is_among(&answer.signer_keys)?;

@@ -21,8 +21,8 @@ pub struct NodeArgs {
     pub output: OutputArgs,
 }
 
-/// Makes the argument `wanted` of [`ask`]: a function that extracts one kind of answer from a
-/// reply.
+/// Makes a closure that extracts one kind of answer from a reply. Pass this closure to [`ask`] as
+/// `wanted`.
 macro_rules! answer {
     ($kind:ident) => {
         |reply| match reply {

@@ -25,8 +25,8 @@ pub struct CaArgs {
 enum CaVerb {
     /// Create the next CA.
     ///
-    /// After a restart, the coordinator trusts the old and the next CA. Agents then get certificates of
-    /// the next CA by themselves, and users when they log in.
+    /// After a restart, the coordinator trusts the old and the next CA. Agents then get
+    /// certificates of the next CA automatically. Users get such certificates when they log in.
     Rotate(StateArgs),
     /// Stop trusting the old CA.
     ///

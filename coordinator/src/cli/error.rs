@@ -232,12 +232,12 @@ impl From<Status> for CliError {
     }
 }
 
-/// Returns whether a request failed because the connection to the coordinator broke. Only a
-/// `Status` from such a local failure has a source error; a `Status` that the coordinator has sent
-/// has none.
+/// Returns whether a request failed because the connection to the coordinator broke. In this case
+/// the client creates the `Status` itself, and gives it a source error. A `Status` that the
+/// coordinator has sent has no source error.
 ///
-/// The connection can also break because of the client's certificate: in TLS 1.3, a server can
-/// reject it after the client has established the connection.
+/// The connection can also break because the coordinator rejects the client's certificate. In TLS
+/// 1.3, a server can do this after the client has established the connection.
 pub(crate) fn is_cut(status: &Status) -> bool {
     status.code() == Code::Unavailable || status.source().is_some()
 }

@@ -2,8 +2,8 @@
 
 use std::process::ExitCode;
 
-/// How a subcommand ended. The numbers are stable. [`Exit::ALL`] documents them in `--help` and the
-/// manual pages.
+/// How a subcommand ended. The exit codes are stable. `--help` and the manual pages list the codes
+/// from [`Exit::ALL`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
     /// Success. For `apply`: every node runs the target version.
@@ -24,7 +24,8 @@ pub enum Exit {
     Unreachable,
     /// The user's certificate has expired or does not permit this command.
     NotPermitted,
-    /// `liftlock diff` failed. For the same error, other subcommands return [`Exit::Error`].
+    /// `liftlock diff` could not make its comparison. `diff` uses this code instead of
+    /// [`Exit::Error`], because the code 1 means that it found differences.
     NotCompared,
     /// The user pressed Ctrl-C while a subcommand followed a rollout or a log. The rollout
     /// continues.

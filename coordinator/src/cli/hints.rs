@@ -15,8 +15,8 @@ use crate::cli::{Cli, output, wanted};
 use crate::view::wrap::wrapped;
 
 /// Subcommand names that users know from other tools, each with the hint that `liftlock` prints for
-/// it. If such a name matches exactly one subcommand of `liftlock`, it is an alias instead and is
-/// not listed here.
+/// it. A name that means the same as exactly one subcommand of `liftlock` is not listed here,
+/// because it is an alias of that subcommand.
 const VAGUE: [(&str, &str); 5] = [
     ("stop", "`liftlock pause` stops the rollout until `liftlock resume`, and `liftlock abort` ends it"),
     (
@@ -185,7 +185,7 @@ mod tests {
 
     /// Options such as `--canary` cannot be combined with `--file`.
     #[test]
-    fn error_names_the_document_field_that_replaces_an_option() {
+    fn option_combined_with_a_document_is_refused_and_the_error_names_the_field_to_set() {
         for (given, field) in [
             (&["--canary", "1"][..], "spec.workers.canary.nodes"),
             (&["--on-failure", "halt"], "spec.policy.onFailure"),

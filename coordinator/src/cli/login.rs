@@ -52,9 +52,9 @@ pub(crate) async fn run(desk: &Desk, args: LoginArgs) -> Result<Exit, CliError> 
     Ok(Exit::Done)
 }
 
-/// Returns the private key for this login. Reuses the key of an earlier login that got no answer.
-/// Otherwise creates a key and stores it at once. If the disk is full, the login therefore fails
-/// before it has used up the join token.
+/// Returns the private key for this login. If an earlier login got no answer, its key is used
+/// again. Otherwise this function creates a key and stores it at once, so that a full disk makes
+/// the login fail before the join token is used up.
 fn next_key(path: &Path) -> Result<String, CliError> {
     if let Some(key_pem) = files::read(path)? {
         return Ok(key_pem);

@@ -157,9 +157,9 @@ pub enum OperatorVerb {
     Apply(apply::ApplyArgs),
     /// Sign the plan of the current rollout.
     ///
-    /// Nodes with [signing] in their configuration wait until enough operators have signed. Use this
-    /// command as the second operator, for a rollout that a document has started, or after a signature
-    /// has expired.
+    /// Nodes with [signing] in their configuration wait until enough operators have signed. Use
+    /// this command if the plan needs a second operator's signature, if a document has started the
+    /// rollout, or if a signature has expired.
     Approve(approve::ApproveArgs),
     /// Show how a document differs from the current rollout.
     ///
@@ -200,9 +200,9 @@ pub enum OperatorVerb {
     Abort(orders::OrderArgs),
     /// Retry a node that failed or was rolled back.
     ///
-    /// The agent does not repeat steps that are complete. If the rollback of the node failed, the
-    /// rollback continues. A node may also be waiting because its upgrade would overwrite settings
-    /// that you changed. This command then upgrades the node anyway, and your changes are lost.
+    /// The agent does not repeat steps that are complete. If the rollback of the node failed, this
+    /// command continues the rollback. If the node waits because its upgrade would overwrite
+    /// settings that you changed, this command upgrades the node anyway, and your changes are lost.
     Retry(orders::RetryArgs),
     /// Roll back one node, or every node that the current rollout changed.
     ///

@@ -1,6 +1,6 @@
 //! The commands that change the current rollout: `liftlock pause`, `resume`, `abort`, `retry`,
-//! `rollback` and `edit`. Each prints the rollout as it is afterwards. `resume`, `abort`, `retry`
-//! and `rollback` first show what they will do, and ask on a terminal.
+//! `rollback` and `edit`. Each command prints the changed rollout. `resume`, `abort`, `retry` and
+//! `rollback` first show what they will do, and ask for confirmation if there is a terminal.
 
 use clap::Args;
 use liftlock_proto::name::NodeName;
@@ -129,9 +129,9 @@ fn show(desk: &Desk, answer: Response<Rollout>, args: OutputArgs) -> Result<Exit
 
 impl OrderArgs {
     /// Runs a command such as `abort` or `retry`. First prints a preview of `order` to standard
-    /// error, and asks for confirmation if there is a terminal. If `signer` is given, signs the
-    /// rollback. Then sends `order` to the coordinator and prints the rollout. Fails if the
-    /// coordinator refuses.
+    /// error, and asks for confirmation if there is a terminal. If `order` is a rollback and
+    /// `signer` is given, signs the rollback. Then sends `order` to the coordinator and prints the
+    /// rollout. Fails if the coordinator refuses.
     async fn carry_out(self, desk: &Desk, order: Order, signer: Option<Signer>) -> Result<Exit, CliError> {
         let mut client = desk.whereabouts.connect().await?;
         output::note(preview(&mut client, &order, desk.error_paint).await?.trim_end());

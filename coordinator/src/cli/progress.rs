@@ -64,8 +64,8 @@ impl Display for Documents {
 /// Reports that a rollout is stuck, and does not repeat this report.
 #[derive(Default)]
 struct Alarm {
-    /// Where and since when the rollout was stuck at the last check: a node's name and a time.
-    /// `None` if the rollout was not stuck.
+    /// The node at which the rollout was stuck at the last check, and the time at which it got
+    /// stuck. `None` if the rollout was not stuck.
     reported: Option<(Option<String>, Option<Timestamp>)>,
 }
 

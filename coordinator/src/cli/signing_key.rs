@@ -16,7 +16,7 @@ use crate::identity::files;
 const SIGN_REQUEST: u8 = 13;
 const SIGN_RESPONSE: u8 = 14;
 
-/// The largest answer of ssh-agent, in bytes.
+/// The maximum size of an answer from ssh-agent, in bytes.
 const LARGEST_ANSWER: u32 = 16 * 1024;
 
 /// An operator's key.

@@ -85,7 +85,7 @@ struct SubjectArgs {
     /// Create a token for this person or program, such as alice, with the rights in --rights.
     #[arg(long, value_name = "NAME")]
     operator: Option<String>,
-    /// Create a token for this person or program, such as bob, with the right to read only.
+    /// Create a token for this person or program, such as bob, with read-only access.
     #[arg(long, value_name = "NAME")]
     viewer: Option<String>,
 }

@@ -126,9 +126,9 @@ mod tests {
         assert_eq!(obstacle(&[Event::Aborted { at_ms: 1 }]), "");
     }
 
-    /// The agent's upgrade does not wait for the preparation of other nodes.
+    /// Only the agent's own node must be prepared. Other nodes may still be downloading packages.
     #[test]
-    fn agent_is_not_upgraded_until_its_own_node_is_prepared() {
+    fn agent_cannot_be_upgraded_while_its_node_still_downloads_packages() {
         let nodes = ["w1", "w2"].map(|node| planned(node, Role::Worker, Vec::new()));
         let started = Rollout::start(plan(nodes.into()), "alice".to_owned(), 0);
         let paused = after(&started, &[prepared("w1"), Event::Paused]);

@@ -72,8 +72,8 @@ pub struct ClusterFindings {
     pub extra_arguments: Fact<Vec<ExtraArgument>>,
     /// The etcd release that kubeadm-config sets.
     pub etcd_pin: Fact<EtcdPin>,
-    /// The number of stored objects of each resource kind that a Kubernetes release removes
-    /// permanently, such as `podsecuritypolicies.policy`.
+    /// For each resource kind that Kubernetes removes permanently in some release, the number of
+    /// stored objects. An example of such a kind is `podsecuritypolicies.policy`.
     pub stored: Fact<Vec<StoredKind>>,
     /// Whether the API server admits new pods; `None` if the agent does not check this.
     pub admission: Option<Fact<Admission>>,
@@ -85,8 +85,8 @@ pub struct Admission {
     /// Why the API server refuses the Job with which kubeadm checks the cluster; empty if it
     /// accepts the Job.
     pub job_refused: String,
-    /// Whether kubeadm's health check Job would find no node to run on. If every node is cordoned,
-    /// kubeadm creates no Job, so the value is false.
+    /// Whether kubeadm would create its health check Job, but no node could run this Job. The value
+    /// is false if every node is cordoned, because kubeadm then creates no Job.
     pub job_without_node: bool,
     /// The admission webhooks whose pods all run on one node. A webhook is listed only if its
     /// outage would block every new pod, including the webhook's own pods.
@@ -132,7 +132,8 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// The start of an [`etcdctl()`] command that runs in the pod of a responding etcd member.
+    /// Returns the first part of an [`etcdctl()`] command line. The command runs in the pod of an
+    /// etcd member that has answered.
     pub(super) fn etcdctl(&self) -> String {
         let member = self.members.iter().find(|member| !member.version.is_empty() && !member.learner);
         etcdctl(member.map_or("CONTROL-PLANE", |member| member.name.as_str()), &self.certificates)
@@ -507,7 +508,8 @@ impl NodeObject {
         system.is_some_and(|system| system == "windows")
     }
 
-    /// Whether the node is cordoned, but is Ready and has no taint that keeps ordinary pods away.
+    /// Whether the cordon is the only thing that keeps ordinary pods off this node: the node is
+    /// cordoned, Ready, and not tainted against such pods.
     pub fn is_only_cordoned(&self) -> bool {
         self.ready && self.unschedulable && !self.tainted
     }

@@ -75,7 +75,7 @@ pub struct Known {
     /// The time at which the newest known rollout started, in milliseconds since the Unix epoch; 0
     /// if there was none.
     started_at_ms: u64,
-    /// The notification topic that matched the rollout's state at the last check; `None` if that
+    /// The notification topic for the state that the rollout had at the last check. `None` if that
     /// state needed no notification.
     topic: Option<Topic>,
 }
@@ -183,8 +183,8 @@ mod tests {
         assert_eq!(known.news(&rollout(5, State::Ended { at_ms: 8 }), PATIENCE, 8), [Topic::End]);
     }
 
-    /// Also checks that the second stop of an upgrade over several minor versions causes no start
-    /// notification.
+    /// Two cases cause no notification: a rollout that ended long ago, and the start of the second
+    /// stop in an upgrade over several minor versions.
     #[test]
     fn no_notification_is_sent_for_a_rollout_that_ended_long_ago() {
         let ended = rollout(5, State::Ended { at_ms: 6 });

@@ -86,7 +86,7 @@ pub struct RunningMember {
 pub struct Snapshot {
     /// The node that has the snapshot.
     pub node: NodeName,
-    /// The snapshot's path on that node.
+    /// The path of the snapshot file on the node that has the snapshot.
     pub path: String,
     /// The etcd revision of the snapshot.
     pub revision: u64,
@@ -137,8 +137,8 @@ pub enum Loss {
     /// The running etcd has a lower revision than the snapshot, so the snapshot comes from a
     /// different history of the data.
     AnotherHistory,
-    /// etcd was already restored once after the snapshot was taken. That restore skipped revisions,
-    /// so the number of lost writes is unknown.
+    /// etcd was already restored once after the snapshot was taken. That restore made etcd's
+    /// revision number jump ahead, so the number of lost writes is unknown.
     RestoredSince,
     /// No member answers, so the loss is unknown.
     Unknown,
@@ -231,10 +231,10 @@ impl Situation {
         stages
     }
 
-    /// The command that updates kubeadm's objects to the version that the nodes run. A snapshot
-    /// from before the last upgrade has the earlier version of kubeadm-config, of kube-proxy and of
-    /// the kubelets' configuration. Without this command, kubeadm, Liftlock and operators would
-    /// rely on these outdated objects.
+    /// The command that updates kubeadm's objects to the version that the nodes run. If the
+    /// snapshot was taken before the last upgrade, it contains outdated objects: kubeadm-config,
+    /// kube-proxy and the kubelets' configuration. Without this command, kubeadm, Liftlock and
+    /// operators would rely on these outdated objects.
     ///
     /// The command does not touch the static pod manifests, because they already have the present
     /// version and contain the operators' settings.
@@ -575,7 +575,7 @@ mod tests {
     }
 
     #[test]
-    fn etcd_revision_is_bumped_only_if_all_nodes_support_the_flag() {
+    fn etcd_restore_uses_bump_revision_only_if_all_nodes_support_this_flag() {
         let mut situation = situation(3, &[]);
         let flags = "--bump-revision=1000000000 --mark-compacted";
         let of_restores = |situation: &Situation| {

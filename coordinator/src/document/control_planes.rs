@@ -12,8 +12,8 @@ use serde::{Deserialize, Deserializer, Serialize, de};
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct ControlPlanesSpec {
-    /// `in-place`: control planes are upgraded and stay. `surge`: after the upgrade, other machines
-    /// replace the control planes that `nodes` does not name, one at a time.
+    /// `in-place`: control planes are upgraded and stay. `surge`: after the upgrade, new machines
+    /// replace control planes, one at a time. Control planes that are listed in `nodes` stay.
     #[serde(skip_serializing_if = "is_default", deserialize_with = "in_place_or_surge")]
     // `blue-green` is not possible, because a second set of control planes would need its own etcd.
     #[schemars(with = "String", extend("enum" = [Strategy::InPlace, Strategy::Surge]))]

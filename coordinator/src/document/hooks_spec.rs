@@ -45,7 +45,8 @@ pub struct HooksSpec {
 #[schemars(with = "Vec<HookWords>")]
 pub struct HookList(Vec<Hook>);
 
-/// Hooks that the coordinator calls, and hooks that the node calls, each in order.
+/// The hooks that run before or after the upgrade of a node. The coordinator's hooks and the node's
+/// hooks are kept in separate lists, each in the order of the document.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "Vec<HookSpec>", into = "Vec<HookSpec>")]
 #[schemars(with = "Vec<HookWords>")]
@@ -75,7 +76,8 @@ struct HookWords {
         "maxLength" = LONGEST_NAME, "pattern" = NAME_PATTERN, "examples" = ["announce"],
     ))]
     name: Option<String>,
-    /// Who runs the command of a hook with a `name`. Default: the coordinator.
+    /// Who runs the command: the coordinator (default) or the node's agent. Applies only to a hook
+    /// that has a `name`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String", extend("enum" = CalledOn::ALL))]
     on: Option<CalledOn>,

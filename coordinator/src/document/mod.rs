@@ -70,7 +70,8 @@ pub struct UpgradePlan {
     status: Unread,
 }
 
-/// The content of a field that is ignored when a document is read.
+/// A placeholder for a field that a document may contain but Liftlock ignores. It accepts any
+/// value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(from = "IgnoredAny")]
 struct Unread;

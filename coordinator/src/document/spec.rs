@@ -44,8 +44,8 @@ pub struct Spec {
     pub hooks: HooksSpec,
 }
 
-/// The fields of [`Policy`], except those for single nodes. Each value is checked while it is
-/// parsed.
+/// The general options of a [`Policy`]. The options for workers, control planes and hooks are in
+/// other parts of the document. Each value is checked while it is parsed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct PolicySpec {

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use super::schema;
 use super::values::{Count, ObjectName, PoolName, SelectorText};
 
-/// How workers reach the version: the fields of [`Workers`]. Each value is checked while it is
-/// parsed. By default, workers are upgraded one at a time, in the order of their names.
+/// How workers are upgraded or replaced: the fields of [`Workers`]. Each value is checked while it
+/// is parsed. By default, workers are upgraded one at a time, in the order of their names.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct WorkersSpec {

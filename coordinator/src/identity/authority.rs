@@ -222,8 +222,9 @@ impl Authority {
         })
     }
 
-    /// Signs a client certificate that is valid during `validity_s`, in seconds since the Unix epoch.
-    /// Only the public key is taken from the request; the coordinator sets the subject and the scope.
+    /// Signs a client certificate. `validity_s` gives the start and the end of its validity, in
+    /// seconds since the Unix epoch. Only the public key is taken from the request; the coordinator
+    /// sets the subject and the scope.
     pub fn sign(
         &self,
         request: &CheckedRequest,
@@ -479,7 +480,8 @@ mod tests {
         assert!(!certificate.exists());
     }
 
-    /// The certificate is replaced earlier if the coordinator's names change.
+    /// The server certificate is replaced after half of its lifetime, or earlier if the
+    /// coordinator's names change.
     #[test]
     fn server_certificate_is_reused_for_half_of_its_lifetime() {
         let folder = tempfile::tempdir().unwrap();

@@ -192,8 +192,9 @@ pub fn rewrite(path: &Path, content: &str) -> Result<(), FileError> {
     })
 }
 
-/// Returns the path of a hidden temporary file in the same folder as `path`. The new content of
-/// `path` is written there first if a user has chosen the name of `path`.
+/// Returns the path of a hidden temporary file in the same folder as `path`. [`write_named`] and
+/// [`rewrite`] write the new content to this file first, because a user may have chosen the name of
+/// `path`.
 fn hidden(path: &Path) -> PathBuf {
     let mut name = OsString::from(".");
     name.push(path.file_name().unwrap_or_default());
@@ -225,9 +226,10 @@ fn replace(
     })
 }
 
-/// If the process runs as root, switches the process to the user who owns `folder`. As root, the
-/// process would create files that this user cannot read. It would also follow links that this user
-/// has made. Returns false if the process runs neither as root nor as the owner of the folder.
+/// If the process runs as root, switches the process to the user who owns `folder`. Without this
+/// switch, the process would create files that this user cannot read, and would follow links that
+/// this user has made. Returns false if the process runs neither as root nor as the owner of the
+/// folder.
 pub fn act_as_owner(folder: &Path) -> Result<bool, FileError> {
     let failed = |source| FileError { path: folder.to_owned(), what: "used", source };
     let owner = fs::metadata(folder).map_err(failed)?;
@@ -300,7 +302,7 @@ mod tests {
         assert!(error.ends_with("line 1, column 6: this is not UTF-8 text; save it as UTF-8"), "{error}");
     }
 
-    /// The test also checks that the error for an unreadable file names the file.
+    /// A missing file gives `None`. An unreadable file gives an error that names the file.
     #[test]
     fn reading_a_missing_file_returns_none() {
         let folder = tempfile::tempdir().unwrap();

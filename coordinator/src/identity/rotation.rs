@@ -1,10 +1,10 @@
 //! Replaces the coordinator's CA in two stages, so that no client is locked out in between.
 //!
-//! 1. [`start`] creates the next CA. After its next start, the coordinator trusts both CAs, and signs
-//!    the certificates of clients with the next one. Its own certificate still comes from the old CA,
-//!    because clients learn the next CA only when they connect or log in.
-//! 2. [`finish`] marks the rotation as finished. At its next start, the coordinator replaces the old
-//!    CA with the next one ([`complete`]).
+//! 1. [`start`] creates the next CA. After the coordinator has restarted, it trusts both CAs and
+//!    signs the certificates of clients with the next CA. The coordinator's own certificate still
+//!    comes from the old CA, because clients learn the next CA only when they connect or log in.
+//! 2. [`finish`] marks the rotation as finished. When the coordinator restarts again, it replaces
+//!    the old CA with the next CA ([`complete`]).
 
 use std::path::{Path, PathBuf};
 
@@ -36,8 +36,9 @@ pub fn finish(ca: &Path) -> Result<(), FileError> {
     files::write(&finished_mark(ca), "")
 }
 
-/// Stores `next` as the next CA, or removes the next CA if `next` is `None`. A restore uses this
-/// function. In both cases, the mark that the rotation is finished is removed.
+/// Stores `next` as the next CA, or removes the next CA if `next` is `None`. In both cases, also
+/// removes the file that marks the rotation as finished. The restore of a backup uses this
+/// function.
 pub fn set_next(ca: &Path, next: Option<&KeyAndCertificate>) -> Result<(), FileError> {
     let folder = next_folder(ca);
     let Some(next) = next else {

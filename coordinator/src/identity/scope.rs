@@ -40,7 +40,7 @@ pub enum Scope {
     Unset,
     /// An operator has only these rights.
     Rights(BTreeSet<Right>),
-    /// A node has this role.
+    /// The owner is a node with this role.
     Node(NodeRole),
 }
 

@@ -37,7 +37,7 @@ pub struct Subject {
     pub name: String,
 }
 
-/// The certificate names no role or owner.
+/// The error for a client certificate that names no valid role or owner.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the client certificate names no valid role or owner ({why}): enrol again with a join token")]
 pub struct ForeignCertificate {

@@ -134,8 +134,8 @@ impl State {
         approved.approval(stop, node)
     }
 
-    /// Returns whether the agent would refuse this order for lack of signatures. If so, also remembers
-    /// the reason for operators.
+    /// Returns whether the agent would refuse this order because signatures are missing. If so,
+    /// also remembers this reason, so that operators can see it.
     pub(super) fn awaits_signatures(&mut self, decision: &Decision, clock: &dyn Clock) -> bool {
         let (node, purpose) = match decision {
             Decision::Prepare { node } => (node, Purpose::Raise),

@@ -33,8 +33,8 @@ const LATE_MS: u64 = 60_000;
 /// The last request with which the keeper asked the control planes for new facts.
 #[derive(Debug, Default)]
 pub(super) struct Between {
-    /// The fencing token of the newest lease and the number of nodes that held a lease, both at the
-    /// time of the last request for facts. `None` before the first request.
+    /// The state of the leases when the keeper last requested facts: the newest fencing token, and
+    /// how many nodes held a lease. `None` before the first request.
     after: Option<(FencingToken, usize)>,
     /// The control planes that were asked for new facts.
     asked: Asked,

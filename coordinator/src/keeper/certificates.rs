@@ -19,9 +19,9 @@ use crate::identity::subject::{Peer, Role, Subject};
 use crate::identity::token::{TokenRecord, TokenRefused};
 use crate::store::records::{Change, Enrolled, Issued};
 
-/// The time during which an agent can replace its certificate even if the certificate has expired:
-/// 30 days from the certificate's issue, in seconds. This lets an upgrade continue without an
-/// operator after a node or the coordinator was switched off.
+/// An agent can replace its certificate for this many seconds (30 days) after the certificate was
+/// issued, even if the certificate has expired. So an upgrade can continue without an operator
+/// after a node or the coordinator was switched off.
 const REPLACEABLE_FOR: i64 = 30 * 24 * 3600;
 
 /// The certificates that a client gets.
@@ -136,8 +136,8 @@ impl Keeper {
     }
 
     /// Issues a short-lived certificate to an agent, and stores it as the agent's newest
-    /// certificate. Returns the certificate even if a full disk prevents storing it. Otherwise the
-    /// agent's old certificate would expire within a day, and the agent could no longer connect.
+    /// certificate. Returns the certificate even if a full disk prevents storing it. The agent
+    /// needs the new certificate to connect, because its old certificate expires within a day.
     fn certify_agent(
         &self,
         state: &mut State,
@@ -210,9 +210,9 @@ impl Keeper {
         revoked.extend(revocations.into_iter().map(|revocation| (revocation.subject.clone(), revocation)));
     }
 
-    /// Revokes the certificates of the machines that an upgrade path has removed from the cluster,
-    /// by adding the revocations to `change`. Does nothing unless the rollout `number` completes
-    /// the path, because a removed machine may have to join again before the path is complete.
+    /// Adds revocations to `change` for the certificates of the machines that a path has removed
+    /// from the cluster. A removed machine may have to join again before the path is complete. So
+    /// this function acts only if the rollout with this `number` completes the path.
     pub(super) fn revoke_removed_nodes(
         &self,
         state: &State,

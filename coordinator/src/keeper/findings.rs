@@ -20,8 +20,9 @@ macro_rules! fact {
     };
 }
 
-/// Returns `found`, the result of an agent's check, if `unread` is empty. Otherwise the agent could
-/// not make the check, and the function returns `unread` as the reason.
+/// Converts the result of an agent's check to a [`Fact`]. `unread` is the reason why the agent
+/// could not make the check. Returns `found` if `unread` is empty, and otherwise returns `unread`
+/// as the error.
 pub(super) fn unless<T>(unread: &str, found: T) -> Fact<T> {
     if unread.is_empty() { Ok(found) } else { Err(unread.to_owned()) }
 }

@@ -19,8 +19,8 @@ use super::{Keeper, State};
 use crate::core::rollout::marks::to_mark;
 use crate::core::rollout::{NodeState, Rollout};
 
-/// The longest time that the next node's lease waits for the update of the taint on nodes that are
-/// not upgraded yet, in milliseconds.
+/// Before the next lease, the taint on nodes that are not upgraded yet is updated. The lease waits
+/// at most this many milliseconds for the update.
 const PATIENCE_MS: u64 = 30_000;
 
 /// The time that an agent waits before it repeats a failed update of the taint, in milliseconds.

@@ -111,8 +111,9 @@ struct State {
     /// The number of the last question to any agent.
     last_question: u64,
     facts: BTreeMap<NodeName, facts::Reported>,
-    /// The unfiltered facts of nodes that claim to be control planes. They are kept here until a
-    /// known control plane confirms the claim.
+    /// The complete facts of nodes that claim to be control planes, from before
+    /// [`State::within_role`] removed the claim. The facts stay here until a known control plane
+    /// confirms the claim.
     unconfirmed: BTreeMap<NodeName, v1::NodeFacts>,
     /// The last request for new facts that was sent because a lease had ended.
     after_leases: facts::Asked,

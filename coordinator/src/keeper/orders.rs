@@ -34,7 +34,7 @@ pub enum Order {
     Abort,
     /// Grant a failed node another lease.
     Retry(NodeName),
-    /// Undo the changes on a node, or on all nodes if it is `None`.
+    /// Undo the changes on this node. `None` means all nodes.
     Rollback(Option<NodeName>),
 }
 

@@ -187,7 +187,7 @@ impl State {
         Some((number, rollout.clone(), rollout.path.ahead()?.clone()))
     }
 
-    /// The nodes of a stop that no longer exist in the cluster.
+    /// Returns the nodes that are part of this stop but have left the cluster.
     fn gone(&self, stop: &Stop) -> BTreeSet<NodeName> {
         let has_left = self.has_left();
         stop.nodes.iter().map(|node| &node.name).filter(|node| has_left(node)).cloned().collect()

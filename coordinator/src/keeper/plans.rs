@@ -41,9 +41,9 @@ impl fmt::Display for Followed {
 }
 
 impl Followed {
-    /// Returns a change for the store, which records that the coordinator has handled this
-    /// document. `document` is the document's hash, and `rollout` is the number of its rollout. The
-    /// document then cannot start another rollout until its hash changes.
+    /// Returns a [`Change`] that records in the store that the coordinator has handled this
+    /// document. The document then cannot start another rollout until its hash changes. `document`
+    /// is the document's hash, and `rollout` is the number of its rollout.
     pub(super) fn remember(&self, document: String, rollout: Option<u64>) -> Change {
         match self {
             Self::File { .. } => Change { acted_on: Some(ActedOn { document }), ..Change::default() },

@@ -43,9 +43,9 @@ impl State {
         stored.or_else(|| self.sessions.get(node)?.certificate.as_ref()?.scope.node_role())
     }
 
-    /// Removes from `facts` what this node may not report. If the node claims to be a control plane
-    /// but is not known as one, the result contains an error instead of the claim and the facts
-    /// about the cluster.
+    /// Removes from `facts` what this node may not report. Only a known control plane may report
+    /// that it is a control plane, or report facts about the cluster. If another node does so, this
+    /// function removes both and adds an error to the facts.
     pub(super) fn within_role(&mut self, node: &NodeName, facts: v1::NodeFacts) -> v1::NodeFacts {
         self.unconfirmed.remove(node);
         if !(facts.control_plane || facts.cluster.is_some()) || self.is_control_plane(node) {

@@ -34,8 +34,8 @@ use crate::store::records::{Change, Enrolled};
 /// The default time that a lease lasts without renewal, in milliseconds.
 pub const LEASE_TTL_MS: u32 = 30_000;
 
-/// The limit for the difference between a fencing token that an agent reports and the highest token
-/// that the coordinator knows. If the agent's token is further ahead, the agent's data is damaged.
+/// The most by which a fencing token that an agent reports may exceed the highest token that the
+/// coordinator knows. A larger difference means that the agent's data is damaged.
 const LARGEST_LEAP: u64 = 1 << 32;
 
 /// The maximum length of a text from an agent, in bytes. Longer texts are cut off.

@@ -12,14 +12,14 @@ pub(super) struct Soak {
     /// The time at which the soak time started, in milliseconds since the Unix epoch. This number
     /// identifies the soak time.
     ended_at_ms: u64,
-    /// The readings of two clocks when the keeper started to measure the soak time, in
-    /// milliseconds. The first number is the system time since the Unix epoch, but at least
-    /// `ended_at_ms`. The second number is from the steady clock.
+    /// The system time and the steady clock's time at which the keeper started to measure the soak
+    /// time, both in milliseconds. The system time counts from the Unix epoch, and is never less
+    /// than `ended_at_ms`.
     seen: (u64, u64),
 }
 
 impl State {
-    /// Starts to measure a soak time, if a new one has started.
+    /// If a new soak time has begun in the rollout, starts to measure it.
     pub(super) fn follow_soak(&mut self, rollout: &Rollout, clock: &dyn Clock) {
         let ended_at_ms = rollout.looked_at_since_ms();
         if self.soak.as_ref().map(|soak| soak.ended_at_ms) == ended_at_ms {

@@ -226,7 +226,7 @@ impl Coordinator {
     }
 }
 
-/// A request for a certificate, as a current agent sends it.
+/// A request for a certificate, as an agent of the current Liftlock version sends it.
 fn enrolment(id: &str, secret: &str, subject: &str, csr_der: &[u8]) -> v1::EnrollRequest {
     v1::EnrollRequest {
         token_id: id.to_owned(),
@@ -638,7 +638,7 @@ async fn planning_uses_facts_collected_after_the_last_lease_ended() {
 }
 
 #[test]
-fn plan_refused_after_a_coordinator_restart_says_when_agents_should_be_back() {
+fn refusal_of_a_plan_after_a_coordinator_restart_says_when_agents_should_reconnect() {
     let coordinator = Coordinator::new();
     coordinator.enrolled("w1");
     let _agents = ["cp1", "cp2", "cp3"].map(|node| coordinator.connect(node));
@@ -880,8 +880,8 @@ fn rollback_includes_a_node_that_reported_an_unknown_lease() {
     assert_eq!(first, (6, v1::Purpose::RollBack), "w1 must be rolled back before cp1");
 }
 
-/// The agents report tokens that the store has no record of. They reconnect and report the same
-/// tokens again.
+/// The agents report fencing tokens that are not in the store. Then the agents reconnect and report
+/// the same tokens again.
 #[test]
 fn unknown_fencing_token_is_recorded_only_once() {
     let coordinator = Coordinator::new();
@@ -1058,7 +1058,7 @@ fn peer(certificate_pem: &str) -> Peer {
 }
 
 // Invariant: ACCESS-3
-/// The test also checks that the store does not contain the token's secret.
+/// The store must not contain the secret of a join token.
 #[test]
 fn used_join_token_is_still_refused_after_a_restart() {
     let coordinator = Coordinator::new();
@@ -1135,7 +1135,7 @@ fn token_expires_and_is_valid_for_at_most_seven_days() {
     assert!(create(7 * 24 * 3600 + 1).is_err());
 }
 
-/// A certificate that the node gets later with a new token is valid.
+/// The revocation does not affect a certificate that the node gets later with a new join token.
 #[test]
 fn revoking_a_used_join_token_revokes_the_issued_certificate() {
     let coordinator = Coordinator::new();
@@ -1157,7 +1157,7 @@ fn revoking_a_used_join_token_revokes_the_issued_certificate() {
     assert!(matches!(coordinator.restarted().keeper.check_peer(&stolen), Err(KeeperError::Denied(_))));
 }
 
-/// An event that can happen in the test with random events.
+/// An event that the property test can choose at random.
 #[derive(Debug, Clone, Copy)]
 enum Fate {
     Restart,

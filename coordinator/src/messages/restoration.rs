@@ -1,4 +1,5 @@
-//! Converts what control planes report about etcd for the restore of a snapshot.
+//! Converts the control planes' reports about etcd to the types of `core/`. The restore of an etcd
+//! snapshot needs these reports.
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::v1;

@@ -150,9 +150,9 @@ impl Post {
         }
     }
 
-    /// Applies `change` to the outbox, the stored state of a destination with its unsent
-    /// notifications. Then writes the outbox to its file. If the write fails, a restart of the
-    /// coordinator may repeat or lose notifications.
+    /// Applies `change` to the destination's outbox, which holds the unsent notifications. Then
+    /// writes the outbox to its file. If the write fails, a restart of the coordinator may repeat
+    /// or lose notifications.
     async fn change<T>(&self, change: impl FnOnce(&mut Outbox) -> T) -> T {
         let (result, changed) = {
             let mut outbox = self.outbox();

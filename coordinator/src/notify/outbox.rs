@@ -1,6 +1,6 @@
-//! The state that the coordinator stores for one destination of notifications. It consists of the
-//! rollout's state at the last check and the notifications that the destination has not accepted
-//! yet. Because this state is stored, a restart neither loses nor repeats a notification.
+//! The state that the coordinator stores for one destination of notifications. It has two parts:
+//! the notifications that the destination has not accepted yet, and the rollout's state at the last
+//! check. Because the coordinator stores both, a restart neither loses nor repeats a notification.
 
 use serde::{Deserialize, Serialize};
 

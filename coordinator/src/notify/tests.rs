@@ -57,7 +57,7 @@ fn body(request: &str) -> serde_json::Value {
 }
 
 #[tokio::test]
-async fn webhook_gets_signed_json_once_even_after_a_restart() {
+async fn webhook_gets_each_notification_as_signed_json_and_a_restart_does_not_repeat_it() {
     let folder = tempfile::tempdir().unwrap();
     let secret = folder.path().join("secret");
     files::write(&secret, "\u{feff}s3cret\r\n").unwrap();
@@ -104,7 +104,8 @@ async fn refused_notification_is_kept_for_a_later_attempt() {
     assert!(!told.failure.contains("s3cret"), "{}", told.failure);
 }
 
-/// The list also shows an error if the file with the destination's URL does not exist.
+/// The list of destinations shows whether each destination has accepted a test message. If a
+/// destination's URL file does not exist, the list shows this error.
 #[tokio::test]
 async fn destination_list_shows_the_result_of_a_test_message() {
     let folder = tempfile::tempdir().unwrap();

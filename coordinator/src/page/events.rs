@@ -16,7 +16,8 @@ pub(crate) fn list<'a>(events: impl Iterator<Item = &'a HistoryEventView>) -> Ma
     }
 }
 
-/// A list of events of all plans. Each plan is a link to its upgrade.
+/// Renders a list of events that may belong to different plans. If an event belongs to a plan, the
+/// list shows the plan's id as a link to its upgrade.
 pub(crate) fn list_with_plans(events: &[HistoryEventView]) -> Markup {
     html! {
         ul.events {

@@ -337,7 +337,8 @@ fn events_on_the_page_include_the_start_of_the_upgrade() {
     assert_has(&page(v1::RolloutPhase::Halted), &["started an upgrade: v1.30.4 to v1.31.2"]);
 }
 
-/// The report shows the time at which it was made, not a duration.
+/// A report shows the time at which it was made. It says that the upgrade is stuck, but not for how
+/// long.
 #[test]
 fn report_omits_how_long_the_upgrade_has_been_stuck() {
     let plan = plan(vec![planned("w1", NodeRole::Worker, Vec::new())]).into();

@@ -289,8 +289,8 @@ impl Upgrade {
         }
     }
 
-    /// At most `most` nodes, in the order of the plan. Failed nodes are chosen first, then nodes
-    /// with a lease, then nodes that wait.
+    /// Returns the most important nodes, in the order of the plan. `most` limits their number.
+    /// Failed nodes are chosen first, then nodes with a lease, then nodes that wait.
     fn most_important(&self, most: usize) -> Vec<&RolloutNodeView> {
         let mut nodes: Vec<(usize, &RolloutNodeView)> = self.rollout.nodes.iter().enumerate().collect();
         nodes.sort_by_key(|(_, node)| match node.tone() {

@@ -47,9 +47,9 @@ pub(super) struct Attempts {
 
 struct Failed {
     hash: String,
-    /// The gate refusals just before the failed attempt, computed from the facts that the
-    /// coordinator already had. If the same computation later gives a different result, the cluster
-    /// has changed, and the coordinator tries again at once.
+    /// The reasons for which gates refused the upgrade just before the failed attempt. The
+    /// coordinator computed them from the facts that it already had. If the same computation later
+    /// gives a different result, the cluster has changed, and the coordinator tries again at once.
     known: Vec<Refusal>,
     why: NotBegun,
     at: Instant,
@@ -92,7 +92,8 @@ impl Attempts {
     }
 }
 
-/// Applies a changed document to the active rollout. Only windows, alerts and hooks may differ.
+/// Applies a changed document to the active rollout. The document may change only the rollout's
+/// maintenance windows, its settings for alerts, and the hooks that do not run on nodes.
 pub(super) async fn edit(
     keeper: &Arc<Keeper>,
     followed: &Followed,

@@ -30,7 +30,8 @@ use wanted::Wanted;
 /// The pause between two checks of the folder or of the objects.
 const LOOK: Duration = Duration::from_secs(2);
 
-/// Follows the document in a folder.
+/// Watches a folder, and starts the upgrade that the `UpgradePlan` document in this folder
+/// describes.
 pub struct Follower {
     keeper: Arc<Keeper>,
     folder: PathBuf,

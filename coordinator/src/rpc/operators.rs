@@ -32,8 +32,8 @@ use crate::messages;
 use crate::notify::Notifier;
 use crate::page::Site;
 
-/// The longest time that a request for the list of nodes waits for new facts. Such a request waits
-/// if a lease has just ended.
+/// If a lease has just ended, a request for the list of nodes waits for new facts. It waits at most
+/// this long.
 const CHANGES_LIMIT: Duration = Duration::from_secs(5);
 
 /// The time that an agent may take to answer a question. The agent may have to read a backup of

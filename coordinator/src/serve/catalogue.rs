@@ -87,7 +87,8 @@ mod tests {
     const TEXT: &str = "[[approved]]\nversion = \"v1.31.2\"\n";
 
     // Invariant: PATH-6
-    /// A stored catalogue is not fetched again.
+    /// The coordinator stores a downloaded catalogue only if its checksum matches. Once the
+    /// coordinator has stored the catalogue, it does not download it again.
     #[tokio::test]
     async fn catalogue_is_stored_only_if_its_checksum_matches() {
         let folder = tempfile::tempdir().unwrap();

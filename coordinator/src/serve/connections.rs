@@ -53,7 +53,8 @@ const BREATH: Duration = Duration::from_millis(250);
 #[derive(Clone, Default)]
 pub(super) struct Connections(Arc<Mutex<Open>>);
 
-/// Each connection has a number. Later connections have higher numbers.
+/// The open connections of one port, by number. Each new connection gets a higher number than all
+/// earlier connections.
 #[derive(Default)]
 struct Open {
     strangers: BTreeMap<u64, Arc<Connection>>,
@@ -324,7 +325,8 @@ mod tests {
         drop(silent);
     }
 
-    /// A connection is silent until its client makes a gRPC call.
+    /// A silent connection is a connection whose client has not authenticated yet, for example with
+    /// a gRPC call.
     #[tokio::test]
     async fn oldest_silent_connection_is_closed_when_there_are_too_many() {
         let (listener, address) = listener().await;
@@ -342,7 +344,7 @@ mod tests {
 
     // Invariant: ACCESS-7
     #[tokio::test]
-    async fn flood_from_one_machine_does_not_displace_another_machine() {
+    async fn flood_of_connections_from_one_machine_does_not_disconnect_another_machine() {
         let (listener, address) = listener().await;
         let connections = Connections::default();
         let socket = TcpSocket::new_v4().unwrap();

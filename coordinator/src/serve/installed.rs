@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use super::ServeError;
 use super::settings::{ServeOptions, Settings};
 
-/// The settings of a coordinator that `liftlock init` reads from its configuration file.
+/// The settings that `liftlock init` reads from the coordinator's configuration file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Installed {
     /// The URL at which agents reach the coordinator.

@@ -84,7 +84,7 @@ pub enum ServeError {
     /// The catalogue's address or checksum is invalid.
     #[error("the setting catalogue = \"{named}\" is invalid: {why}")]
     Catalogue {
-        /// The address of the catalogue that was given.
+        /// The configured address of the catalogue.
         named: String,
         /// A text that says what is wrong with the catalogue's address or checksum, and which
         /// values are allowed.
@@ -126,7 +126,7 @@ pub enum ServeError {
         /// The error from the system.
         source: io::Error,
     },
-    /// The process cannot wait for signals.
+    /// The coordinator cannot install its handlers for signals such as SIGTERM.
     #[error("the coordinator cannot receive signals such as SIGTERM: {0}")]
     Signals(io::Error),
     /// TLS or the server has failed.

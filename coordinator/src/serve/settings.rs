@@ -94,8 +94,8 @@ pub struct StateArgs {
 }
 
 impl StateArgs {
-    /// Returns the path of the configuration file. The file may be missing if it has the default
-    /// path.
+    /// Returns the path of the configuration file. If this is the default path, the file does not
+    /// have to exist.
     pub fn config(&self) -> &Path {
         self.config.as_deref().unwrap_or(Path::new(DEFAULT_CONFIG))
     }
@@ -262,7 +262,8 @@ impl Settings {
     }
 }
 
-/// The URL for clients on this machine, for a coordinator that listens on this address.
+/// Returns the URL at which clients on this machine reach the coordinator. `bound` is the address
+/// on which the coordinator listens.
 pub(super) fn local_url(bound: SocketAddr) -> String {
     let address = match bound.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
@@ -342,7 +343,8 @@ mod tests {
         Settings::of(ServeOptions { config: Some(path), ..options })
     }
 
-    /// The configuration file takes precedence over the defaults.
+    /// Flags take precedence over the configuration file, and the file takes precedence over the
+    /// defaults.
     #[test]
     fn flags_take_precedence_over_the_configuration_file() {
         let file = "listen = \"10.0.0.5:1\"\nstate-dir = \"/srv/liftlock\"\nnames = [\"lift.example\"]\nplans = \"/srv/plans\"\n\
@@ -411,7 +413,8 @@ mod tests {
         assert_eq!(settings(file, ServeOptions::default()).unwrap().plans, cluster);
     }
 
-    /// A checksum is refused if the catalogue is a local file.
+    /// If the catalogue is a URL, it must use HTTPS and have a checksum. If the catalogue is a
+    /// local file, it must not have a checksum.
     #[test]
     fn catalogue_url_requires_https_and_a_checksum() {
         let given = |catalogue: &str, sha256: Option<&str>| {

@@ -140,7 +140,7 @@ impl SledStore {
         Ok(pieces::steps(pieces::of(batch, |key, from| self.left_over(key, from))?))
     }
 
-    /// Returns the keys of the non-empty [`pieces`] in which a record is stored, starting with
+    /// A record is stored in [`pieces`]. Returns the keys of its non-empty pieces, starting with
     /// piece number `from`.
     fn left_over(&self, key: &str, from: usize) -> Result<Vec<Vec<u8>>, StoreError> {
         let pieces = self.sled.db.range(pieces::keys_from(key, from));
@@ -338,7 +338,8 @@ mod tests {
         SledStore::open(folder).err().expect("it opened")
     }
 
-    /// The key of a removed record can be used again.
+    /// A removed record does not come back when the store is opened again. A new record can then
+    /// use the same key.
     #[test]
     fn removed_records_stay_removed_after_the_store_is_reopened() {
         let folder = filled(3);
@@ -485,7 +486,8 @@ mod tests {
         assert!(matches!(open_error(folder.path()), StoreError::Corrupt { .. }));
     }
 
-    /// The commit count is in the file `witness`, which is written after each commit.
+    /// The store keeps the number of its commits in the file `witness`, and updates this file after
+    /// each commit. The test simulates a crash between a commit and this update.
     #[test]
     fn commit_survives_a_crash_before_the_commit_count_is_updated() {
         let folder = filled(3);

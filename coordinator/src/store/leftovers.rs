@@ -1,11 +1,12 @@
-//! Removes the unfinished file that an interrupted start of sled leaves, because sled mistakes it
-//! for damage.
+//! Removes the unfinished snapshot file that sled leaves behind if its start is interrupted. sled
+//! would mistake this file for damage.
 //!
-//! At each start sled writes the positions of its pages to `snap.<number>.generating`: the content,
-//! its length, its checksum. It syncs the file, renames it to `snap.<number>`, and only then
-//! removes the previous one. A kill, a power cut or a full disk can leave an incomplete file. The
-//! next start reads it as if it were the newest finished file, because its name comes last. Then
-//! sled reports a damaged store (sled 0.34.7, `write_snapshot` and `read_snapshot`).
+//! At each start, sled writes the positions of its pages to `snap.<number>.generating`, followed by
+//! the length and the checksum of this content. sled syncs the file, renames it to `snap.<number>`,
+//! and only then removes the previous snapshot file. A kill, a power cut or a full disk can leave
+//! an incomplete file. The name of this file comes last, so at the next start sled reads it as if
+//! it were the newest finished file. Then sled reports a damaged store (sled 0.34.7,
+//! `write_snapshot` and `read_snapshot`).
 //!
 //! Removing an incomplete file loses nothing: the previous finished file still exists, and sled's
 //! log has the rest. A complete file stays even if sled has not renamed it, because sled reads it
@@ -42,7 +43,8 @@ pub(super) fn remove_unfinished(folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns whether sled could read the file: it has content, and the checksum is correct.
+/// Returns whether a snapshot file of sled is complete: it has content, and its checksum is
+/// correct.
 fn is_whole(file: &[u8]) -> bool {
     let Some((rest, checksum)) = file.split_last_chunk::<CHECKSUM>() else { return false };
     let Some((content, _)) = rest.split_last_chunk::<LENGTH>() else { return false };

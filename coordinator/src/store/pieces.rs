@@ -31,15 +31,15 @@ const MARK: char = '\0';
 /// temporary keys and must still be copied to their real keys.
 pub(super) const TO_TAKE_UP: &[u8] = b"\xffto-take-up";
 
-/// The prefix of the temporary keys under which a large batch is stored first. No record's key
-/// starts with this prefix, because its first byte is not valid UTF-8.
+/// The prefix of the temporary keys under which a large batch is stored first. The first byte of
+/// the prefix is not valid UTF-8, so no record's key starts with this prefix.
 const ASIDE: &[u8] = b"\xffset-aside/";
 
 /// A key in sled and its new value.
 pub(super) type Write = (Vec<u8>, Vec<u8>);
 
 /// Splits the records of a batch into pieces, and returns one write for each piece. If a record has
-/// become shorter, further writes empty its surplus pieces.
+/// become shorter, the result also has a write with an empty value for each surplus piece.
 ///
 /// `left_over` finds the surplus pieces. It takes a record's key and a piece number, and returns
 /// the keys of the non-empty pieces from that number on.
@@ -131,8 +131,8 @@ fn set_aside(number: u64, (key, value): &Write) -> Write {
     (aside_key(number), [&length, key.as_slice(), value].concat())
 }
 
-/// The temporary key under which the write with this number is stored until its large batch is
-/// complete.
+/// Returns the temporary key for one write of a large batch. `number` is the number of the write.
+/// The store keeps the write under this key until the batch is complete.
 pub(super) fn aside_key(number: u64) -> Vec<u8> {
     [ASIDE, format!("{number:08}").as_bytes()].concat()
 }

@@ -3,10 +3,10 @@
 //! All records are in memory. Without a limit, the coordinator of a large cluster would need more
 //! memory with every upgrade.
 //!
-//! The store always keeps the numbers of all granted leases ([`Granted`]). It also keeps the
-//! `fence-raised` records, each of which says that an agent reported a lease that the store did not
-//! know. So if an agent reports a lease that is still unknown, the store must have been restored
-//! from an older copy.
+//! The store never forgets a lease. It keeps the numbers of all granted leases ([`Granted`]). It
+//! also keeps all `fence-raised` records, which the coordinator writes when an agent reports an
+//! unknown lease. So pruning cannot make a lease unknown: an unknown lease means that the store was
+//! restored from an older copy.
 //!
 //! The store also keeps its records of the `UpgradePlan` objects that have started a rollout.
 //! Otherwise an old object could start a second rollout.
@@ -134,8 +134,9 @@ mod tests {
         }
     }
 
-    /// Fills a store with one rollout for each of these numbers of nodes. Each rollout has one
-    /// lease with three records: granted, a step, ended.
+    /// Fills a store with one rollout for each entry of `rollouts`. The entry is the number of
+    /// nodes in that rollout. Each rollout has one lease with three history records:
+    /// `LeaseGranted`, `StepStarted` and `LeaseEnded`.
     fn filled(store: &Arc<MemoryStore>, rollouts: &[u32]) -> Saved {
         let mut saved = Saved::load(store).unwrap();
         for (number, nodes) in (1..).zip(rollouts) {

@@ -38,9 +38,9 @@ use crate::identity::token::TokenRecord;
 /// The version of the store's format. Increase it whenever older versions of Liftlock would misread
 /// a changed record.
 ///
-/// In format 1, the main record of a rollout also holds the reason for each skipped worker. A dozen
-/// reasons make that record too large to store. In format 3, old records can be missing because
-/// they are pruned.
+/// Format 1 stored the reason for skipping each worker in the rollout's main record. A dozen
+/// reasons made that record too large to store, so later formats keep the reasons elsewhere. Since
+/// format 3, the store prunes old records, so these records can be missing.
 pub const FORMAT: u32 = 3;
 
 /// The number of a plan's nodes that are written in one batch.
@@ -84,7 +84,8 @@ pub struct Saved {
     /// The `UpgradePlan` objects that the coordinator has handled, by uid. Each of them has started
     /// a rollout or needed no upgrade.
     pub objects: BTreeMap<String, ActedOnObject>,
-    /// The plans and terms that were last proposed to operators for signing, with their signatures.
+    /// The newest proposal (the plans and other values that operators were asked to sign), with its
+    /// signatures.
     pub approved: Option<Approved>,
 }
 
@@ -312,7 +313,7 @@ pub struct Change {
     pub tokens: BTreeMap<String, TokenRecord>,
     /// The new state of a node whose agent has a certificate.
     pub enrolled: Option<(NodeName, Enrolled)>,
-    /// New revocations. Each covers all earlier certificates of one agent or user.
+    /// New revocations. Each revokes all earlier certificates of one agent or user.
     pub revocations: Vec<Revocation>,
     /// Nodes that have left the cluster, and whose agents are no longer expected.
     pub unenrolled: Vec<NodeName>,
@@ -496,9 +497,9 @@ fn put_node(batch: &mut Batch, number: u64, rollout: &Rollout, index: usize) -> 
     batch.put(format!("{}/node/{index:05}", head_key(number)), &record)
 }
 
-/// Makes the batches that store the parts of a rollout that never change: the nodes in its plan and
-/// in the plans of later stops. These records have no effect until the rollout's main record (its
-/// head) is stored.
+/// Makes the batches that store the node lists of a rollout's plan and of the plans of its later
+/// stops. These lists never change. Their records have no effect until the rollout's main record
+/// (its head) is stored.
 fn plan_batches(number: u64, rollout: &Rollout) -> Result<Vec<Batch>, StoreError> {
     let head = head_key(number);
     let mut batches = parts(&format!("{head}/plan"), &rollout.plan.nodes)?;
@@ -646,8 +647,8 @@ fn onward_key(head: &str, position: usize) -> String {
     format!("{head}/onward/{position:02}")
 }
 
-/// The key prefix for the progress of a rollout's hooks. The moment at which the hooks are called,
-/// such as `before-plan`, follows the prefix.
+/// Returns the prefix of the keys that store the progress of a rollout's hooks. Each key ends with
+/// the moment at which its hooks are called, such as `before-plan`.
 fn hooks_key(head: &str) -> String {
     format!("{head}/hook/")
 }

@@ -132,8 +132,8 @@ fn reached(rollout: &RolloutView) -> bool {
     goes_on && !rollout.onward.is_empty()
 }
 
-/// Describes the new phase. The reason why a rollout halted is left out if the line of the failed
-/// node already contains it.
+/// Describes the rollout's new phase. For a halted rollout, the text gives the reason only if every
+/// node is upgraded. Otherwise the line about the failed node gives the reason.
 fn phase(now: &RolloutView) -> Change {
     let state = format!("the rollout is {}", now.phase.name().replace('-', " "));
     let text = match (now.phase, &now.reason) {

@@ -12,7 +12,7 @@ use crate::view::paint::{Paint, Tone};
 /// The maximum length of a setting in the table, in characters. Longer settings are shortened.
 const SHOWN: usize = 100;
 
-/// The largest number of nodes that the table names for a setting.
+/// The maximum number of node names that the table shows for one setting.
 const NAMED: usize = 5;
 
 /// A setting that an operator has changed, and the nodes that have this change.

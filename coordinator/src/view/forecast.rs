@@ -52,7 +52,7 @@ pub struct FindingView {
     pub kind: String,
     /// The node that is drained.
     pub node: String,
-    /// The version of the stop.
+    /// The target version of the stop in which this drain happens.
     pub to_version: String,
     /// The affected workload, such as `Deployment shop/cart`.
     pub workload: String,
@@ -222,7 +222,7 @@ impl ForecastView {
         text
     }
 
-    /// Summarizes the findings. Call this only if none of them halts the rollout.
+    /// Summarizes the findings. Call this function only if no finding halts the rollout.
     fn without_a_halt(&self) -> String {
         let at =
             |word: OnBlocked| self.findings.iter().filter(move |finding| finding.on_blocked == Some(word));

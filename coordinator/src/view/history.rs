@@ -71,8 +71,8 @@ impl HistoryView {
 }
 
 impl HistoryEventView {
-    /// Returns a sentence that describes the event. A reader does not need the field `kind` to
-    /// understand it.
+    /// Returns a sentence that describes the event. The sentence is understandable without the
+    /// field `kind`.
     pub(crate) fn sentence(&self) -> Cow<'_, str> {
         match self.kind.as_str() {
             "plan-applied" => format!("started an upgrade: {}", self.text).into(),

@@ -61,8 +61,8 @@ impl RolloutNodeDetails {
         text
     }
 
-    /// Makes a table of the events of the node's last lease. An event `step-started` is listed only
-    /// if no step has started or ended after it.
+    /// Makes a table of the events of the node's last lease. The table leaves out each
+    /// `step-started` event, unless it is the newest event that reports the start or end of a step.
     fn steps(&self) -> Table {
         let is_of_step =
             |event: &HistoryEventView| event.kind.starts_with("step-") && event.kind != "step-remarked";

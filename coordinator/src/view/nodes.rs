@@ -60,7 +60,7 @@ pub struct NodeView {
     /// True if the machine has not joined any cluster, otherwise omitted.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub not_joined: bool,
-    /// Whether the agent is not connected because its certificate was revoked.
+    /// Whether the agent's certificate was revoked, so that the agent cannot connect.
     #[serde(skip)]
     pub revoked: bool,
     /// The reason why the current rollout is stuck at this node; `None` if it is not stuck here.

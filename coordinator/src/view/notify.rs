@@ -47,7 +47,7 @@ impl From<NotifyDestination> for DestinationView {
 }
 
 impl NotifyView {
-    /// Whether a destination has not accepted its last notification or its test message.
+    /// Whether at least one destination failed to accept its last notification or its test message.
     pub fn any_failed(&self) -> bool {
         self.destinations.iter().any(|destination| destination.failure.is_some())
     }

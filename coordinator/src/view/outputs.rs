@@ -4,9 +4,9 @@ use liftlock_proto::v1::{OutputText, ReadOutput};
 
 use crate::view::logs::{CommandView, LogsView};
 
-/// Fetches the output of each command that `view` shows with output. The callback `ask` sends a
-/// question to the node's agent. `last` limits each output to its final lines, about `last` bytes
-/// in total. If `last` is 0, the whole output is kept.
+/// Fetches the output of commands from the node's agent into `view`. Skips each command whose
+/// `output` is `None`. The callback `ask` sends a question to the agent. `last` limits each output
+/// to its final lines, about `last` bytes in total. If `last` is 0, the whole output is kept.
 ///
 /// # Errors
 /// The first error of `ask`.

@@ -112,8 +112,8 @@ impl Paint {
 mod tests {
     use super::*;
 
-    /// The variable `NO_COLOR` turns off this default. `--color always` and `--color never`
-    /// override it.
+    /// By default, text is coloured only on a terminal, and only if the variable `NO_COLOR` is not
+    /// set. `--color always` and `--color never` override both conditions.
     #[test]
     fn colours_are_used_only_on_a_terminal_by_default() {
         for (choice, terminal, no_color, paint) in [

@@ -87,8 +87,9 @@ pub struct PlanView {
     /// upgraded one at a time, in the order of their names.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pools: Vec<PoolView>,
-    /// The step after which the cluster cannot be rolled back. Null if there is no such step: a
-    /// rollback is then either always possible or never possible.
+    /// The step after which the cluster cannot be rolled back. Null if there is no such step. That
+    /// happens in two cases: a rollback stays possible throughout the plan, or it was already
+    /// impossible before the plan started.
     pub point_of_no_return: Option<PointOfNoReturnView>,
     #[serde(skip)]
     way_back: PointOfNoReturn,
@@ -174,8 +175,8 @@ pub struct StepView {
     pub step: &'static str,
     /// The commands that the step runs, each as a program and its arguments.
     pub commands: Vec<Argv>,
-    /// A description of the work that the agent does in this step without a command. Null if the
-    /// step only runs commands.
+    /// Describes the work that the agent does itself in this step, without running a command. Null
+    /// if the step only runs commands.
     pub asks: Option<String>,
     /// How the step can be undone in this plan.
     pub reversal: Reversal,
@@ -318,8 +319,8 @@ impl View for PlanAnswerView {
 }
 
 impl PlanAnswerView {
-    /// Converts the coordinator's answer. `conduct` is the one in the request. Fails if the answer
-    /// contains an invalid plan.
+    /// Converts the coordinator's answer. `conduct` is the field of the same name in the request.
+    /// Fails if the answer contains an invalid plan.
     pub fn new(answer: v1::MakePlanResponse, conduct: Option<v1::Conduct>) -> Result<Self, MessageError> {
         let conduct = Conduct::try_from(conduct.unwrap_or_default())?;
         let refusals: Vec<RefusalView> = answer.refusals.into_iter().map(Into::into).collect();
@@ -707,8 +708,8 @@ fn out_of_directory(step: &Step, source: &PackageSource) -> Option<String> {
     }
 }
 
-/// Describes the work that the agent does in a step without a command. Returns `None` if the step
-/// only runs commands.
+/// Describes the work that the agent does itself in `step`, without running a command. Returns
+/// `None` if the step only runs commands.
 fn asks(step: &Step) -> Option<String> {
     Some(match step {
         Step::RefreshPackages {}

@@ -216,8 +216,8 @@ impl Preview {
         text
     }
 
-    /// Returns the reason why the cluster as a whole cannot be rolled back. Returns `None` if the
-    /// plan allowed a rollback when the rollout started.
+    /// If a rollback of the whole cluster was already impossible when the rollout started, returns
+    /// the reason. Otherwise returns `None`.
     fn rollback_refusal(&self) -> Option<String> {
         why_not_the_cluster(&self.plan)
     }
@@ -311,7 +311,7 @@ mod tests {
         assert!(blocked.starts_with("Rolls back 1 node, ") && blocked.contains("halts until"), "{blocked}");
     }
 
-    /// The preview also shows the point of no return.
+    /// The preview of `resume` shows the next nodes and the point of no return.
     #[test]
     fn preview_of_resume_shows_which_nodes_are_upgraded_next() {
         use NodePhase::{Failed, Prepared, Raised};

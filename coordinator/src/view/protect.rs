@@ -83,7 +83,8 @@ pub struct FindingView {
     pub differences: Vec<String>,
     /// Whether the agent would restore the path if a lease ended now.
     pub curable: bool,
-    /// The reason why the agent would be unable to restore the path at the end of a lease.
+    /// Why the agent could not restore the path if a lease ended now. Null if the agent could
+    /// restore the path, or would keep the change on purpose.
     pub why_not: Option<String>,
 }
 

@@ -150,8 +150,8 @@ pub struct RolloutNodeView {
 /// How long a lease took, and how this time was spent, in seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
 pub struct LeaseTime {
-    /// The duration of the lease, in seconds. It starts when the agent receives the lease, and ends
-    /// with the last step.
+    /// The duration of the lease in seconds, from the moment when the agent receives the lease to
+    /// the end of the last step.
     pub lease_s: Option<f64>,
     /// The part of the lease during which commands such as kubeadm ran, in seconds.
     pub child_s: Option<f64>,
@@ -334,7 +334,8 @@ impl RolloutView {
         is_due && !self.is_at_rest()
     }
 
-    /// The reason why the rollout waits, if it will continue without an operator.
+    /// Returns the reason why the rollout waits. Returns `None` if the rollout does not wait, or if
+    /// it needs an operator to continue.
     pub fn waits(&self) -> Option<&str> {
         self.reason.as_deref().filter(|_| self.phase == RolloutPhase::Running)
     }

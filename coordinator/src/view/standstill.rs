@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn status_names_the_systemd_unit_that_still_runs_after_its_lease() {
+    fn status_names_a_systemd_unit_that_still_runs_although_its_lease_was_revoked() {
         let waits = |minutes| {
             let last_output = left_running("liftlock-kubeadm.service");
             line(v1::RolloutPhase::Running, "", v1::RolloutNode { last_output, ..at("", minutes) })
@@ -377,7 +377,8 @@ mod tests {
         assert!(failed.ends_with(&format!("{enrols}, then run `liftlock retry w1`.")), "{failed}");
     }
 
-    /// The status says what an operator can do.
+    /// The status line of a halted rollout says that the rollout is stuck, and what an operator can
+    /// do.
     #[test]
     fn halted_rollout_counts_as_stuck() {
         let failed = v1::RolloutNode {
@@ -416,7 +417,7 @@ mod tests {
         assert!(!halted.text(Timestamp::UNIX_EPOCH, Paint::OFF).contains("liftlock retry"));
     }
 
-    /// A rollout that waits for a maintenance window does not count as stuck either.
+    /// Neither a paused rollout nor a rollout that waits for a maintenance window counts as stuck.
     #[test]
     fn paused_rollout_does_not_count_as_stuck() {
         let prepared = || node("w1", v1::NodePhase::Prepared);

@@ -239,7 +239,8 @@ fn halted_rollout_is_still_active_while_a_node_has_a_lease() {
     assert!(!RolloutView::from(halted).is_at_rest());
 }
 
-/// Exception: if the rollout has halted and no node holds a lease, no node counts as unfinished.
+/// A node counts as unfinished until its lease ends. But if the rollout has halted and no node
+/// holds a lease, no node counts as unfinished.
 #[test]
 fn node_counts_as_unfinished_until_its_lease_ends() {
     let running = RolloutView::from(running());
@@ -641,7 +642,8 @@ fn saturday_nights() -> Conduct {
     }
 }
 
-/// Also checks that the progress log prints the reason for the wait only once.
+/// The status shows why the rollout waits, and for how much longer. The progress log prints the
+/// reason only once.
 #[test]
 fn status_shows_why_and_how_long_a_rollout_waits() {
     let until = Timestamp::now() + SignedDuration::from_secs(3 * 3600 + 10 * 60 - 5);

@@ -52,7 +52,7 @@ pub fn elapsed(duration: SignedDuration) -> String {
 mod tests {
     use super::*;
 
-    /// Also checks that the timestamp 0, which means "never", becomes `None`.
+    /// A time is shown in UTC and whole seconds. The timestamp 0 means "never" and becomes `None`.
     #[test]
     fn time_is_shown_in_utc() {
         assert_eq!(clock(moment(1_767_268_800_123)), "2026-01-01T12:00:00Z");

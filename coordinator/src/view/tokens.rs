@@ -34,8 +34,8 @@ pub struct TokenView {
     /// Whether the token was revoked. Missing if it was not.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub revoked: bool,
-    /// The role of the node, or the rights of the operator with commas between them. Missing if the
-    /// token was created without `--role` or `--rights`.
+    /// For a node's token, the node's role. For an operator's token, the operator's rights,
+    /// separated by commas. Omitted if the token was created without `--role` or `--rights`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub scope: String,
 }

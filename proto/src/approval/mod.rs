@@ -79,9 +79,10 @@ pub enum Work {
 }
 
 impl Work {
-    /// Returns the kind of work for a rollback. `undoes_finished` is true if the node has completed
-    /// all its steps, or if the rollback runs [`Share::rollback_steps`]. `on_failure` is true if
-    /// the plan rolls back the whole cluster after a failure.
+    /// Returns the kind of work for a rollback.
+    /// - `undoes_finished` is true if the node has completed all its steps, or if the rollback runs
+    ///   [`Share::rollback_steps`].
+    /// - `on_failure` is true if the plan rolls back the whole cluster after a failure.
     pub fn rollback(undoes_finished: bool, on_failure: bool) -> Self {
         match (undoes_finished, on_failure) {
             (false, _) => Self::UndoUnfinished,
@@ -100,7 +101,7 @@ pub struct Signers {
     pub required: usize,
 }
 
-/// Why the signatures are not enough.
+/// The error if a node lacks the valid signatures that its work requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Unsigned {
     /// Too few operators have signed the upgrade.
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn rollback_needs_the_signatures_of_the_upgrade_even_if_they_have_expired() {
+    fn rollback_needs_the_signatures_of_the_upgrade_but_accepts_expired_ones() {
         let upgrade = [signed("alice", Purpose::Raise, 10), signed("bob", Purpose::Raise, 10)];
         let rollback = [signed("carol", Purpose::RollBack, 100)];
         let both = [upgrade.as_slice(), &rollback].concat();

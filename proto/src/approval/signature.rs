@@ -18,11 +18,11 @@ pub const NAMESPACE: &str = "liftlock-plan";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Signature {
-    /// Whether the operator allows the upgrade or its rollback.
+    /// What the signature allows: the upgrade, or its rollback.
     pub purpose: Purpose,
     /// When the signature expires, in milliseconds since the Unix epoch.
     pub expires_at_ms: u64,
-    /// The signature of the [`statement`], with the public key.
+    /// The SSH signature of the [`statement`], in PEM format. It contains the signer's public key.
     pub pem: String,
 }
 
@@ -34,7 +34,7 @@ same_fields! { Signature { purpose, expires_at_ms, pem } }
 pub struct Signed {
     /// The [`fingerprint`] of the key that has signed.
     pub key: String,
-    /// Whether the operator allows the upgrade or its rollback.
+    /// What the signature allows: the upgrade, or its rollback.
     pub purpose: Purpose,
     /// When the signature expires, in milliseconds since the Unix epoch.
     pub expires_at_ms: u64,

@@ -30,7 +30,8 @@ impl Tree {
         self.levels.last().and_then(|level| level.first()).copied().unwrap_or_default()
     }
 
-    /// The hashes that lead from the leaf with this index to the root.
+    /// Returns the Merkle proof of the leaf with this index: the hash of the sibling at each level,
+    /// from the leaf up to the root.
     pub fn proof(&self, index: usize) -> Vec<Vec<u8>> {
         let neighbour =
             |(height, level): (usize, &Vec<Hash>)| Some(level.get((index >> height) ^ 1)?.to_vec());

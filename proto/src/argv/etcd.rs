@@ -67,8 +67,9 @@ pub struct RestoredMember<'a> {
     pub skip_revisions: bool,
 }
 
-/// The number of revisions that a restored etcd skips. No cluster writes that many revisions
-/// between a snapshot and its restore (<https://etcd.io/docs/v3.6/op-guide/recovery/>).
+/// The number that a restore adds to etcd's revision (`--bump-revision`). No cluster writes that
+/// many revisions between a snapshot and its restore, so the revision never goes back
+/// (<https://etcd.io/docs/v3.6/op-guide/recovery/>).
 pub const SKIPPED_REVISIONS: u64 = 1_000_000_000;
 
 /// `etcdctl snapshot restore` for one member of a cluster. Liftlock prints this command and does

@@ -47,9 +47,9 @@ pub fn rpm_check(file: &str) -> Argv {
     argv(&["rpm", "--checksig", "--nosignature", file])
 }
 
-/// `rpm --erase` of exact package versions such as `kubeadm-1.30.4-150500.1.1`. Use this command
-/// only if a second version of each package is installed. rpm keeps the files that belong to both
-/// versions.
+/// `rpm --erase`: removes exact package versions such as `kubeadm-1.30.4-150500.1.1`. An
+/// interrupted rpm transaction can leave two versions of a package installed. Use this command only
+/// to remove one of two such versions. rpm keeps the files that belong to both versions.
 pub fn rpm_erase(packages: &[String]) -> Argv {
     [argv(&["rpm", "--erase", "--nodeps", "--noscripts", "--notriggers"]), packages.to_vec()].concat()
 }

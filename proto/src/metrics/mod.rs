@@ -65,8 +65,8 @@ impl fmt::Display for Metrics {
     }
 }
 
-/// A histogram of durations, such as those of steps, since the start of the program. Clones share
-/// the counts.
+/// A histogram of all durations that were recorded since the program started, for example the
+/// durations of steps. All clones of a histogram share the same counts.
 #[derive(Debug, Clone)]
 pub struct Durations {
     label: &'static str,

@@ -1,4 +1,5 @@
-//! The target for the messages that an agent gets. A real agent runs on a simulated control plane.
+//! The fuzz target for the messages that an agent receives. A real agent runs on a simulated
+//! control plane.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
@@ -30,15 +31,19 @@ use tokio::sync::{mpsc, watch};
 /// The hash of the cluster's CA in the configuration of an agent that requires signatures.
 pub const CLUSTER_CA: &str = "sha256:0000000000000000000000000000000000000000000000000000000000000000";
 
-/// How often one input may poll the agent. The simulated time advances between two polls.
+/// The maximum number of times that the agent is polled for one fuzz input. The simulated time
+/// advances between two polls.
 const POLLS: usize = 2000;
 
 /// A busy agent gets the next message after this number of polls. An idle agent gets it at once.
 const POLLS_BETWEEN_MESSAGES: usize = 100;
 
-/// Gives the root half of an agent a series of messages from the network half, each after its
-/// length. If the first byte is odd, the agent requires a signature that nobody can make. Returns
-/// `Some` if the agent has ended a lease, and the lease has succeeded unless it needed a signature.
+/// Gives the root half of an agent a series of messages from the network half. Each message is
+/// prefixed with its length. If the first byte of the input is odd, the agent requires a signature
+/// that nobody can make.
+///
+/// Returns `Some` if the agent has reported the end of a successful lease. If the agent requires a
+/// signature, the end of a failed lease counts too.
 ///
 /// # Panics
 /// If the agent starts a step without the required signature.
@@ -68,7 +73,8 @@ pub fn to_agent(bytes: &[u8]) -> Option<()> {
     said.iter().any(is_end).then_some(())
 }
 
-/// Reads a message of the root half as the network half does, but connects to nothing.
+/// Decodes a message from the agent's root half in the same way as the network half, but opens no
+/// connection.
 fn to_network_half(bytes: &[u8]) -> Option<()> {
     let to_network::Kind::OpenSession(open) = v1::ToNetwork::decode(bytes).ok()?.kind? else { return None };
     let v1::OpenSession { coordinator, key_pem, certificate_pem, ca_pem } = open;
@@ -141,8 +147,8 @@ async fn open(twin: &Twin, outside: &Outside, needs_signature: bool) -> Option<A
     Agent::open(place, store, enrolled).await.ok()
 }
 
-/// Replaces the network and the threads of an agent. It wakes no task, because [`run`] polls all
-/// tasks again and again.
+/// A fake for the agent's network connection and for the threads that run its tasks. The fake never
+/// wakes a task, because [`run`] polls all tasks again and again.
 #[derive(Clone, Default)]
 struct Outside(Arc<Mutex<State>>);
 

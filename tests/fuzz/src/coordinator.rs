@@ -1,5 +1,5 @@
-//! The target for the messages that the coordinator gets. They go to a real keeper, and to the real
-//! service for operators.
+//! The fuzz target for the messages that the coordinator receives. The target passes these messages
+//! to a real keeper and to the real gRPC service for operators.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
@@ -37,9 +37,10 @@ use tonic::transport::server::{Connected as _, TcpConnectInfo, TlsConnectInfo};
 /// What tonic knows about a client, including the client's certificate.
 type Connection = TlsConnectInfo<TcpConnectInfo>;
 
-/// Reads a series of messages, each after its length and after a byte that selects its type:
-/// 0 is a message of an agent, 1 is a request to enrol, and the others are requests of an operator.
-/// Each plan that the coordinator makes is applied at once. Returns `Some` if a rollout has started.
+/// Passes a series of messages to a coordinator. In `bytes`, each message consists of a type byte,
+/// a length and a protobuf message. Type 0 is a message of an agent, type 1 is a request to enrol,
+/// and the other types are requests of an operator. Each plan that the coordinator makes is applied
+/// at once. Returns `Some` if a rollout has started.
 pub fn to_coordinator(mut bytes: &[u8]) -> Option<()> {
     static SHARED: LazyLock<Option<(Arc<Authority>, Connection)>> = LazyLock::new(|| {
         let folder = tempfile::tempdir().ok()?;

@@ -1,4 +1,4 @@
-//! The targets for the binary files that the agent reads.
+//! The fuzz targets for the binary files that the agent reads.
 
 use camino::Utf8Path;
 use liftlock_agent::disk::memory::MemoryDisk;

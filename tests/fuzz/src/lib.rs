@@ -1,6 +1,6 @@
-//! Gives arbitrary bytes to the code that reads files and messages. No target may panic. A target
-//! returns `Some` if the input had its full effect, so that a test can show that real inputs reach
-//! the code behind the parsers.
+//! Fuzz targets, which pass arbitrary bytes to the code that reads files and messages. No target
+//! may panic. A target returns `Some` if its input was accepted and processed completely. Tests use
+//! this result to show that real inputs reach the code behind the parsers.
 
 mod agent;
 mod coordinator;

@@ -1,4 +1,4 @@
-//! The target for the coordinator's answers to an operator.
+//! The fuzz target for the code that reads and formats the coordinator's answers to an operator.
 
 use liftlock::core::approval::Proposal;
 use liftlock::core::restoration::{Situation, Snapshot};
@@ -22,7 +22,8 @@ use liftlock_proto::v1;
 use liftlock_proto::v1::reply::Kind;
 use prost::Message;
 
-/// Reads the rest of the bytes as the answer that the first byte selects, and prints the answer.
+/// Decodes `bytes` as an answer of the coordinator, and formats the answer as text. The first byte
+/// selects the type of the answer. The remaining bytes are the protobuf message.
 pub fn to_operator(bytes: &[u8]) -> Option<()> {
     let (kind, bytes) = bytes.split_first()?;
     let text = match kind {
@@ -64,7 +65,8 @@ fn checks(checks: Vec<v1::Check>) -> String {
     text(&DoctorView { checks: checks.into_iter().map(|check| Place::Coordinator.checked(check)).collect() })
 }
 
-/// Checks and prints what an operator would sign. Returns `None` if nobody should sign it.
+/// Checks the proposal that an operator is asked to sign, and formats its plans as text. Returns
+/// `None` if the proposal is missing, cannot be read or has a flaw.
 fn proposal(answer: v1::GetProposalResponse) -> Option<String> {
     let proposal = Proposal::try_from(answer.proposal?).ok()?;
     proposal.root();
@@ -97,7 +99,7 @@ fn reply(kind: Kind) -> Option<String> {
     })
 }
 
-/// Prints the instructions for the restore of this etcd.
+/// Returns the instructions for restoring the etcd that `node` has described.
 fn restore(node: NodeName, etcd: v1::EtcdDescription) -> String {
     let mut situation = Situation {
         members: Vec::new(),

@@ -140,7 +140,7 @@ impl Chromium {
 }
 
 impl Drop for Chromium {
-    /// Kills the processes of Chromium, which do not end with chromedriver.
+    /// Kills the processes of Chromium, because they keep running after chromedriver has ended.
     fn drop(&mut self) {
         let profile = self.profile.path().display().to_string();
         for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {

@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 use anyhow::{Context as _, Result, ensure};
 use camino::{Utf8Path, Utf8PathBuf};
 
-/// The environment variable with a folder of existing programs, such as those of a release.
+/// The environment variable that names a folder of prebuilt programs, such as those of a release.
 const FOLDER_VARIABLE: &str = "LIFTLOCK_BIN_DIR";
 
 /// The name of the program in the package liftlock-playground. This binary also contains the fake
@@ -28,12 +28,12 @@ pub struct Binaries {
 }
 
 impl Binaries {
-    /// Finds the programs under test. They are in the folder that `LIFTLOCK_BIN_DIR` names or, by
-    /// default, next to the running program.
-    ///
-    /// In the default case under cargo, the function first runs `cargo build`, because `cargo test`
-    /// builds only the programs of the tested package. An installed playground uses the installed
-    /// programs and builds nothing.
+    /// Finds the programs under test:
+    /// - An installed playground uses the installed programs.
+    /// - Otherwise, if `LIFTLOCK_BIN_DIR` is set, the programs are in that folder.
+    /// - Otherwise they are next to the running program. If cargo has started this program, the
+    ///   function first runs `cargo build`, because `cargo test` builds only the programs of the
+    ///   tested package.
     pub fn find() -> Result<&'static Self> {
         static FOUND: OnceLock<Result<Binaries, String>> = OnceLock::new();
         let found = FOUND.get_or_init(|| Self::build_and_find().map_err(|error| format!("{error:#}")));

@@ -74,7 +74,8 @@ pub struct Fleet {
 /// The path of the program that each node's hook `note` runs.
 pub const NOTE: &str = "/usr/local/sbin/note";
 
-/// The folder with packages and images for nodes without a repository and a registry.
+/// The folder with packages and images for nodes that have neither a package repository nor an
+/// image registry.
 pub const OFFLINE: &str = "/var/lib/offline";
 
 /// The port at which each agent serves metrics, at its node's address ([`Terms::metrics`]).

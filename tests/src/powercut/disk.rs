@@ -47,7 +47,7 @@ pub enum Call {
     SyncFile(u64),
     /// Creates a folder.
     MakeFolder(PathBuf),
-    /// Renames a file or a folder, and replaces an existing one.
+    /// Renames a file or a folder. Replaces whatever is already at the new path.
     Rename {
         /// The old path.
         from: PathBuf,
@@ -118,8 +118,8 @@ const BLOCK: usize = 512;
 
 impl Recording {
     /// Returns the distinct states that a power cut can leave. The cut can come before or after any
-    /// system call. At each of these points, the function tries every non-random [`Mixture`] and
-    /// some random ones; `mixtures` is the number of random ones. If there are more than `limit`
+    /// system call. At each of these points, the function tries every non-random [`Mixture`]. It
+    /// also tries as many random mixtures as `mixtures` says. If there are more than `limit`
     /// states, the function returns an evenly spread sample.
     pub fn states(&self, mixtures: u64, limit: usize) -> Vec<State> {
         let mut states: Vec<State> = Vec::new();

@@ -54,7 +54,8 @@ struct NodeLaws {
     /// The time at which each lease of the agent expires, as far as the agent knows.
     held_until: BTreeMap<u64, Duration>,
     /// The last plan for which the node was backed up. Later leases of the same plan reuse this
-    /// backup. So in these leases, the agent may repair the node before it has checked the backup.
+    /// backup, so they do not break `Law::BackupFirst` if they repair the node before the backup
+    /// step is complete.
     backed_up: Option<String>,
     /// True while the node imports the data that was saved before its system was replaced.
     imports: bool,

@@ -1,6 +1,7 @@
-//! Checks the leases in the store after every commit. The rules say how many nodes may have a lease
-//! at the same time, which nodes these may be, and what must happen before each lease. They are
-//! derived from the schedule's policy and cluster, and do not use the coordinator's code.
+//! Checks the leases in the store against the invariants after every commit. These invariants say
+//! how many nodes may have a lease at the same time, which nodes these may be, and what must happen
+//! before each lease. The checks are derived from the schedule's policy and cluster, and do not use
+//! the coordinator's code.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -53,7 +54,7 @@ struct Bound {
     pause_after: bool,
 }
 
-/// The state of the newest rollout, as far as the rules need it.
+/// The parts of the newest rollout's state that are needed to check the invariants.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Ledger {
     bounds: Bounds,
@@ -337,9 +338,9 @@ impl Ledger {
         })
     }
 
-    /// Returns whether this node has failed, and the failure budget does not cover the failure. The
-    /// budget covers at most `failure_budget` failed upgrades, and only those of workers that are
-    /// not canaries.
+    /// Returns whether this node has a failure that the failure budget does not cover. The budget
+    /// covers only failed upgrades of workers that are not canaries, and at most `failure_budget`
+    /// of them.
     fn is_beyond_the_failure_budget(&self, line: &Line) -> bool {
         let bearable = |line: &Line| {
             matches!(line.state, NodeState::Failed { purpose: Purpose::Raise, .. })

@@ -136,7 +136,7 @@ struct Node {
     disk_full_until: Option<Duration>,
 }
 
-/// The past actions of the simulated operator.
+/// The state of the simulated operator, such as which actions it has already taken.
 #[derive(Default)]
 struct Operator {
     applied: bool,
@@ -373,7 +373,7 @@ impl<'a> Simulation<'a> {
         moved
     }
 
-    /// Ends the agents and machines that a fault must end now.
+    /// Stops the agents and machines whose planned faults have just been triggered.
     fn carry_out_ends(&mut self) {
         let ended = std::mem::take(&mut self.laws.lock().ended);
         for (name, what, away) in ended {

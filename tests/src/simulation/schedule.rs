@@ -108,7 +108,8 @@ pub enum Misfortune {
         node: Option<String>,
         /// The time at which the clock is set, measured from the start of the simulation.
         at: Duration,
-        /// The number of milliseconds by which the clock is ahead after it was set.
+        /// The clock's offset from the true time, in milliseconds. If the number is negative, the
+        /// clock is behind.
         by_ms: i64,
     },
     /// An operator runs a command of `liftlock`.
@@ -231,7 +232,7 @@ pub enum Verb {
     RollBackNode(String),
     /// `liftlock rollback --cluster`
     RollBackCluster,
-    /// `liftlock edit`, which allows upgrades of nodes to start only in maintenance windows.
+    /// `liftlock edit`, with which the operator adds maintenance windows to the rollout.
     Edit,
 }
 
@@ -320,10 +321,11 @@ impl Schedule {
         control_planes.chain(workers).chain(self.wanted.joins().map(str::to_owned)).collect()
     }
 
-    /// Returns whether the rollout must succeed without an operator. This is the case if the only
-    /// faults are temporary failures of processes, machines and networks. An operator may be needed
-    /// in three cases: the plan itself needs a decision, several commands are killed, or the power
-    /// fails in a rollout that replaces whole systems.
+    /// Returns whether the rollout must succeed without an operator. It must if the only faults are
+    /// temporary failures of processes, machines and networks. There are three exceptions:
+    /// - The plan itself needs a decision.
+    /// - Several commands are killed.
+    /// - The power fails in a rollout that replaces whole systems.
     pub fn needs_nobody(&self) -> bool {
         let children =
             self.misfortunes.iter().filter(|one| matches!(one, Misfortune::ChildDies { .. })).count();

@@ -147,7 +147,7 @@ impl State {
         written
     }
 
-    /// The records of the newest rollout's nodes, by position in the plan.
+    /// The node records of the newest rollout, each with the node's position in the plan.
     fn nodes(&self) -> impl Iterator<Item = (usize, &[u8])> {
         let newest = self.newest.iter().map(|head| format!("{head}/node/"));
         newest.flat_map(|prefix| {

@@ -23,7 +23,8 @@ pub enum Law {
     CanaryFirst,
     /// A worker gets a lease before every control plane is upgraded.
     ControlPlanesFirst,
-    /// A worker gets a lease although no operator has resumed the rollout after the previous pool.
+    /// The rollout must pause after a pool, but a worker of another pool gets a lease before an
+    /// operator has resumed the rollout.
     PauseKept,
     /// A node gets a lease although the failures exceed the failure budget.
     FailuresBorne,
@@ -47,8 +48,8 @@ pub enum Law {
     Quorum,
     /// A node leaves before its replacement is Ready.
     NewBeforeOld,
-    /// Fencing tokens do not increase: a new lease's token is not higher than that of a lease that
-    /// has already started. Two leases with the same token also break this invariant.
+    /// A new lease's fencing token is not higher than the tokens of all leases that have already
+    /// started, or two leases have the same token.
     TokensRise,
     /// The coordinator sends a lease that it has never stored.
     LeaseDurable,

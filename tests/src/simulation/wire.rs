@@ -377,8 +377,8 @@ impl State {
         self.send_at(number, at, delivery);
     }
 
-    /// Sends a message that arrives at the time `at`. If an earlier message is still on its way
-    /// then, the new message arrives after it.
+    /// Sends a message that arrives at the time `at`, or later if it would otherwise overtake an
+    /// earlier message.
     fn send_at(&mut self, number: u64, at: Duration, delivery: Delivery) {
         let Some(connection) = self.connections.get_mut(&number) else { return };
         let last = match delivery {

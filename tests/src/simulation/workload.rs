@@ -38,8 +38,8 @@ const WINDOWS_EVERY: Duration = Duration::from_hours(3);
 /// The deliberate bug `Sabotage::LongWindows` extends each maintenance window by this time.
 pub(super) const TOO_LONG: Duration = Duration::from_mins(29);
 
-/// A node's upgrade starts only if the maintenance window stays open for at least this time. This
-/// limit applies while the coordinator does not know yet how long such an upgrade takes.
+/// How long the coordinator expects a node's upgrade to take until it has measured one. The upgrade
+/// starts only if the maintenance window stays open for at least this time.
 const UNKNOWN_LEASE: Duration = Duration::from_mins(30);
 
 /// What a rollout does.
@@ -220,8 +220,8 @@ fn pools(raise: Schedule, dice: &mut Dice) -> Schedule {
     Schedule { control_planes: 1, workers, wanted, on_failure, cordoned, max_unavailable: 1, ..raise }
 }
 
-/// Moves workers into empty pools, because the coordinator refuses a pool without workers. Only the
-/// last pool may stay empty. `named` is the index of that pool.
+/// Moves workers into empty pools, because the coordinator refuses a named pool without workers.
+/// `named` is the number of named pools. The default pool comes after them and may stay empty.
 fn leave_no_pool_empty(standings: &mut [Standing], named: usize) {
     let standing_in = |standings: &[Standing], pool| standings.iter().filter(|one| one.pool == pool).count();
     for pool in 0..named {

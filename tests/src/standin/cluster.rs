@@ -54,7 +54,8 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// A cluster with these nodes at v1.30.4, and v1.31.2 in its repository.
+    /// A cluster with this many control planes and workers. The nodes run v1.30.4, and the package
+    /// repository offers v1.31.2.
     pub fn new(control_planes: usize, workers: usize) -> Self {
         Self {
             control_planes,

@@ -128,8 +128,8 @@ impl Controllers {
     }
 }
 
-/// Writes the leader-election Lease of a control-plane component. When the component stops, its
-/// Lease has no holder.
+/// Writes the leader-election Lease of a control-plane component. `holder` is empty if the
+/// component has stopped.
 fn hold(objects: &Objects, component: &str, holder: &str) {
     let spec = json!({"holderIdentity": holder, "renewTime": jiff::Timestamp::now().to_string()});
     let lease = json!({"kind": "Lease", "apiVersion": "coordination.k8s.io/v1", "spec": spec});

@@ -149,7 +149,7 @@ impl Ensemble {
         bytes
     }
 
-    /// The database, followed by its SHA-256 in 32 bytes.
+    /// Returns a snapshot: the database, followed by its 32-byte SHA-256 checksum.
     fn snapshot(&self) -> Vec<u8> {
         let flip = |bytes: &mut Vec<u8>, at: usize| {
             if let Some(byte) = bytes.get_mut(at) {

@@ -54,9 +54,9 @@ pub struct Kubelet {
     noticed: Option<Noticed>,
     /// The minor version of the kubelet that has started the running static pods.
     minor: Option<u16>,
-    /// After a change of the kubelet's minor version: the time at which the new kubelet stops the
-    /// containers that the old kubelet started. The `u32` is how often the kubelet had been started
-    /// when this time was chosen. Another restart changes that count, and a new time is chosen.
+    /// The kubelet's start count, and the time at which the kubelet will stop the containers of its
+    /// predecessor. Set only after the kubelet's minor version has changed. If the kubelet restarts
+    /// again, the start count no longer matches, and a new time is chosen.
     looks_at: Option<(u32, Instant)>,
 }
 
@@ -97,7 +97,8 @@ struct Pending {
 }
 
 impl Kubelet {
-    /// The kubelet of a node. It works when [`Kubelet::sync`] is called.
+    /// Creates the kubelet of a node. The kubelet runs one iteration of its loop at each call of
+    /// [`Kubelet::sync`].
     pub fn new(tree: NodeTree, facts: NodeFacts, shared: Shared, systemd: Systemd, runtime: Runtime) -> Self {
         Self {
             tree,
@@ -487,7 +488,7 @@ fn mirror_pod(node: &str, component: &str, pod: &StaticPod) -> Value {
     })
 }
 
-/// The status of a pod that is ready or pending.
+/// A pod's `status` field: running and ready if `ready` is true, and otherwise pending.
 pub fn status(ready: bool) -> Value {
     let (phase, ready) = if ready { ("Running", "True") } else { ("Pending", "False") };
     json!({"phase": phase, "conditions": [{"type": "Ready", "status": ready}]})

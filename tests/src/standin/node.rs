@@ -180,8 +180,8 @@ impl NodeTree {
         self.at(manifest::path(component).as_str())
     }
 
-    /// The images that the container runtime has. Each is a file of its own, so that parallel pulls
-    /// do not disturb each other.
+    /// The images that the container runtime has. Each image is stored as a separate file, so that
+    /// parallel pulls do not interfere with each other.
     pub fn images(&self) -> Vec<String> {
         let entries = fs::read_dir(self.image_folder()).into_iter().flatten().flatten();
         let mut images: Vec<String> =

@@ -26,7 +26,8 @@ impl Key {
         Self { resource: resource.to_owned(), namespace: namespace.to_owned(), name: name.to_owned() }
     }
 
-    /// The key of an object of this resource.
+    /// Builds the key of `object` from `resource` and the namespace and name in the object's
+    /// metadata.
     pub fn of(resource: &str, object: &Value) -> Self {
         let part = |pointer| text(object, pointer).unwrap_or_default();
         Self::new(resource, part("/metadata/namespace"), part("/metadata/name"))
@@ -161,7 +162,7 @@ impl Objects {
         self.lock().revision
     }
 
-    /// The revision, and every object at this revision with its key in etcd.
+    /// Returns the current revision and all objects. Each object comes with its etcd key.
     pub fn all(&self) -> (u64, Vec<(String, Value)>) {
         let state = self.lock();
         let key = |key: &Key| format!("/registry/{}/{}/{}", key.resource, key.namespace, key.name);
@@ -299,7 +300,7 @@ mod tests {
         assert_eq!(objects.revision(), 1001, "each change has its own revision");
     }
 
-    /// The test also covers an update that is refused.
+    /// An update that is refused must not change the revision either.
     #[test]
     fn revision_stays_the_same_if_an_update_changes_nothing() {
         let objects = Objects::default();

@@ -1,5 +1,5 @@
-//! The package manager's files on a stand-in node: dpkg's status and apt's lists, and the
-//! repository that they come from.
+//! dpkg's status file and apt's package lists on a stand-in node, and the repository from which the
+//! node gets its packages.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -23,7 +23,7 @@ pub const DNF_VERSION: &str = "/var/lib/dnf/says-version";
 /// installed in two versions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RpmDatabase {
-    /// The name of each package, and its version with its release.
+    /// The name and the version of each package. The version includes rpm's release number.
     pub packages: Vec<(String, String)>,
 }
 

@@ -1,9 +1,9 @@
-//! A stand-in systemd. It has transient units, whose processes outlive the program that started
-//! them, and the kubelet's service.
+//! A stand-in systemd. It manages the kubelet's service and transient units. The process of a
+//! transient unit outlives the program that started the unit.
 //!
-//! The stand-in systemd is a task of the process that owns the cluster. The stand-in `systemctl`
-//! and `systemd-run` ask it over a Unix socket. The units are child processes of this process. They
-//! end when the stand-in systemd is dropped.
+//! The stand-in systemd is a task in the process that owns the cluster, and the units are children
+//! of that process. The units end when the stand-in systemd is dropped. The stand-in `systemctl`
+//! and `systemd-run` send their requests over a Unix socket.
 
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;

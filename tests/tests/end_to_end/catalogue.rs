@@ -29,7 +29,7 @@ version = "v1.31.2"
 "#;
 
 // Invariant: PATH-5
-/// The test also checks that an edit of the catalogue takes effect at once.
+/// The test edits the catalogue several times. Each edit must take effect at once.
 #[tokio::test]
 async fn only_versions_approved_in_the_catalogue_are_installed() {
     let shape = Shape { offered: vec![STOP, FROM, OTHER, TO], ..two_stops(1, 1) };

@@ -1,4 +1,5 @@
-//! The fuzzer's targets read real files and messages to the end. See tests/fuzz/README.md.
+//! Checks that each fuzz target accepts real files and messages, and reads them to the end. See
+//! tests/fuzz/README.md.
 
 #[path = "../../fuzz/src/lib.rs"]
 #[expect(unreachable_pub, reason = "the file is also the library of the fuzzer")]
@@ -19,9 +20,10 @@ use liftlock_tests::standin::packages::sha256;
 use prost::Message;
 use ssh_key::{HashAlg, LineEnding};
 
-use crate::{TO, below, small_fleet, tree, upgrade_until};
+use crate::{TO, below, policy, small_fleet, tree, upgrade_until};
 
-/// Runs a target, which must accept the input, and saves the input if the fuzzer needs it.
+/// Runs a fuzz target, which must accept the input. If `LIFTLOCK_FUZZ_CORPUS` is set, saves the
+/// input in the fuzzer's corpus.
 #[track_caller]
 fn accepts(name: &str, target: fn(&[u8]) -> Option<()>, input: &[u8]) {
     // A target starts a runtime of its own, so it needs a thread without one.
@@ -67,8 +69,9 @@ fn questions() -> Vec<v1::Asked> {
     all.map(|kind| v1::Asked { kind: Some(kind) }).into()
 }
 
-/// The input of `to_coordinator`: the agents connect, and an operator starts an upgrade. After the
-/// first lease, the operator sends an empty request of each kind.
+/// Builds an input for the fuzz target `to_coordinator`. In this input, the agents connect, and an
+/// operator starts an upgrade. After the first lease, the operator sends an empty request of each
+/// kind.
 fn conversation(nodes: &[v1::NodeEntry], plan: &v1::Plan, replies: &[v1::Reply]) -> Vec<u8> {
     fn frame(kind: u8, message: &impl Message) -> Vec<u8> {
         [vec![kind], message.encode_length_delimited_to_vec()].concat()
@@ -101,8 +104,8 @@ fn conversation(nodes: &[v1::NodeEntry], plan: &v1::Plan, replies: &[v1::Reply])
     frames.concat()
 }
 
-/// The input of `to_agent` without its first byte: a signed upgrade of cp1, and then one order of
-/// each other kind.
+/// Builds an input for the fuzz target `to_agent`, without the input's first byte. The input
+/// contains the orders for a signed upgrade of cp1, and then one order of every other kind.
 fn orders(proposal: v1::Proposal) -> Vec<u8> {
     let plan = proposal.plans[0].clone();
     let mut proposal = Proposal::try_from(proposal).unwrap();
@@ -153,13 +156,13 @@ fn orders(proposal: v1::Proposal) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn targets_accept_the_files_and_messages_of_an_upgrade() {
+async fn fuzz_targets_accept_the_files_and_messages_of_an_upgrade() {
     let fleet = small_fleet().await;
     let mut operator = fleet.operator().await.unwrap();
     let versions = operator.client.list_versions(v1::ListVersionsRequest {}).await.unwrap().into_inner();
     let gates = operator.client.list_gates(v1::ListGatesRequest::default()).await.unwrap().into_inner();
     let nodes = operator.nodes().await.unwrap();
-    let request = v1::MakePlanRequest { to_version: TO.to_string(), ..Default::default() };
+    let request = v1::MakePlanRequest { to_version: TO.to_string(), policy: Some(policy()), conduct: None };
     let forecast = operator.client.make_plan(request).await.unwrap().into_inner();
     let _fault = upgrade_until(&fleet, "w1", &Point::KubeadmStarted).await;
     let proposal = operator.client.get_proposal(v1::GetProposalRequest {}).await.unwrap().into_inner();
@@ -180,7 +183,6 @@ async fn targets_accept_the_files_and_messages_of_an_upgrade() {
     assert!(replies.len() >= 10, "{replies:?}");
     let signed = proposal.proposal.clone().unwrap();
     accepts("to_coordinator", targets::to_coordinator, &conversation(&nodes, &signed.plans[0], &replies));
-    let planned = v1::MakePlanResponse { plan: signed.plans.first().cloned(), ..Default::default() };
     for needs_signature in [0, 1] {
         accepts("to_agent", targets::to_agent, &[vec![needs_signature], orders(signed.clone())].concat());
     }
@@ -192,11 +194,11 @@ async fn targets_accept_the_files_and_messages_of_an_upgrade() {
         operator.client.list_tokens(v1::ListTokensRequest {}).await.unwrap().into_inner().encode_to_vec(),
         versions.encode_to_vec(),
         proposal.encode_to_vec(),
-        planned.encode_to_vec(),
+        forecast.encode_to_vec(),
     ];
     let replies =
         replies.into_iter().map(|reply| (8, v1::AskResponse { reply: Some(reply) }.encode_to_vec()));
-    for (kind, answer) in (0..).zip(answers).chain([(7, forecast.encode_to_vec())]).chain(replies) {
+    for (kind, answer) in (0..).zip(answers).chain(replies) {
         accepts("to_operator", targets::to_operator, &[vec![kind], answer].concat());
     }
 }

@@ -1,4 +1,5 @@
-//! Maintenance windows and alerts. They can block a rollout before its next node.
+//! Tests maintenance windows and alerts. Both can make a rollout wait before it upgrades the next
+//! node.
 
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
@@ -85,7 +86,7 @@ async fn invalid_maintenance_window_is_refused() {
 }
 
 // Invariant: HOLD-5
-/// The next node also waits while Prometheus is unavailable.
+/// An unavailable Prometheus makes the next node wait, just as a firing alert does.
 #[tokio::test]
 async fn next_node_waits_while_an_alert_fires() {
     let mut fleet = small_fleet().await;
@@ -113,7 +114,7 @@ async fn next_node_waits_while_an_alert_fires() {
 
 // Invariant: HOLD-6
 #[tokio::test]
-async fn rollout_continues_when_an_edit_opens_its_maintenance_window() {
+async fn rollout_continues_when_liftlock_edit_moves_its_maintenance_window_to_now() {
     let fleet = small_fleet().await;
     // Neither window opens or closes during the test.
     let (shut, open) = (document(&window(2)), document(&window(-1)));

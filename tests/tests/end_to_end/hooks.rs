@@ -46,7 +46,8 @@ async fn configure_note(fleet: &mut Fleet, script: &str, urls: &[&str]) {
         .unwrap();
 }
 
-/// A cluster whose nodes have a hook `note` in their configuration, but no program for it yet.
+/// Starts a cluster in which each node's configuration has a hook named `note`. The hook's program
+/// does not exist yet.
 async fn fleet_with_hooks() -> Fleet {
     Fleet::start_on(&Shape::new(1, 2), Terms { hooks: true, ..Terms::default() }).await.unwrap()
 }

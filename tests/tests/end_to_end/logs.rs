@@ -1,5 +1,5 @@
-//! Tests `liftlock logs`, which shows the output of the commands that steps have run. This output
-//! stays on the node even if the agent ends.
+//! Tests `liftlock logs`, which shows the output of each step's commands. This output stays on the
+//! node even if the agent exits.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

@@ -51,7 +51,7 @@ fn marks_fitted(fleet: &Fleet, order: &[&str]) {
 }
 
 // Invariant: DRAIN-5
-/// The test also checks that Liftlock keeps the taints that an operator has set.
+/// Liftlock steers the pods with its own taint. It must keep the taints that an operator has set.
 #[tokio::test]
 async fn evicted_pods_move_to_upgraded_nodes() {
     let fleet = Fleet::start(&Shape::new(1, 3)).await.unwrap();
@@ -138,7 +138,8 @@ async fn taint_that_cannot_be_removed_is_reported_and_removed_later() {
 }
 
 // Invariant: NODE-5
-/// The test kills the agent of the control plane, which must remove the taints of the workers.
+/// The control plane's agent is responsible for removing the taints of the workers. The test kills
+/// this agent.
 #[tokio::test]
 async fn taint_is_removed_after_a_killed_agent_restarts() {
     let mut fleet = small_fleet().await;

@@ -18,7 +18,7 @@ use crate::{
     small_fleet, until_connected,
 };
 
-/// A free port of this machine.
+/// A loopback address with a free port.
 fn free_address() -> String {
     TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap().to_string()
 }
@@ -43,7 +43,8 @@ fn named(text: &str) -> BTreeSet<String> {
     words.filter(|word| word.starts_with("liftlock_")).map(str::to_owned).collect()
 }
 
-/// The coordinator's and an agent's metrics after an upgrade, while another agent is disconnected.
+/// Upgrades a cluster and kills the agent of w2. Then returns the metrics of the coordinator and
+/// the metrics of the agent of cp1.
 async fn all_metrics(webhook: &Webhook) -> [String; 2] {
     let terms = Terms { metrics: true, ..Terms::default() };
     let mut fleet = Fleet::start_on(&Shape::new(1, 2), terms).await.unwrap();
@@ -59,7 +60,8 @@ async fn all_metrics(webhook: &Webhook) -> [String; 2] {
     [get(&coordinator, "/metrics"), get(&format!("{address}:{METRICS_PORT}"), "/metrics")]
 }
 
-/// The test also checks that the dashboard and the alert rules use only metrics that exist.
+/// `docs/monitoring.md` must name exactly the metrics that exist. The dashboard and the alert rules
+/// must not use any other metric.
 #[tokio::test]
 async fn every_metric_is_documented() {
     let [coordinator, agent] = all_metrics(&Webhook::start().unwrap()).await;
@@ -88,7 +90,7 @@ async fn every_metric_is_documented() {
     assert_eq!(documented, whole);
 }
 
-/// The program in a folder of PATH, if it is installed.
+/// Searches `PATH` for a program, and returns the program's path if it is installed.
 fn installed(program: &str) -> Option<Utf8PathBuf> {
     let folders = env::var_os("PATH")?;
     let mut paths = env::split_paths(&folders).map(|folder| folder.join(program));

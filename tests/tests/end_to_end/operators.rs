@@ -25,7 +25,7 @@ async fn paused_rollout_finishes_the_leased_node_and_starts_no_other() {
     raised(&fleet, TO).await;
 }
 
-/// A new plan then upgrades the remaining nodes.
+/// After the abort, a new plan must upgrade the remaining nodes.
 #[tokio::test]
 async fn aborted_rollout_finishes_only_the_current_node() {
     let fleet = small_fleet().await;

@@ -33,7 +33,8 @@ async fn in_the_middle(fleet: &Fleet) -> Fault {
 }
 
 // Invariant: PROTECT-1
-/// The test also checks that the agent keeps a change if the upgrade cannot have caused it.
+/// Three protected files change during the lease. The agent restores the CNI configuration. It
+/// leaves the other two files as they are, because the upgrade cannot have changed them.
 #[tokio::test]
 async fn agent_restores_a_protected_file_that_the_upgrade_may_have_changed() {
     let fleet = small_fleet().await;

@@ -36,7 +36,7 @@ async fn upgrade_of_three_control_planes_keeps_the_app_available() {
 }
 
 // Invariant: NODE-4
-/// This test also covers the upgrade of a cluster with only one control plane.
+/// The cluster has only one control plane, so this test covers the upgrade of such a cluster too.
 #[tokio::test]
 async fn node_cordoned_by_an_operator_stays_cordoned_after_the_upgrade() {
     let fleet = small_fleet().await;

@@ -174,7 +174,7 @@ async fn failed_host_replacement_halts_the_rollout() {
 
 // Invariant: HOST-5
 #[tokio::test]
-async fn protected_paths_survive_if_a_host_is_replaced_at_every_stop_of_a_path() {
+async fn protected_paths_survive_a_host_replacement_at_every_stop_of_a_multi_minor_upgrade() {
     let mut fleet = fleet(&two_stops(1, 1)).await;
     let nodes = ["cp1", "w1"];
     for name in nodes {

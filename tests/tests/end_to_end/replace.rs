@@ -26,7 +26,8 @@ async fn replace(fleet: &Fleet, old: &str, accepted: &[&str]) {
     fleet.operator().await.unwrap().apply("", replacing(old, accepted)).await.unwrap();
 }
 
-/// The gates that refuse the replacement.
+/// Asks for a plan that replaces the node `old`, and returns the names of the gates that refuse
+/// this plan.
 async fn refused(fleet: &Fleet, old: &str) -> Vec<String> {
     let mut operator = fleet.operator().await.unwrap();
     let request = MakePlanRequest { policy: Some(replacing(old, &[])), ..MakePlanRequest::default() };
@@ -152,7 +153,7 @@ async fn kubeadm_reset_continues_after_the_agent_was_killed() {
     replaced(&fleet, "w1").await;
 }
 
-/// `liftlock nodes` lists such a machine as "not joined".
+/// `liftlock nodes` must still list the omitted machine, as "not joined".
 #[tokio::test]
 async fn upgrade_plan_omits_a_machine_that_has_not_joined() {
     let fleet = fleet(1, 1).await;

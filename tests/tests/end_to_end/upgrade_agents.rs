@@ -34,7 +34,8 @@ async fn outdated_fleet() -> Fleet {
     fleet
 }
 
-/// The version of each agent's package; empty while it is only partly installed.
+/// The version of the agent's package on each node. A version is empty while the package is only
+/// partly installed.
 fn versions(fleet: &Fleet) -> Vec<String> {
     let version = |node: &String| {
         let dpkg = Dpkg::read(&tree(fleet, node)).unwrap();

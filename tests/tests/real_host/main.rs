@@ -1,5 +1,5 @@
-//! Tests the code with which the agent accesses its machine (`liftlock_agent::host::real`), on
-//! stand-in nodes. A node that is simulated in memory does not use this code.
+//! Tests `liftlock_agent::host::real` on stand-in nodes. The agent accesses its machine through
+//! this module. The tests with in-memory nodes do not cover it.
 
 #![expect(clippy::disallowed_methods, reason = "tests use the node's files directly")]
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing)]

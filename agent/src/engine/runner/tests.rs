@@ -39,9 +39,9 @@ struct Behaviour {
     /// The number of runs in which a fake step reports success, although it has made only the first
     /// of its two changes.
     deceive: AtomicU32,
-    /// The number of runs of a fake step during which the agent crashes.
+    /// How many times the agent crashes while a fake step runs.
     die: AtomicU32,
-    /// The number of runs of a fake step during which the lease expires.
+    /// How many times the lease expires while a fake step runs.
     outlast: AtomicU32,
     /// The number of times that the check of a fake step fails.
     blind: AtomicU32,
@@ -226,9 +226,9 @@ impl Bench {
         self.run(lease).done().expect("the engine is stuck").expect("the lease has ended")
     }
 
-    /// Runs the lease, and injects `fault` into append number `at` to the journal. Checks that the
-    /// steps have made exactly `effects` changes by then. Then continues the lease, and returns how
-    /// it ended.
+    /// Runs the lease until a journal append fails. The first `at` appends succeed, and the next
+    /// one fails with `fault`. Checks that the steps have made exactly `effects` changes by then.
+    /// Then continues the lease, and returns how it ended.
     fn ended_after_a_crash(&self, lease: &Header, at: usize, fault: AppendFault, effects: usize) -> End {
         let mut engine = self.engine(lease.clone());
         self.disk.fail_append(at, fault);
@@ -330,7 +330,7 @@ fn step_is_retried_as_often_as_its_policy_allows() {
 
 /// If the step's command is killed a second time, the engine pauses before the next attempt.
 #[test]
-fn step_is_retried_without_a_pause_only_after_its_first_kill() {
+fn step_is_retried_at_once_after_one_kill_and_with_a_pause_after_two() {
     for (killed, pauses) in [(1, 0), (2, 1)] {
         let bench = Bench::new(Behaviour { killed: all(killed), attempts: all(3), ..Behaviour::default() });
         let end = bench.ended(header(7));

@@ -62,8 +62,8 @@ mod tests {
     }
 
     proptest! {
-        /// The generated fields contain no spaces, because the kernel writes a space in a path as
-        /// `\040`.
+        /// The test generates lines of mountinfo whose fields contain no spaces, because the kernel
+        /// writes a space in a path as `\040`.
         #[test]
         fn every_mount_in_mountinfo_is_found_by_its_id(
             mounts in prop::collection::vec(("/[!-~]{0,9}", "/[!-~]{0,9}", "( shared:[0-9])*", "[a-z.]{1,9}", "[!-~]{0,9}"), 1..12),

@@ -173,8 +173,8 @@ pub(super) struct Kept {
     at: u64,
     /// The beginning of a line that is not complete yet.
     rest: Vec<u8>,
-    /// The file with the stored output. `None` after a failed write, because the text would have a
-    /// gap.
+    /// The file with the stored output. `None` after a write has failed, because further writes
+    /// would leave a gap in the output.
     text: Option<File>,
     /// How many bytes from the start of the command's output are stored so far. When this number
     /// exceeds [`BEGINNING`], the field `full` becomes true.

@@ -102,7 +102,8 @@ impl Folder {
         found(std::fs::remove_file(&path)).map(drop).map_err(failed("cannot remove", &path))
     }
 
-    /// Creates a link in the folder to a file elsewhere. An existing file of that name stays.
+    /// Creates the symbolic link `name` in the folder. The link points to `to`. Does nothing if a
+    /// file with this name exists already.
     pub(crate) fn link(&self, name: &str, to: &Utf8Path) -> HostResult<()> {
         let path = self.0.join(name);
         match std::os::unix::fs::symlink(to, &path) {

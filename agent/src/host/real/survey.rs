@@ -1,7 +1,7 @@
 //! Surveys a folder: lists everything below it and computes the BLAKE3 digest of each file.
 //!
-//! If a file changed less than two seconds before a survey, the next survey always reads it again.
-//! The file system's clock may be so coarse that a later change leaves the file's times the same.
+//! A file system's clock may be so coarse that two changes give a file the same timestamps. So if a
+//! file changed less than two seconds before a survey, the next survey always reads the file again.
 
 use std::collections::BTreeMap;
 use std::fs::File;

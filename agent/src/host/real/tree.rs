@@ -30,7 +30,7 @@ pub(super) const NEW: OFlags =
 /// A file or folder, given by its open parent folder and its name in that folder.
 #[derive(Clone, Copy)]
 pub(super) struct Spot<'a> {
-    /// The folder that contains the file or folder. `name` is the name in that folder.
+    /// The open parent folder, which contains the entry `name`.
     pub(super) folder: BorrowedFd<'a>,
     pub(super) name: &'a str,
     pub(super) path: &'a Utf8Path,
@@ -439,7 +439,8 @@ mod tests {
         assert!(to.exists());
     }
 
-    /// The removal also deletes the remains of an earlier removal that was interrupted.
+    /// Removing a folder also deletes what an earlier, interrupted removal of this folder left
+    /// behind.
     // Invariant: PROTECT-2
     #[test]
     fn removing_a_folder_does_not_follow_symbolic_links() {

@@ -115,7 +115,7 @@ async fn folder_survey_describes_each_type_of_file() {
     assert_eq!(serde_json::from_str::<Tree>(&json).unwrap(), tree);
 }
 
-/// A survey of a missing folder also succeeds, and has no entries.
+/// A survey skips excluded paths. A survey of a missing folder succeeds, and has no entries.
 #[tokio::test]
 async fn folder_survey_skips_excluded_paths() {
     let bench = Bench::new();
@@ -384,12 +384,12 @@ async fn restore_during_swaps(swaps: u64) {
 
 // Invariant: PROTECT-3
 #[tokio::test]
-async fn restore_does_not_follow_a_link_that_replaces_its_temporary_file() {
+async fn restore_follows_no_link_even_if_its_temporary_file_is_replaced_by_a_link() {
     restore_during_swaps(20_000).await;
 }
 
 #[tokio::test]
 #[ignore = "takes minutes"]
-async fn restore_follows_no_link_in_ten_million_races() {
+async fn restore_follows_no_link_while_its_temporary_file_is_swapped_ten_million_times() {
     restore_during_swaps(10_000_000).await;
 }

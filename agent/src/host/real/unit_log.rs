@@ -40,8 +40,8 @@ const LOOK: Duration = Duration::from_millis(250);
 pub(super) struct UnitLog {
     path: Utf8PathBuf,
     file: File,
-    /// An inotify descriptor that reports writes to the log. `None` if root has reached the
-    /// kernel's limit for inotify. The kubelet, the runtime and pods may use up this limit
+    /// An inotify descriptor that reports writes to the log. `None` if the user root has reached
+    /// the kernel's limit for inotify. The kubelet, the runtime and pods may use up this limit
     /// (`fs.inotify.max_user_instances` is 128 by default).
     events: Option<Readable>,
     /// The position up to which the log was read.
@@ -261,7 +261,7 @@ mod tests {
         assert_eq!(echo.1.into_inner(), 3);
     }
 
-    /// The reader reports how many bytes it has skipped.
+    /// The reader skips to the end of a large log, and reports how many bytes it has skipped.
     #[tokio::test]
     async fn reader_skips_to_the_end_of_a_large_log() {
         let (mut file, mut log, lines) = log(&[b'a'; 1000]);

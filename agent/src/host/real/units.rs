@@ -1,9 +1,10 @@
 //! Transient systemd units. They outlive the agent, and a restarted agent finds them again.
 //!
-//! `Type=exec` and `append:` need systemd 240 (see systemd's NEWS file). `RemainAfterExit=yes`
-//! keeps the result of a successful unit until the agent has read it. The name of a unit stays in
-//! use while the unit is loaded, even after its end. So the agent releases the unit after reading
-//! its result, and a retry can use the name again.
+//! The units use `Type=exec` and `append:`, which need systemd 240 (see systemd's NEWS file).
+//! `RemainAfterExit=yes` keeps the result of a successful unit until the agent has read it. A
+//! unit's name cannot be used again while the unit is loaded, even if its command has ended. So the
+//! agent makes systemd forget the unit after reading its result. A retry can then use the same
+//! name.
 
 use std::time::Duration;
 
@@ -46,7 +47,8 @@ const PROPERTIES: &str = "LoadState,ActiveState,SubState,Result,MainPID,ExecMain
 #[derive(Debug, Clone)]
 pub(super) struct Units {
     programs: Programs,
-    /// `/var/lib/liftlock/run`: one log for each unit, until the unit is released.
+    /// The folder `/var/lib/liftlock/run`. It contains the log of each unit until the agent has
+    /// processed the unit's result.
     logs: Utf8PathBuf,
     outputs: Outputs,
 }
@@ -252,9 +254,9 @@ impl Units {
         }
     }
 
-    /// Starts to store the output of a step's command on the node. `there` describes the command's
-    /// systemd unit as it was when the agent first looked for it. If the output cannot be stored,
-    /// the command still runs.
+    /// Starts to store the output of a step's command on the node. The argument `there` is the
+    /// state of the command's systemd unit when the agent first asked systemd about it. If the
+    /// output cannot be stored, the command still runs.
     async fn keep_output(
         &self,
         log: &mut UnitLog,

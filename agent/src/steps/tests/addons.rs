@@ -189,7 +189,7 @@ fn custom_resource_definition_is_applied_before_its_objects() {
     assert_eq!(apply(&mut leased), End::Done);
     assert!(get(&leased, "/apis/example.com/v1/namespaces/shop/widgets/w").is_some());
     plan(&mut leased, "apiVersion: example.com/v2\nkind: Widget\nmetadata: {name: w}\n");
-    says(&leased.fail("apply-addons"), &["the kind Widget of example.com/v2"]);
+    says(&leased.fail("apply-addons"), &["the kind Widget in apiVersion example.com/v2"]);
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! Tests which pods a drain evicts, which pods prevent it, what it waits for, and which cordons are
-//! removed.
+//! Tests the drain: which pods it evicts, which pods make it fail, and what it waits for. Also
+//! tests when a node is uncordoned afterwards.
 
 use std::time::Duration;
 
@@ -165,7 +165,8 @@ fn drain_does_not_wait_for_a_leader_if_leader_election_is_off() {
     assert_eq!(leased.carry(&drain_step()), End::Done);
 }
 
-/// A drain evicts a finished pod without extra options, even if the pod has an `emptyDir` volume.
+/// A drain needs no extra options to evict a finished pod, even if the pod has an `emptyDir`
+/// volume.
 #[test]
 fn finished_pod_is_evicted_even_if_it_has_no_controller() {
     let mut leased = worker(&[("job", |pod| {

@@ -1,4 +1,4 @@
-//! Tests upgrades of only etcd, within its minor version.
+//! Tests plans that upgrade only etcd, to a later patch release of the same minor version.
 
 use liftlock_proto::etcd_release::EtcdRelease;
 use liftlock_proto::plan::Role;

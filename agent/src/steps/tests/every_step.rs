@@ -27,7 +27,8 @@ pub(super) fn same(leased: &Leased, picture: &Picture, when: &str) {
     assert!(differences.is_empty(), "{when}:\n{}", differences.join("\n"));
 }
 
-/// Runs the steps on a copy of the simulated node, and returns a snapshot from before each step.
+/// Runs the steps on a copy of the simulated node. Returns one copy of the node for each step, in
+/// the state just before this step.
 pub(super) fn before_each(leased: &Leased) -> Vec<Leased> {
     let mut leased = leased.fork();
     (0..leased.steps.len())

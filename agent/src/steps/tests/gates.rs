@@ -15,7 +15,7 @@ fn first_of(control_planes: usize) -> Leased {
     Leased::new(&Twin::new(shape(control_planes, 1)), "cp1", Role::FirstControlPlane)
 }
 
-/// etcd is too small if it has one or two members.
+/// An etcd with one or two members is small: it loses its quorum while one member restarts.
 // Invariant: ETCD-1
 #[test]
 fn quorum_gate_opens_for_a_small_etcd_only_if_an_outage_is_accepted() {
@@ -76,7 +76,7 @@ fn first_control_plane_must_be_upgraded_before_other_nodes() {
 
 // Invariant: BACKUP-1
 #[test]
-fn no_step_changes_a_node_that_has_no_backup() {
+fn steps_that_change_a_node_fail_without_a_backup() {
     for (kind, mut leased) in one_of_each() {
         for step in leased.steps.clone() {
             let changes_the_node =
@@ -110,7 +110,7 @@ fn kubelet_is_restarted_only_after_its_new_version_is_installed() {
 }
 
 #[test]
-fn control_plane_fails_verification_while_the_old_api_server_is_running() {
+fn control_plane_fails_verification_if_its_api_server_keeps_the_old_image() {
     let mut leased = first_of(3);
     leased.carry_until("verify-control-plane");
     leased.meddle(|machine| {

@@ -209,7 +209,7 @@ impl Leased {
         self.twin.world().changes(self.node).map(str::to_owned).collect()
     }
 
-    /// Counts the recorded changes to the node whose description contains `part`.
+    /// Counts how many of the node's recorded changes have `part` in their description.
     pub(super) fn count(&self, part: &str) -> usize {
         self.changes().iter().filter(|change| change.contains(part)).count()
     }

@@ -30,7 +30,8 @@ fn leaving(role: Role) -> Vec<Step> {
     gate.into_iter().chain([drain_step(), Step::KubeadmReset { role }]).collect()
 }
 
-/// The steps that a control plane runs to remove `node` from the cluster, after that node has left.
+/// The steps in which a control plane deletes the etcd member and the Node object of `node`. They
+/// run after `node` has left the cluster.
 fn ending(node: &str) -> Vec<Step> {
     let node = || node.parse().unwrap();
     vec![Step::RemoveEtcdMember { node: node() }, Step::DeleteNode { node: node(), also: vec![] }]

@@ -45,7 +45,7 @@ fn error_names_every_image_that_could_not_be_pulled() {
 
 // Invariant: PKG-6
 #[test]
-fn error_for_a_full_disk_says_how_much_space_is_needed_and_free() {
+fn error_for_a_full_disk_states_the_needed_space_and_the_free_space() {
     let leased = control_plane();
     let step = Step::MeasureSpace { role: Role::ControlPlane };
     leased.prepare(&step).unwrap();
@@ -184,7 +184,7 @@ fn full_disk_is_reported_before_and_during_the_package_download() {
 
 // Invariant: PKG-2
 #[test]
-fn images_are_imported_from_archives_without_a_registry() {
+fn offline_node_imports_images_from_archives_instead_of_pulling_them() {
     let leased = control_plane();
     leased.meddle(|machine| machine.offline = Some("/var/lib/liftlock/offline".into()));
     leased.prepare(&pull(Role::ControlPlane)).unwrap();

@@ -95,7 +95,8 @@ fn changes_unrelated_to_the_upgrade_are_reported_but_not_undone() {
 }
 
 // Invariant: PROTECT-1
-/// The verification succeeds after the operator adds a rule that allows the file to change.
+/// The verification fails for a changed file that cannot be restored. It succeeds after the
+/// operator adds a rule that allows this file to change.
 #[test]
 fn verification_fails_if_a_protected_file_cannot_be_restored() {
     let mut leased = sealed();

@@ -131,7 +131,8 @@ fn static_pods_keep_running_after_their_manifests_were_restored() {
     }
 }
 
-/// A kubelet that has not reached an API server since its start stops no pods.
+/// After its start, a kubelet stops no pods until it has reached an API server. So a static pod can
+/// keep running without its manifest.
 #[test]
 fn missing_manifest_is_restored_even_if_its_static_pod_never_stops() {
     let mut leased = first();

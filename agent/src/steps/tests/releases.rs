@@ -129,7 +129,7 @@ fn upgrade_does_not_add_kube_proxy_to_a_cluster_without_it() {
 }
 
 #[test]
-fn cluster_without_kube_proxy_survives_an_agent_crash_during_kubeadm() {
+fn upgrade_without_kube_proxy_can_be_retried_or_rolled_back_after_an_agent_crash() {
     let twin = cluster(minor(32), minor(33));
     assert!(twin.world().cluster.stored.remove("/apis/apps/v1/namespaces/kube-system/daemonsets/kube-proxy"));
     let mut leased = leased(&twin, "cp1", Role::FirstControlPlane, minor(33));

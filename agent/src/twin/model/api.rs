@@ -35,8 +35,8 @@ pub struct Managed {
     pub object: Value,
     /// The configuration that was applied last. Null if another manager created the object.
     pub applied: Value,
-    /// The field manager, such as `kubectl`, that owns every field outside the last applied
-    /// configuration. `None` if there is no such manager.
+    /// The field manager, such as `kubectl`, that owns the remaining fields: those that are not in
+    /// `applied`. `None` if there is no such manager.
     pub other: Option<String>,
 }
 

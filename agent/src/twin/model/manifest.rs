@@ -21,7 +21,8 @@ pub const INSTANCE_CONFIG: &str = "/var/lib/kubelet/instance-config.yaml";
 /// The container runtime's socket.
 pub const CRI_SOCKET: &str = "unix:///run/containerd/containerd.sock";
 
-/// The first line of the kubelet's configuration. The second line ends with kubeadm's version.
+/// The first line of the simulated kubelet configuration. The second line consists of [`WRITTEN`]
+/// and kubeadm's version.
 const KUBELET_KIND: &str = "kind: KubeletConfiguration";
 const WRITTEN: &str = "# written by kubeadm ";
 

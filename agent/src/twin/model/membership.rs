@@ -111,8 +111,8 @@ impl Newcomer {
     }
 }
 
-/// The actions of `kubeadm reset`. The command empties folders but does not remove them, as
-/// kubeadm's functions `CleanDir` and `resetConfigDir` do.
+/// The actions of `kubeadm reset`. Like kubeadm's functions `CleanDir` and `resetConfigDir`, the
+/// simulated command empties folders but does not remove them.
 pub fn reset(is_member: bool) -> Vec<Action> {
     let say = |line: &str| Action::Say(line.to_owned());
     let mut actions = vec![say("[preflight] Running pre-flight checks")];

@@ -2,7 +2,8 @@
 
 use super::release::Release;
 
-/// Checks the target version of `kubeadm upgrade apply`. `--force` overrides some objections.
+/// Checks the target version of `kubeadm upgrade apply`. With `--force`, only fatal errors make the
+/// check fail.
 pub(super) fn check(
     Release(cluster): Release,
     Release(own): Release,

@@ -2,8 +2,9 @@
 
 use liftlock_proto::version::KubernetesVersion;
 
-/// The etcd, `CoreDNS` and pause images of a minor release, as kubeadm's constants name them.
-/// Source: `cmd/kubeadm/app/constants/constants.go` of each release.
+/// Each row contains a Kubernetes minor version and the image tags of etcd, `CoreDNS` and pause
+/// that kubeadm uses for this version. Source: `cmd/kubeadm/app/constants/constants.go` of each
+/// release.
 const IMAGES: [(u16, &str, &str, &str); 18] = [
     (19, "3.4.13-0", "1.7.0", "3.2"),
     (20, "3.4.13-0", "1.7.0", "3.2"),

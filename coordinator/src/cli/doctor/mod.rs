@@ -61,8 +61,8 @@ pub(super) struct Examination {
     /// What the coordinator reports about itself. `None` if the coordinator does not answer, or if
     /// its version is too old to make this report.
     pub(super) coordinator: Option<CheckCoordinatorResponse>,
-    /// The exit code of `liftlock doctor` if no coordinator answers; `None` if a coordinator
-    /// answers. Other subcommands return the same code for this failure.
+    /// If no coordinator answers, this is the exit code of `liftlock doctor`. It is the same code
+    /// that other subcommands return in this case. `None` if a coordinator answers.
     failure: Option<Exit>,
 }
 

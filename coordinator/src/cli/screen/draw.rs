@@ -38,8 +38,8 @@ pub(super) fn draw(model: &Model, now: Timestamp, paint: Paint, frame: &mut Fram
     frame.render_widget(Text::from(screen(model, now, paint, area.height.into())), area);
 }
 
-/// Fills the height of the terminal: the state of the rollout at the top, the open page of the view
-/// in the middle, and the keys at the bottom.
+/// Returns the lines of the whole screen. The state of the rollout is at the top, the current page
+/// is in the middle, and the keyboard shortcuts are at the bottom.
 fn screen(model: &Model, now: Timestamp, paint: Paint, height: usize) -> Vec<Line<'static>> {
     let mut below = foot(model, now, paint);
     below.drain(..below.len().saturating_sub(height));

@@ -18,8 +18,8 @@ const HALTED: SignedDuration = SignedDuration::from_mins(1);
 /// How long the view shows the result of a key press.
 const ANSWER: SignedDuration = SignedDuration::from_secs(15);
 
-/// The node phases that need an operator's attention. The view prefers nodes in these phases to
-/// other nodes.
+/// Node phases, the most urgent first. If the operator has selected no node, the view selects the
+/// node with the most urgent phase.
 const URGENT: [NodePhase; 8] = [
     NodePhase::Leased,
     NodePhase::Failed,

@@ -207,7 +207,7 @@ fn pause_and_ctrl_c_need_no_confirmation() {
     }
 }
 
-/// The view stays open if the operator presses a key.
+/// A key press cancels the countdown, so that the view stays open.
 #[test]
 fn view_closes_one_minute_after_the_rollout_halts() {
     let failed = || vec![node("w1", NodePhase::Failed)];

@@ -39,8 +39,8 @@ pub struct Terms {
     pub proposed_at_ms: u64,
     /// The hashes of the cluster's CA certificates: `sha256:…`.
     pub cluster_ca: Vec<String>,
-    /// For each machine that joins the cluster, the public key with which its credentials for
-    /// joining (its invitation) are encrypted.
+    /// The public key of each machine that joins the cluster. This key encrypts the machine's
+    /// invitation, which holds the credentials for joining.
     pub invitation_keys: BTreeMap<String, String>,
     /// The SHA-256 of each Kubernetes package that nodes may install. An empty list allows every
     /// package.
@@ -59,7 +59,7 @@ impl Proposal {
         self.tree().root()
     }
 
-    /// The machines that join under these plans.
+    /// The machines that these plans add to the cluster.
     fn joining(&self) -> impl Iterator<Item = &NodeName> {
         let nodes = self.plans.iter().flat_map(|plan| &plan.nodes);
         nodes.filter(|planned| planned.part() == Part::Join).map(|planned| &planned.name)
@@ -149,9 +149,9 @@ impl Approved {
         self.tree().root()
     }
 
-    /// Returns the index of `plan` in the proposal. Returns `None` if the proposal does not have
-    /// this plan for the rollout number `rollout`. This happens, for example, if a node has left
-    /// the cluster since the proposal was made.
+    /// Returns the index of `plan` in the proposal. `rollout` is the number of the rollout that
+    /// runs `plan`. Returns `None` if the proposal has no plan or a different plan for this
+    /// rollout, for example because a node has left the cluster since the proposal was made.
     pub fn stop_of(&self, rollout: u64, plan: &Plan) -> Option<usize> {
         let stop = usize::try_from(rollout.checked_sub(self.first_rollout)?).ok()?;
         (self.proposal.plans.get(stop)?.hash == plan.hash).then_some(stop)

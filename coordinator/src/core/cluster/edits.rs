@@ -19,7 +19,8 @@ pub struct Edit {
     pub value: String,
     /// What the upgrade does to the setting.
     pub fate: Fate,
-    /// The value that kubeadm writes instead; empty if the setting is kept or removed.
+    /// The value that kubeadm writes in place of the operator's value. Empty if the upgrade keeps
+    /// the setting, or if kubeadm writes no value.
     pub instead: String,
 }
 
@@ -37,7 +38,7 @@ pub enum Fate {
 
 impl Edit {
     /// Returns true if the setting is in a file on the node, and false if it is in a Kubernetes
-    /// object. Every control plane reports the settings in Kubernetes objects.
+    /// object. A setting in an object is reported several times, once by each control plane.
     pub fn is_in_a_file(&self) -> bool {
         self.file.starts_with('/')
     }
@@ -95,15 +96,16 @@ pub struct RewrittenFile {
     /// The file's SHA-256, in lower-case hexadecimal; empty for an object.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub sha256: String,
-    /// The operators' settings that the upgrade does not keep: `--authorization-mode=Node`.
+    /// The settings that operators have made and that the upgrade will overwrite, such as
+    /// `--authorization-mode=Node`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub lost: BTreeSet<String>,
 }
 
 impl RewrittenFile {
-    /// Returns the settings that the upgrade would lose, except for those that the report `earlier`
-    /// already listed. Returns an empty list if the file itself is unchanged, so that a change of
-    /// the cluster's configuration is not mistaken for an edit of the file.
+    /// Returns the settings that the upgrade would overwrite and that are new since the report
+    /// `earlier`. A change of the cluster's configuration must not be mistaken for an edit of the
+    /// file, so the list is empty if the file itself is unchanged.
     pub fn lost_since(&self, earlier: Option<&Self>) -> Vec<&str> {
         let is_same = |earlier: &Self| !self.sha256.is_empty() && self.sha256 == earlier.sha256;
         if earlier.is_some_and(is_same) {

@@ -18,7 +18,8 @@ pub fn set_of(situation: &Situation<'_>) -> Option<String> {
     names.into_iter().find(there).filter(|_| raises)
 }
 
-/// A control plane's add-on set with this name.
+/// Returns the set of add-on manifests that a control plane has in the folder `name`, such as
+/// `v1.20`.
 pub fn addons<'a>(node: &Candidate<'a>, name: &str) -> Option<&'a Addons> {
     node.agent()?.findings.addons.as_ref().ok()?.get(name)
 }

@@ -1,5 +1,5 @@
-//! Predicts which nodes of a plan are drained at the same time. The prediction assumes that all
-//! leases of a pool take equally long.
+//! Predicts which nodes of a plan are drained at the same time. The prediction assumes that the
+//! upgrade takes the same time on every node of a pool.
 
 use std::collections::BTreeMap;
 
@@ -61,7 +61,8 @@ mod tests {
         batches.map(|batch| batch.iter().map(|planned| planned.name.as_str()).collect()).collect()
     }
 
-    /// A canary is an exception: it is drained alone.
+    /// Workers in the same pool and zone are drained together, except for a canary, which is
+    /// drained alone.
     #[test]
     fn workers_of_one_pool_and_zone_are_drained_together() {
         let nodes = ["cp1", "cp2", "w1@w/a", "w2@w/a", "w3@w/a", "w4@w/a", "w5@w/b", "v1@v", "v2@v"];

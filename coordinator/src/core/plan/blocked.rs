@@ -28,7 +28,7 @@ pub fn on_blocked(policy: &Policy, pool: Option<OnBlocked>, node: &Candidate<'_>
     named.map(|named| named.on_blocked).or_else(annotated).or(pool).unwrap_or(policy.on_blocked)
 }
 
-/// Sets, in a node's steps, what the agent does if the drain is blocked.
+/// Returns a node's steps with `word` as the action that the agent takes if the drain is blocked.
 pub fn decided(mut steps: Vec<Step>, word: OnBlocked) -> Vec<Step> {
     for step in &mut steps {
         if let Step::Drain { on_blocked, .. } = step {
@@ -47,9 +47,9 @@ pub fn decided_for(node: &PlannedNode) -> OnBlocked {
     word.unwrap_or_default()
 }
 
-/// Checks the `onBlocked` settings. Returns a refusal for each setting that names an unknown node,
-/// a control plane, or a node that is already named. Also refuses Node annotations with an unknown
-/// value.
+/// Checks the `onBlocked` settings. Returns a refusal for each setting that names an unknown node
+/// or a control plane, and for each repeated setting for the same node. Also returns a refusal if a
+/// Node's annotation `liftlock.dev/on-blocked` has an unknown value.
 pub(super) fn refusals(situation: &Situation<'_>, policy: &Policy) -> Vec<Refusal> {
     let (mut refusals, mut seen) = (Vec::new(), BTreeSet::new());
     for NodePolicy { name, .. } in &policy.workers.nodes {

@@ -268,8 +268,8 @@ impl Catalogue {
         self.entries().filter(|(_, entry)| entry.is_approved()).map(|(version, _)| version)
     }
 
-    /// Returns the closest approved version below `version` and the closest above it. Leaves out a
-    /// version that is not newer than `present`, the cluster's current version.
+    /// Returns the closest approved version below `version` and the closest approved version above
+    /// it. Each is returned only if it is newer than `present`, the cluster's current version.
     pub fn nearest(
         &self,
         version: KubernetesVersion,
@@ -357,7 +357,8 @@ mod tests {
         assert!(catalogue.allows(version("v1.20.2")));
     }
 
-    /// If there is no catalogue at all, every version is allowed.
+    /// An empty catalogue differs from a missing one: without a catalogue, every version is
+    /// allowed.
     #[test]
     fn empty_catalogue_allows_no_version() {
         let nothing = Catalogue::parse("").unwrap();

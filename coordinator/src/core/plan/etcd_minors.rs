@@ -13,8 +13,8 @@ use crate::core::cluster::{ControlPlaneReport, Etcd, EtcdMember, EtcdPin};
 use crate::core::plan::catalogue::Catalogue;
 use crate::core::plan::minors::minors;
 
-/// A minor version of etcd that can be installed only if etcd already runs a certain earlier
-/// release.
+/// An etcd minor that can be installed only if every member already runs a late release of the
+/// previous minor.
 #[derive(Debug, PartialEq, Eq)]
 pub struct EtcdMinor {
     /// The first release of this etcd minor, such as 3.6.0.
@@ -34,9 +34,9 @@ pub struct EtcdMinor {
     needed_from: Option<u16>,
 }
 
-/// The minors of etcd that can be installed only after a certain release of the previous minor. The
-/// images of the releases 3.5.32 and 3.6.13 were added in
-/// <https://github.com/kubernetes/k8s.io/pull/9672>.
+/// The etcd minors that can be installed only if every member already runs a late release of the
+/// previous minor. The images of the intermediate releases 3.5.32 and 3.6.13 were added to
+/// Kubernetes' registry in <https://github.com/kubernetes/k8s.io/pull/9672>.
 static MINORS: [EtcdMinor; 2] = [
     // https://etcd.io/blog/2025/zombie_members_upgrade/
     // kubeadm 1.36 always gives --feature-gates (cmd/kubeadm/app/phases/etcd/local.go).
@@ -86,9 +86,9 @@ impl EtcdMinor {
     }
 }
 
-/// An upgrade to `target` can install a new etcd minor. Checks whether some etcd members are too
-/// old for that minor. If so, returns that minor and those members. Returns `None` if no member is
-/// too old, or if the operator pins etcd to an older minor.
+/// Checks whether some etcd members are too old for the etcd minor that an upgrade to `target`
+/// installs. If so, returns that minor and those members. Returns `None` if no member is too old,
+/// or if the operator pins etcd to an older minor.
 pub fn too_early(
     cluster: &ControlPlaneReport,
     target: KubernetesVersion,
@@ -176,8 +176,8 @@ mod tests {
         }
     }
 
-    /// Both tables must name the same Kubernetes minor as the first that installs an etcd minor.
-    /// minors.toml may end at an earlier Kubernetes minor than `MINORS`.
+    /// `MINORS` and minors.toml must agree on which Kubernetes minor is the first to install each
+    /// etcd minor. minors.toml may end at an earlier Kubernetes minor than `MINORS`.
     #[test]
     fn table_of_etcd_minors_agrees_with_minors_toml() {
         for minor in &MINORS {

@@ -121,8 +121,8 @@ pub struct PodGroup {
     pub empty_dir: bool,
     /// The labels that a node must have so that the pods can run there: `disk=ssd`
     pub node_labels: Vec<String>,
-    /// If a local volume or a scheduling rule binds the pods to certain nodes, these nodes.
-    /// Otherwise `None`.
+    /// The only nodes on which the pods can run, because of a local volume or a scheduling rule;
+    /// `None` if the pods are not bound to certain nodes.
     pub only_on: Option<BTreeSet<NodeName>>,
     /// The taints that the pods tolerate. Each taint is identified by a number, as in
     /// [`Room::taints`].
@@ -242,8 +242,7 @@ impl What {
         matches!(self, Self::Blocked { on_blocked: OnBlocked::Pause, .. } | Self::Refused(_))
     }
 
-    /// Whether this finding is always shown. The number of other findings that are shown is
-    /// limited.
+    /// Whether this finding is always shown. Of the other findings, only a limited number is shown.
     pub fn is_always_told(&self) -> bool {
         matches!(self, Self::Blocked { .. } | Self::Refused(_))
     }

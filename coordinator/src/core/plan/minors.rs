@@ -94,7 +94,7 @@ pub struct Removal {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NothingRemoved {
-    /// The kinds of features from which the minor removed nothing.
+    /// The kinds of features, such as kubelet flags. The minor removed no feature of these kinds.
     pub what: Vec<Removed>,
     /// The URL that shows that this minor removes no such feature, for example a comparison of two
     /// release branches.
@@ -122,13 +122,14 @@ pub struct RefusedValue {
 pub enum Removed {
     /// A kubelet flag. The kubelet exits with "unknown flag".
     KubeletFlag,
-    /// A flag of kube-apiserver, which exits with "unknown flag".
+    /// A flag of kube-apiserver. The program exits with "unknown flag".
     KubeApiserverFlag,
-    /// A flag of kube-controller-manager, which exits with "unknown flag".
+    /// A flag of kube-controller-manager. The program exits with "unknown flag".
     KubeControllerManagerFlag,
-    /// A flag of kube-scheduler, which exits with "unknown flag".
+    /// A flag of kube-scheduler. The program exits with "unknown flag".
     KubeSchedulerFlag,
-    /// A feature gate. Every component that gets it exits with "unrecognized feature gate".
+    /// A feature gate. Every component that is started with this feature gate exits with
+    /// "unrecognized feature gate".
     FeatureGate,
     /// An admission plugin. kube-apiserver exits with "unknown plugin".
     AdmissionPlugin,
@@ -142,7 +143,7 @@ pub enum Removed {
     Kind,
 }
 
-/// A requirement of a minor for the nodes.
+/// Something that a minor version of Kubernetes requires of the nodes.
 #[derive(Debug, Deserialize)]
 #[serde(tag = "what", rename_all = "kebab-case", rename_all_fields = "kebab-case", deny_unknown_fields)]
 pub enum Requirement {

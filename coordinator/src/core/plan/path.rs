@@ -3,9 +3,10 @@
 //!
 //! kubeadm upgrades one minor at a time, so each minor in between is a stop. The stop is at the
 //! newest patch release that every node's package repositories offer and the catalogue approves. A
-//! version that the catalogue requires is also a stop. The path has no second stop in the minor of
-//! a required stop, because that would drain every node again for nothing. If the present etcd is
-//! too old for the next minor, an additional stop before that minor upgrades only etcd.
+//! version that the catalogue requires is also a stop. If a minor in between has such a required
+//! stop, it gets no further stop, because that would drain every node again for nothing. If the
+//! present etcd is too old for the next minor, an additional stop before that minor upgrades only
+//! etcd.
 //!
 //! The first plan is made from the cluster's present state. Each later plan is made from the
 //! predicted state after the plan before it. If the policy allows it, a worker skips a stop,
@@ -13,7 +14,8 @@
 //!
 //! No worker skips a stop that the catalogue requires, because the reason for this stop applies to
 //! every node. Before 1.29, kubeadm allows kubelets to be only one minor behind. So workers skip no
-//! stop before 1.29. If a node is already too old for the next stop, it is upgraded first.
+//! stop before 1.29. If a node is already too old for the next stop, it is first upgraded to the
+//! control plane's present version.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -189,13 +191,13 @@ pub fn make_etcd_stop(
     }
 }
 
-/// Returns every gate with its worst verdict and its findings, over all stops on the way to a
-/// target.
+/// Checks every gate at every stop on the way to a target. Returns each gate with its worst verdict
+/// and its findings.
 ///
 /// If a gate makes [`make_path`] refuse the path, that gate is closed in the result. The result can
-/// have further closed gates if a stop is impossible, for example because its release is not
-/// available. `make_path` then reports only that reason, but this function also checks the gates at
-/// that stop.
+/// have more closed gates than `make_path` reports. This happens if a stop is impossible, for
+/// example because its release is not available. `make_path` then reports only why the stop is
+/// impossible, but this function also checks the gates at that stop.
 ///
 /// If `make_path` refuses the path before it checks a gate, the gate can have the verdict `Unknown`
 /// and no findings. This happens, for example, if no control plane has reported.
@@ -282,9 +284,10 @@ impl Approach<'_> {
         if self.number == 1 { situation } else { situation.ahead() }
     }
 
-    /// If this stop is impossible, returns the [`Situation`] for an upgrade directly to the path's
-    /// target; otherwise `None`. The result lets the gate `unknown-minor` check the target anyway.
-    /// The other gates cannot use it, because they depend on the stops in between.
+    /// Returns the [`Situation`] for a direct upgrade to the path's target if this stop is
+    /// impossible, and `None` otherwise. With this `Situation`, the gate `unknown-minor` can check
+    /// the target although the path does not reach it. The other gates cannot check the target,
+    /// because they depend on the stops in between.
     fn beyond(&self, target: KubernetesVersion) -> Option<Situation<'_>> {
         self.missing.as_ref().map(|_| Situation::new(&self.report, target))
     }
@@ -359,8 +362,9 @@ fn approaches<'a>(
 /// A stop of a path, before its exact version is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Halt {
-    /// A stop whose exact version is already known. It is the target, a version that the catalogue
-    /// requires, or the control plane's present version if some nodes must catch up with it first.
+    /// A stop whose exact version is already known. The version is the target, or a version that
+    /// the catalogue requires. If some nodes must first catch up with the control plane, it can
+    /// also be the control plane's present version.
     At(KubernetesVersion),
     /// A stop at the newest approved release of this minor that every node can download.
     Within(KubernetesVersion),

@@ -287,9 +287,9 @@ fn version_rules(cluster: &ControlPlaneReport, situation: &Situation<'_>) -> Vec
     refusals
 }
 
-/// The version that the plan starts from: the lowest of the version in kubeadm-config and the
-/// kubelets' versions. If the plan upgrades a control plane, the workers' kubelets are ignored,
-/// because a worker may be several minors behind.
+/// The version that the plan starts from. It is the lowest of these versions: the version in
+/// kubeadm-config, and the version of each kubelet. If the plan upgrades a control plane, the
+/// workers' kubelets are ignored, because a worker may be several minors behind.
 fn lowest_version(
     situation: &Situation<'_>,
     cluster: &ControlPlaneReport,

@@ -222,8 +222,8 @@ pub(super) fn cluster_rules(situation: &Situation<'_>, policy: &Policy) -> Vec<R
 }
 
 /// Refuses a `maxUnavailable` that is so high that all schedulable nodes could be drained at once.
-/// The evicted pods would find no other node, so every drain except the first would refuse to
-/// start.
+/// The evicted pods would find no other node. Also, a drain refuses to start if no other node
+/// accepts pods.
 fn nowhere_to_go(situation: &Situation<'_>, workers: &Workers) -> Option<Refusal> {
     let takers = situation.nodes().filter(|node| node.object().is_some_and(NodeObject::takes_pods));
     let takers: Vec<&Candidate<'_>> = takers.collect();

@@ -7,8 +7,9 @@ use liftlock_proto::plan::{Plan, PlannedNode, Policy, Role};
 use liftlock_proto::step::Step;
 use liftlock_proto::version::KubernetesVersion;
 
-/// The gate that is closed if the API is unavailable while a control plane is upgraded, for example
-/// because etcd has only one or two members. An operator can accept it.
+/// The name of the gate that is closed if the upgrade of a control plane would make the API
+/// unavailable, for example because etcd has only one or two members. An operator can accept this
+/// gate.
 pub const API_OUTAGE: &str = "api-outage";
 /// The gate that is closed if the only schedulable node would be drained. An operator can accept
 /// it.
@@ -57,12 +58,12 @@ pub fn is_for_external_etcd(plan: &Plan) -> bool {
     plan.nodes.iter().any(|node| node.role.is_control_plane() && backs_up_only_itself(node))
 }
 
-/// The steps of an upgrade under a lease.
+/// The steps that upgrade a node while it holds a lease.
 ///
 /// A verified backup comes before the first change. The control plane is upgraded before its
 /// kubelet, and the node is drained before its kubelet changes. The last step proves that the
 /// protected paths are unchanged. `replacement` is the command that replaces the whole operating
-/// system. If it is set, no other step changes the kubelet.
+/// system. If it is set, this command installs the new kubelet, and no other step does.
 pub fn under_lease(
     role: Role,
     version: KubernetesVersion,
@@ -196,8 +197,8 @@ pub fn keep_a_snapshot() -> Vec<Step> {
 /// remaining control plane runs these steps.
 ///
 /// Control planes leave one at a time. If a control plane has left, the steps also remove its etcd
-/// member. `answered` is false if that control plane could not make its own backup before it left.
-/// The steps then take a snapshot of etcd first.
+/// member. If that control plane could not make its own backup before it left (`answered` is
+/// false), the steps first take a snapshot of etcd.
 pub fn end_memberships(leavers: &[NodeName], role: Role, answered: bool) -> Vec<Step> {
     let Some((node, also)) = leavers.split_first() else { return Vec::new() };
     let mut steps = Vec::new();

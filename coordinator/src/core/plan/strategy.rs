@@ -23,9 +23,9 @@ pub(super) fn replaces_control_planes(policy: &Policy) -> bool {
     !policy.control_planes.strategy.is_in_place()
 }
 
-/// Makes the refusal for a path that replaces workers and has a required stop before its target.
-/// Workers are replaced only after the last stop, so they would skip a version that the catalogue
-/// requires for every node.
+/// Makes the refusal for a path that would let workers miss a required stop. The catalogue can
+/// require that every node stops at `version`. But if new machines replace the workers, they do so
+/// only after the last stop.
 pub(super) fn passes_a_required_stop(version: KubernetesVersion, policy: &Policy) -> Refusal {
     refusal!(
         RULE,

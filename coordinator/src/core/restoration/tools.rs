@@ -25,8 +25,8 @@ pub enum Tools {
 }
 
 impl Tools {
-    /// Chooses how to run etcd's tools on a node. Prefers the installed tools, unless only the
-    /// tools in the image support `--bump-revision`.
+    /// Chooses how to run etcd's tools on a node. Prefers the installed tools. But if the tools in
+    /// the image support `--bump-revision` and the installed tools do not, chooses the image.
     ///
     /// `program` is the installed program that restores snapshots, `image` is the node's etcd
     /// image, and `etcd` is the node's etcd version. An argument is empty if the node lacks that

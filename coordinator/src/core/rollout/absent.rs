@@ -97,12 +97,12 @@ pub fn enrol_again(node: &str) -> String {
     format!("run `liftlock token create --nodes {node}` and run the printed command on {node}")
 }
 
-/// Makes the message that the agents of these nodes are not connected, with advice on what to do.
+/// Builds a message that says that the agents of these nodes are not connected, and what to do.
 /// Returns `None` if there are no nodes.
 ///
-/// `one` and `several` are the singular and the plural of the reason why the rollout needs the
-/// nodes: `is next`, `are next`. If the certificate of one of the nodes was revoked, the message is
-/// only about that node.
+/// `one` says why the rollout needs a single node, such as `is next`. `several` says the same in
+/// the plural, such as `are next`. If the certificate of a node was revoked, the message is only
+/// about that node.
 fn said<'a>(
     nodes: impl Iterator<Item = &'a PlannedNode>,
     [one, several]: [&str; 2],

@@ -193,9 +193,9 @@ impl Rollout {
         if due.is_empty() { Err(no_more(&self.away_of_the_pool(first), limit)) } else { Ok(due) }
     }
 
-    /// Finds a node that waits for a retry and may get its lease before `planned`. This node is in
-    /// the same pool as `planned`, but may be in another zone. It qualifies only if no node outside
-    /// of its own zone holds a lease.
+    /// Finds a node that waits for a retry and may get its lease before `planned`. The node must be
+    /// in the same pool as `planned`, but may be in another zone. If other nodes hold leases, they
+    /// must all be in the zone of the found node.
     ///
     /// A node that waits for a retry is already unavailable, so it counts against the pool's
     /// `maxUnavailable` and can block `planned`. If it also had to wait for `planned`, the rollout
@@ -313,9 +313,9 @@ impl Rollout {
             && !self.dismissed.contains(&planned.name)
     }
 
-    /// Returns the reason to halt if no further node can get a lease and some workers have failed.
-    /// Until then, the failure budget lets the rollout continue despite these failures. Returns
-    /// `None` if there are no such failures, or if the rollout can continue.
+    /// The failure budget lets the rollout continue after some workers have failed, but only while
+    /// other nodes can get leases. Returns the reason to halt if there are such failed workers and
+    /// no further node can get a lease. Otherwise returns `None`.
     pub(super) fn at_the_end_of_the_failure_budget(&self) -> Option<String> {
         let mut failures: Vec<String> =
             self.bearable().map(|(planned, failure)| format!("{}: {failure}", planned.name)).collect();
@@ -362,9 +362,9 @@ impl Rollout {
         away.map(|(planned, _)| planned.name.clone()).collect()
     }
 
-    /// Explains why the next worker must wait if its upgrade would exceed the pool's
-    /// `maxUnavailable`. Otherwise returns `None`. Every cordoned or unready worker of the pool
-    /// counts as unavailable, even if the rollout has not touched it.
+    /// Checks whether the upgrade of this worker would exceed the pool's `maxUnavailable`. If so,
+    /// returns a message that explains why the worker must wait. Every cordoned or unready worker
+    /// of the pool counts as unavailable, even if the rollout has not touched it.
     pub fn crowded(&self, planned: &PlannedNode, situation: &Situation<'_>) -> Option<String> {
         let pool = self.pool(planned)?;
         let limit = usize::try_from(pool.max_unavailable?).unwrap_or(usize::MAX);

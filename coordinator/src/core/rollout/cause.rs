@@ -9,7 +9,7 @@ named! {
     pub enum Cause {
         /// A node failed, so the rollout halted.
         NodeFailed = "node-failed",
-        /// The rollout halted for another reason.
+        /// The rollout halted although no node has failed.
         Halted = "halted",
         /// Pods cannot be evicted, or a node was skipped because of such pods.
         DrainBlocked = "drain-blocked",

@@ -72,8 +72,8 @@ pub enum Hold {
     /// A hook has not succeeded.
     Hook(String),
     /// The rollout waits for a recent report about the cluster. Either no control plane has
-    /// reported yet, or the listed control planes are connected but have not reported for more than
-    /// a minute.
+    /// reported yet, or some control planes are connected but have not reported for more than a
+    /// minute. The list names these control planes.
     Silent(Vec<NodeName>),
 }
 
@@ -191,8 +191,8 @@ impl fmt::Display for Hold {
     }
 }
 
-/// Refuses a path that can never run within these maintenance windows. Returns one refusal for each
-/// node role for which every window is shorter than the expected lease.
+/// Checks that the maintenance windows are long enough for the path. Returns one refusal for each
+/// node role whose lease is expected to take longer than the longest window.
 pub fn refusals(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expected) -> Vec<Refusal> {
     if conduct.windows.is_empty() {
         return Vec::new();

@@ -94,7 +94,7 @@ pub struct Progress {
     pub last: Option<Run>,
 }
 
-/// The calls of one hook.
+/// Records how often a hook was called, and how these calls failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Run {

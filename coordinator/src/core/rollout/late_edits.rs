@@ -21,8 +21,8 @@ const ADDONS_LAST: u16 = 28;
 impl Rollout {
     /// Records the present state of the files that kubeadm overwrites, so that later edits can be
     /// detected. `earlier` is the rollout to the previous stop of the path, if there is one. An
-    /// edit that was made during that rollout still counts as new, because no plan has shown it to
-    /// an operator.
+    /// edit that was made during that rollout is reported in this rollout too, because no plan has
+    /// shown the edit to an operator.
     #[must_use]
     pub fn knowing_files(self, report: &ClusterReport, earlier: Option<&Self>) -> Self {
         let known = |planned: &PlannedNode| {
@@ -45,9 +45,9 @@ impl Rollout {
         Self { known_files, ..self }
     }
 
-    /// The settings that an operator has changed on a node since the rollout started, if the node's
-    /// upgrade would lose them. Each entry names the setting and its file:
-    /// `--controllers=* in /etc/kubernetes/manifests/…`.
+    /// Lists the settings that an operator has changed on a node since the rollout started and that
+    /// the node's upgrade would lose. Each entry names the setting and its file: `--controllers=*
+    /// in /etc/kubernetes/manifests/…`.
     pub fn late_edits(&self, planned: &PlannedNode, report: &ClusterReport) -> Vec<String> {
         let Some(known) = self.known_files.get(&planned.name) else { return Vec::new() };
         let none = RewrittenFiles::new();

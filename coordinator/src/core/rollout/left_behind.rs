@@ -69,8 +69,8 @@ impl Rollout {
         })
     }
 
-    /// The kind of incomplete state in which an abort has left this node. `None` if the node is
-    /// complete or unchanged.
+    /// Classifies the work that an abort has left unfinished on this node. `None` if the work on
+    /// the node is complete, or if the node is unchanged.
     fn half(&self, planned: &PlannedNode, state: &NodeState) -> Option<Half> {
         match (planned.part(), state) {
             (Part::Empty, _) => (state.may_be_changed() && state.lease().is_none()).then_some(Half::Emptied),

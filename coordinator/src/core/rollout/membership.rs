@@ -24,7 +24,8 @@ fn final_step<'a>(planned: &'a PlannedNode, state: &NodeState) -> Option<&'a Ste
     state.begun_steps(planned).find(|step| is_final(step))
 }
 
-/// The steps that roll back a node; `None` if its agent only undoes the steps in the journal.
+/// Returns the steps to run for a rollback of this node. Returns `None` if the rollback needs no
+/// steps of its own, because the agent undoes the steps in its journal.
 pub fn steps_back(plan: &Plan, planned: &PlannedNode) -> Option<Vec<Step>> {
     match planned.part() {
         Part::Join => Some(leave_again(planned.role, &plan.policy)),

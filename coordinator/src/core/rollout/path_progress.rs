@@ -58,7 +58,7 @@ pub struct Stop {
 pub struct Passing {
     /// The Kubernetes Node's name.
     pub name: NodeName,
-    /// The node's role in that plan.
+    /// The node's role in the plan for the later stop.
     pub role: Role,
     /// The kind of work that this plan does on the node.
     #[serde(default, skip_serializing_if = "Part::is_raise")]
@@ -172,9 +172,9 @@ impl Stop {
         })
     }
 
-    /// Whether the new plan `now` equals the plan that was made in advance for this stop, apart
-    /// from the removed nodes in `gone`. The policies need no comparison, because all plans of a
-    /// path have the same policy.
+    /// Whether the new plan `now` equals the plan that was made in advance for this stop. The
+    /// comparison ignores the nodes in `gone`, which were removed from the cluster. It does not
+    /// compare the policies, because all plans of a path have the same policy.
     fn is_but_for(&self, gone: &BTreeSet<NodeName>, now: &Plan) -> bool {
         let left = self.nodes.iter().filter(|node| !gone.contains(&node.name));
         self.from_version == now.from_version

@@ -28,8 +28,8 @@ pub enum PointOfNoReturn {
         /// The reason why a rollback is impossible from this step on.
         cause: Cause,
     },
-    /// The point of no return was passed before this plan starts, because an earlier rollout has
-    /// already upgraded the first control plane.
+    /// The cluster was already past the point of no return when this plan was made, because an
+    /// earlier rollout had upgraded the first control plane.
     Behind,
 }
 
@@ -39,8 +39,9 @@ pub enum Cause {
     /// The upgrade changes the minor version of etcd. After the new etcd has run, the earlier etcd
     /// refuses the data. A rollback is impossible as soon as the step starts.
     EtcdMinor,
-    /// API servers of another minor version store objects differently. A rollback is impossible
-    /// after the step has ended.
+    /// The upgrade changes the minor version of the API servers, which then store objects
+    /// differently. A rollback is impossible after the step `verify-control-plane` has ended on the
+    /// first control plane.
     ApiMinor,
     /// The operating system is replaced as a whole, and the earlier one no longer exists. A
     /// rollback is impossible as soon as the step starts.
@@ -74,8 +75,8 @@ pub fn point_of_no_return(plan: &Plan) -> PointOfNoReturn {
     }
 }
 
-/// The reason why a rollback of the whole cluster was impossible even before this plan started;
-/// `None` if it was possible.
+/// Explains why the whole cluster cannot be rolled back, if the point of no return was passed
+/// before this plan started. Otherwise returns `None`.
 pub fn why_not_the_cluster(plan: &Plan) -> Option<String> {
     (point_of_no_return(plan) == PointOfNoReturn::Behind).then(|| {
         format!(
@@ -88,8 +89,8 @@ pub fn why_not_the_cluster(plan: &Plan) -> Option<String> {
 }
 
 /// Whether the plan changes the minor version of etcd, so that the earlier etcd cannot read the
-/// data any more. If minors.toml lacks the old or the new Kubernetes minor, every upgrade to a new
-/// Kubernetes minor is assumed to change etcd's minor too. Returns false for an external etcd,
+/// data any more. If the plan changes the Kubernetes minor and minors.toml does not list both
+/// minors, this function assumes that etcd's minor changes too. Returns false for an external etcd,
 /// because no plan changes it.
 pub fn changes_etcd_minor(plan: &Plan) -> bool {
     let etcd = |version: KubernetesVersion| minors().of(version.minor).and_then(Minor::etcd_minor);
@@ -179,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn new_etcd_minor_prevents_only_the_rollback_of_control_planes() {
+    fn new_etcd_minor_prevents_the_rollback_of_control_planes_but_not_of_workers() {
         let moved_on = |from, to, node: usize, step| {
             let plan = plan(from, to, &WHOLE);
             let node = &plan.nodes[node];
@@ -207,7 +208,7 @@ mod tests {
 
     // Invariant: HOST-7
     #[test]
-    fn upgrade_cannot_be_rolled_back_after_a_system_is_replaced() {
+    fn rollback_is_impossible_after_the_operating_system_is_replaced() {
         let replaced = |from: &str, to: &str| {
             let mut plan = plan(from, to, &WHOLE);
             for node in &mut plan.nodes {

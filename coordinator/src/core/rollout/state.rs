@@ -119,7 +119,7 @@ pub enum NodeState {
         /// The duration of each part of the lease.
         timings: Timings,
     },
-    /// The lease ended before the node was upgraded.
+    /// The node's upgrade or rollback failed, and its lease has ended.
     Failed {
         /// The lease that failed.
         lease: Lease,

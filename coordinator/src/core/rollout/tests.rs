@@ -31,7 +31,7 @@ fn plan(nodes: usize) -> Plan {
     Plan { from_version: KubernetesVersion::new(1, 19, 7), to_version, ..fixtures::plan(nodes) }
 }
 
-/// A rollout of this plan in which every node is prepared.
+/// A rollout with this number of nodes, all of them prepared.
 fn ready(nodes: usize) -> Rollout {
     fixtures::ready(plan(nodes))
 }
@@ -375,7 +375,8 @@ fn failed_rollback_halts_until_an_operator_decides() {
 }
 
 // Invariant: BACK-1
-/// A rollback is also refused while a node holds a lease.
+/// A node cannot be rolled back if a later node in the plan was changed. A rollback is also refused
+/// while a node holds a lease.
 #[test]
 fn nodes_are_rolled_back_only_in_reverse_order() {
     let failed = failed_in_the_middle();
@@ -391,7 +392,8 @@ fn nodes_are_rolled_back_only_in_reverse_order() {
     assert!(matches!(held.after(&rollback("n7")), Err(TransitionError::UnknownNode { .. })));
 }
 
-/// The refusal does not mention `liftlock pause` during an abort either.
+/// If the rollout is already paused or is being aborted, the refusal of a rollback does not suggest
+/// `liftlock pause`.
 #[test]
 fn refused_rollback_does_not_suggest_pausing_an_already_paused_rollout() {
     let held = after(&ready(2), &[granted("n0", 1)]);
@@ -426,7 +428,8 @@ fn retry_is_refused_if_the_node_holds_a_lease_or_is_unknown() {
 }
 
 // Invariant: BACK-1
-/// The store has no record of the lease. The node is then either upgraded again or rolled back.
+/// An agent reports a lease that is missing from the store. Its node must then be either upgraded
+/// again or rolled back.
 #[test]
 fn node_that_reports_an_unknown_lease_counts_as_changed() {
     let lost = after(&ready(2), &[granted("n0", 1), found("n1", 3)]);
@@ -522,7 +525,8 @@ fn any_event() -> impl Strategy<Value = Event> {
 
 proptest! {
     // Invariant: LEASE-1
-    /// The test also checks that the phase of a final rollout never changes.
+    /// After any sequence of events, at most one node holds a lease, and the phase of a final
+    /// rollout never changes.
     #[test]
     fn at_most_one_node_holds_a_lease_by_default(
         events in proptest::collection::vec(any_event(), 0..60), last_stop in any::<bool>(),

@@ -66,7 +66,7 @@ pub struct TimeOfDay(Time);
 #[serde(try_from = "String", into = "String")]
 pub struct Zone(TimeZone);
 
-/// A part of a window that cannot be parsed. The message says what is allowed.
+/// The error if a part of a maintenance window cannot be parsed. The message says what is allowed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct WindowError(String);

@@ -26,7 +26,8 @@ fn rollout_reports_which_disconnected_agent_it_waits_for() {
     waits("cp2 holds lease 2 and its agent is not connected");
 }
 
-/// The rollout also reports the time of its last progress.
+/// The status of a rollout shows when an agent disconnected, and when the rollout last made
+/// progress.
 #[test]
 fn rollout_reports_the_time_at_which_an_agent_disconnected() {
     let coordinator = Coordinator::with_clock(&Watch::at("2026-01-01T03:00:00Z"));
@@ -62,7 +63,8 @@ fn revoking_the_certificate_of_a_lost_node_ends_its_lease() {
 }
 
 // Invariant: LEASE-5
-/// With `--fenced`, the operator confirms that the machine is switched off or isolated.
+/// The confirmation is the option `--fenced`. With it, the operator states that the lease holder's
+/// machine is switched off or isolated.
 #[test]
 fn revoking_the_certificate_of_a_lease_holder_requires_confirmation() {
     let (coordinator, mut agents) = running();

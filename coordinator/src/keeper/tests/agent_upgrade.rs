@@ -1,4 +1,5 @@
-//! Tests that leases and upgrades of other agents wait until an upgraded agent has connected again.
+//! Tests of upgrades of agents. Until an upgraded agent has connected again, its node gets no lease
+//! and no other agent is upgraded.
 
 use super::*;
 
@@ -45,7 +46,8 @@ fn start_upgrade(coordinator: &Coordinator, node: &str) -> Result<()> {
     coordinator.keeper.start_agent_upgrade(&node.parse().unwrap(), "0.2.0-1", "alice")
 }
 
-/// The next agent can also be upgraded after an operator revokes the previous agent's certificate.
+/// The refusal ends when the previous agent reconnects, or when an operator revokes this agent's
+/// certificate.
 #[test]
 fn next_agent_upgrade_is_refused_until_the_previous_agent_reconnects() {
     let coordinator = Coordinator::new();

@@ -119,7 +119,7 @@ pub(super) fn alarmed(conduct: &Conduct, policy: &Policy) -> (Coordinator, Vec<A
 }
 
 // Invariant: HOLD-5
-/// The node also waits while Prometheus does not answer.
+/// The next node waits while an alert fires, and also while Prometheus does not answer.
 #[test]
 fn next_node_waits_while_an_alert_fires() {
     let (coordinator, mut agents) = alarmed(&Conduct::default(), &Policy::default());
@@ -146,7 +146,8 @@ fn next_node_waits_while_an_alert_fires() {
 }
 
 // Invariant: HOLD-5
-/// If the operator has accepted the gate `alerts-firing`, the coordinator does not check alerts.
+/// An operator can ignore an alert by its name. An operator can also accept the gate
+/// `alerts-firing`; then the coordinator checks no alerts at all.
 #[test]
 fn ignored_alert_does_not_block_the_rollout() {
     let ignore = vec!["NodeNotReady".to_owned()];

@@ -83,7 +83,8 @@ fn maintenance_windows_follow_the_system_clock_after_it_was_changed() {
 }
 
 // Invariant: WORKER-4
-/// The next node gets no lease until the window opens again.
+/// The maintenance window closes while cp1 holds a lease, and then the coordinator restarts. cp1
+/// keeps its lease, but the next node must wait until the window opens again.
 #[test]
 fn lease_survives_a_restart_outside_the_maintenance_window() {
     let (coordinator, mut agents) = in_windows("2026-11-28T21:00:00Z");

@@ -26,7 +26,8 @@ fn reporting() -> (Coordinator, Vec<Agent>) {
 }
 
 // Invariant: HOLD-7
-/// The node waits until the operator runs `liftlock retry`.
+/// If its upgrade would overwrite a changed setting, a node waits. The operator accepts the loss of
+/// the setting with `liftlock retry`.
 #[test]
 fn operator_can_allow_an_upgrade_to_overwrite_a_changed_setting() {
     let (coordinator, mut agents) = reporting();
@@ -47,7 +48,7 @@ fn operator_can_allow_an_upgrade_to_overwrite_a_changed_setting() {
 }
 
 // Invariant: HOLD-7
-/// The node still waits after a restart of the coordinator.
+/// A restart of the coordinator does not end the node's wait.
 #[test]
 fn node_waits_until_a_setting_changed_during_the_rollout_is_restored() {
     let (coordinator, mut agents) = reporting();
@@ -63,7 +64,8 @@ fn node_waits_until_a_setting_changed_during_the_rollout_is_restored() {
 }
 
 // Invariant: HOLD-7
-/// The report covers the files that kubeadm overwrites.
+/// The lease of a worker waits for a new report about the files that kubeadm overwrites on this
+/// worker.
 #[test]
 fn worker_must_report_its_files_before_getting_a_lease() {
     let (coordinator, mut agents) = reporting();
@@ -83,7 +85,8 @@ fn worker_must_report_its_files_before_getting_a_lease() {
 }
 
 // Invariant: HOLD-7
-/// The lease then contains the worker's earlier report about the files that kubeadm overwrites.
+/// A lease lists the node's files that kubeadm overwrites. If the worker sends no new report about
+/// these files, the lease uses the worker's earlier report.
 #[test]
 fn worker_that_does_not_answer_gets_its_lease_after_a_minute() {
     let (coordinator, mut agents) = reporting();
@@ -176,7 +179,8 @@ fn worker_with_an_unreadable_file_is_asked_again_until_the_file_is_repaired() {
 }
 
 // Invariant: HOLD-7
-/// The lease includes a description of the files that kubeadm overwrites on the node.
+/// A lease describes the files that kubeadm overwrites on the node. This description must be the
+/// same after the restart.
 #[test]
 fn lease_is_resent_unchanged_after_a_coordinator_restart() {
     let (coordinator, mut agents) = reporting();

@@ -171,9 +171,9 @@ impl Journey {
     }
 }
 
-/// The number of periodic checks after which the keeper has given up on the next stop and has
-/// halted the path. Time passes during these checks because the test's clock advances by a second
-/// whenever it is read.
+/// This many periodic checks take so long that the keeper stops waiting for the next stop and halts
+/// the path. Time passes during the checks because the test's clock advances by a second whenever
+/// it is read.
 pub(super) const TOO_LONG: usize = 400;
 
 #[test]
@@ -309,7 +309,7 @@ fn abort_during_the_last_lease_of_a_stop_ends_the_path() {
 }
 
 // Invariant: PATH-3
-/// Every node is still upgraded exactly once at each stop.
+/// Despite the crash, every node must be upgraded exactly once at each stop.
 #[test]
 fn path_completes_after_a_crash_at_any_commit() {
     for commits in 0.. {

@@ -23,7 +23,8 @@ impl Coordinator {
 }
 
 // Invariant: PLAN-2, PLAN-3
-/// The test aborts the first rollout and restarts the coordinator before it tries again.
+/// The test aborts the first rollout, restarts the coordinator, and then applies the same document
+/// again.
 #[test]
 fn unchanged_document_does_not_start_a_second_rollout() {
     for (followed, operator) in [(file(), "plans:plan.yaml"), (object("1"), "upgradeplan:autumn")] {
@@ -65,7 +66,7 @@ fn deleted_and_recreated_upgrade_plan_counts_as_a_new_one() {
 }
 
 // Invariant: PLAN-2
-/// The refused document is not recorded as started.
+/// The coordinator must not record that a refused document has started a rollout.
 #[test]
 fn document_is_refused_during_an_active_rollout() {
     let coordinator = Coordinator::new();

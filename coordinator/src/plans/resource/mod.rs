@@ -211,9 +211,9 @@ impl ResourceFollower {
         }
     }
 
-    /// Checks whether the coordinator has already handled the `UpgradePlan` object with the content
-    /// that has this hash. If so, returns the result, such as [`Acceptance::Begun`]. Otherwise
-    /// returns `None`.
+    /// Checks whether the coordinator has already handled this version of an `UpgradePlan` object.
+    /// `hash` is the hash of the object's content. Returns the earlier result, such as
+    /// [`Acceptance::Begun`], or `None` if the coordinator has not handled this version.
     fn acted_on(&self, followed: &Followed, hash: &str) -> Option<Acceptance> {
         let Followed::Object { uid, .. } = followed else { return None };
         self.keeper.acted_on(followed).filter(|acted_on| acted_on == hash)?;

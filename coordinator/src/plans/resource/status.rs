@@ -38,8 +38,8 @@ pub(super) struct Status {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
     ended_at: Option<String>,
-    /// Accepted, Progressing, Succeeded and Degraded. Ready, Reconciling and Stalled express the
-    /// same for tools that use kstatus.
+    /// The conditions of the types Accepted, Progressing, Succeeded and Degraded. For tools that
+    /// use kstatus, the types Ready, Reconciling and Stalled repeat this information.
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     conditions: Vec<Condition>,
 }
@@ -57,7 +57,7 @@ struct Nodes {
     /// The node that is being upgraded.
     #[serde(skip_serializing_if = "Option::is_none")]
     current: Option<String>,
-    /// The step that this node is carrying out.
+    /// The step that is running on the node in `current`.
     #[serde(skip_serializing_if = "Option::is_none")]
     step: Option<String>,
 }
@@ -91,7 +91,7 @@ struct Condition {
     status: Is,
     /// The reason in one word: a phase, or the gate that refuses the plan.
     reason: String,
-    /// The reason for people, and what to do.
+    /// A message for people that explains the reason and says what to do.
     message: String,
     /// The generation of the spec that the condition describes.
     observed_generation: i64,

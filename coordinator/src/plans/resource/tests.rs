@@ -368,7 +368,8 @@ fn new_spec_waits_while_the_previous_rollout_is_running() {
 }
 
 // Invariant: PLAN-3
-/// Also checks that a condition keeps its timestamp when only other parts of the status change.
+/// The coordinator does not write a status that has not changed. If only a part of the status
+/// changes, each unchanged condition keeps its timestamp.
 #[test]
 fn unchanged_status_is_not_written_again() {
     let of = |phase, before: &Before, now_ms| {

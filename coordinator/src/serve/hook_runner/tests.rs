@@ -19,8 +19,11 @@ fn before_w1(target: Target) -> HookOrder {
 }
 
 /// Returns a configuration with a single hook, which runs `/bin/sh` with this script as its
-/// argument. Executing the script file directly could fail. The system refuses to execute a file
-/// that is open for writing, and a child process of another test may have inherited the open file.
+/// argument.
+///
+/// A child process of another test may have inherited the script file while it was open for
+/// writing. The system refuses to execute a file that is open for writing, so the hook does not
+/// execute the script directly.
 fn program(folder: &Path, script: &str) -> Hooks {
     let path = folder.join("hook");
     files::write(&path, script).unwrap();
@@ -291,7 +294,7 @@ async fn url_that_the_configuration_no_longer_allows_is_not_called() {
 
 // Invariant: HOOK-6
 #[tokio::test]
-async fn command_is_run_only_by_the_hook_service_if_its_socket_is_configured() {
+async fn hook_service_runs_the_command_instead_of_the_coordinator_if_a_socket_is_set() {
     let folder = tempfile::tempdir().unwrap();
     let (socket, ran) = (folder.path().join("socket"), folder.path().join("ran"));
     let script = format!("touch {}; echo \"no, $LIFTLOCK_NODE\"; exit 3", ran.display());

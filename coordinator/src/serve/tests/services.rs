@@ -328,7 +328,8 @@ async fn agent_renews_its_certificate_over_its_session() {
     assert_code(Code::Aborted, [end(&mut agent.heard).await]);
 }
 
-/// The test upgrades a cluster with one control plane until the first lease is granted.
+/// The test starts to upgrade a cluster with one control plane. After the first lease is granted,
+/// the test restarts the coordinator.
 #[tokio::test]
 async fn lease_survives_a_restart_of_the_coordinator() {
     let served = Served::start().await;

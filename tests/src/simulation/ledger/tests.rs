@@ -107,8 +107,8 @@ fn only_workers_in_the_same_pool_and_zone_may_hold_leases_together() {
     assert_eq!(forged.would(4, leased(3)), [Law::OneLease], "w4 is in another pool");
 }
 
-/// The test also checks that neither a canary's upgrade nor a rollback may overlap with another
-/// lease.
+/// While a control plane or a canary is upgraded, or a node is rolled back, no other node may have
+/// a lease.
 #[test]
 fn control_plane_upgrade_must_not_overlap_with_another_lease() {
     let mut forged = Forged::under(bounds());

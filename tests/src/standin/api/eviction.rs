@@ -41,7 +41,7 @@ pub fn evict(
     Ok(json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201}))
 }
 
-/// Deletes a pod, whatever its disruption budgets allow. The kubelet then stops the pod.
+/// Deletes a pod and ignores its disruption budgets. The kubelet then stops the pod.
 pub fn delete(
     objects: &Objects,
     subject: Option<&Subject>,

@@ -38,7 +38,7 @@ pub(super) fn get(call: &Call) -> Result<()> {
     }
 }
 
-/// The arguments without the options and their values (`-o X=Y`).
+/// The arguments that are not options. The value after `-o`, as in `-o X=Y`, is left out too.
 fn words(call: &Call) -> Vec<&str> {
     let mut words = Vec::new();
     let mut arguments = call.arguments.iter();

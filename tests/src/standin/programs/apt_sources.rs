@@ -17,7 +17,8 @@ fn place(call: &Call, option: &str, usual: &str) -> Utf8PathBuf {
     found.map_or_else(|| call.node.at(usual), Utf8PathBuf::from)
 }
 
-/// The minor versions of the repositories; empty if there is one repository for all versions.
+/// The Kubernetes minor versions for which apt's sources list a repository. Empty if the node uses
+/// a single repository for all versions.
 fn minors(call: &Call) -> Result<Vec<u16>> {
     let mut lines = repositories::lines(&place(call, "Dir::Etc::SourceList", "/etc/apt/sources.list"))?;
     let parts = place(call, "Dir::Etc::SourceParts", "/etc/apt/sources.list.d");
@@ -32,8 +33,9 @@ fn index(call: &Call, minor: u16) -> Utf8PathBuf {
     place(call, "Dir::State::Lists", "/var/lib/apt/lists").join(format!("v1.{minor}-Packages"))
 }
 
-/// `apt-get update`. Returns false if a repository does not answer. `otherwise` is the URL of the
-/// repository for all versions.
+/// `apt-get update`. Returns false if a repository does not answer. If apt's sources list no
+/// repository for a minor version, the output shows the URL `otherwise`: the single repository for
+/// all versions.
 pub(super) fn update(call: &Call, otherwise: &str) -> Result<bool> {
     let minors = minors(call)?;
     if minors.is_empty() {

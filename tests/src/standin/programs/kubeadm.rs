@@ -48,7 +48,8 @@ pub(super) fn kubeadm(call: &Call) -> Result<()> {
     run(call).map_err(|error| failed(&error))
 }
 
-/// Adds the hint that kubeadm prints after every error, and the exit status.
+/// Converts an error to an exit with status 1. Appends the hint that kubeadm prints after every
+/// error.
 fn failed(error: &Error) -> Error {
     exit(1, format_args!("{error:#}\nTo see the stack trace of this error execute with --v=5 or higher"))
 }
@@ -118,7 +119,7 @@ fn list_images(call: &Call, own: Release) -> Result<()> {
     Ok(())
 }
 
-/// The state of the node and the cluster that `kubeadm upgrade` reads.
+/// Collects the state that `kubeadm upgrade` reads from the node and from the cluster.
 fn state(call: &Call, api: &Api, own: Release) -> Result<State> {
     let facts = call.node.facts()?;
     let map = api.get(CONFIG).context("failed to get config map")?;

@@ -21,7 +21,7 @@ use crate::standin::systemd::{Ask, KUBELET, ask};
 /// The `ConfigMap` kubeadm-config.
 pub(super) const CONFIG: &str = "/api/v1/namespaces/kube-system/configmaps/kubeadm-config";
 
-/// The annotation of a Node with the container runtime's socket.
+/// The Node annotation that names the container runtime's socket.
 pub(super) const CRI_SOCKET: &str = "kubeadm.alpha.kubernetes.io/cri-socket";
 
 const PODS: &str = "/api/v1/namespaces/kube-system/pods";
@@ -33,8 +33,7 @@ const LIMIT: Duration = Duration::from_mins(5);
 pub(super) struct Run<'a> {
     call: &'a Call,
     pub(super) facts: NodeFacts,
-    /// The host of an etcd member. kubeadm sends its requests to add or remove members to this
-    /// host.
+    /// The host of the etcd member that kubeadm asks to add or remove members.
     pub(super) etcd: String,
     api: Option<Api>,
     /// The hashes of the static pods before their upgrade.
@@ -51,7 +50,7 @@ impl<'a> Run<'a> {
         Ok(Self { call, facts, etcd, api: None, hashes: BTreeMap::new(), moved: Vec::new() })
     }
 
-    /// Returns a client of the API server that uses the node's own credentials.
+    /// Returns an API client. The client authenticates with the node's own credentials.
     pub(super) fn api(&mut self) -> Result<&Api> {
         if self.api.is_none() {
             self.api = Some(Api::connect(&self.call.node)?);

@@ -73,9 +73,9 @@ impl Call {
         None
     }
 
-    /// Returns the Kubernetes release of the installed package `package`. However, the running
-    /// program may come from a copy of the package that was only unpacked into a folder. In that
-    /// case, returns the release of the copy.
+    /// Returns the Kubernetes release of `package`. If the running program comes from a copy of the
+    /// package that was unpacked into a folder, the result is the release of that copy. Otherwise
+    /// it is the installed release.
     fn release(&self, package: &str) -> Result<Release> {
         let beside =
             self.program.parent().and_then(Utf8Path::parent).map(|usr| usr.join("lib/standin").join(package));
@@ -174,8 +174,9 @@ fn run(program: Utf8PathBuf, arguments: Vec<String>) -> Result<()> {
 }
 
 /// Replaces this process with another program (`exec`). The program is killed when its parent dies.
-/// A write that exceeds the limit for file sizes fails, but does not kill the program. Tests use
-/// this limit to make a write fail.
+///
+/// Tests make a write fail by limiting the file size. So this function blocks `SIGXFSZ`, which
+/// would kill the program at that limit.
 fn become_program(argv: &[String]) -> Result<()> {
     _ = SigSet::from(Signal::SIGXFSZ).thread_block();
     _ = nix::sys::prctl::set_pdeathsig(Signal::SIGKILL);

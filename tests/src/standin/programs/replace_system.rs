@@ -34,8 +34,8 @@ pub(super) fn end_agent(node: &NodeTree) -> Result<()> {
     Ok(kill(Pid::from_raw(pid.trim().parse()?), Signal::SIGKILL)?)
 }
 
-/// Removes everything except the persistent folder and the sockets of this machine's systemd and
-/// container runtime.
+/// Deletes the node's files. Keeps the persistent folder and `/run`, which has the sockets of the
+/// stand-in systemd and container runtime.
 fn wipe(node: &NodeTree) -> Result<()> {
     let stays = [node.at(PERSISTENT), node.at("/run")];
     let mut folders = vec![node.root()];

@@ -35,8 +35,8 @@ pub(super) fn minors(lines: &[String]) -> Vec<u16> {
     lines.iter().filter_map(minor).collect()
 }
 
-/// The packages in the repository of a minor version. If there are none, the repository does not
-/// exist.
+/// The packages in the repository of a minor version. An empty result means that this repository
+/// does not exist.
 pub(super) fn offers(call: &Call, minor: u16) -> Result<Repository> {
     let mut repository = Repository::read(&call.node.facts()?.repository)?;
     let of_minor = |version: &str| version_of_package(version).is_some_and(|version| version.minor == minor);

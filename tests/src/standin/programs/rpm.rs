@@ -1,4 +1,4 @@
-//! `rpm`, with its queries and the unpacking of packages.
+//! The stand-in `rpm`. It answers queries and unpacks packages.
 
 use anyhow::Result;
 use camino::Utf8Path;

@@ -12,12 +12,11 @@ use crate::standin::packages::Repository;
 use crate::standin::release::version_of_package;
 use crate::standin::rpm::RpmDatabase;
 
-/// The exit status if a repository does not answer, or if the operator has locked a package that
-/// must change.
+/// The exit status if a repository does not answer.
 const FAILED: u8 = 4;
 /// The exit status if another process holds zypper's lock.
 const LOCKED: u8 = 7;
-/// The exit status if no package has this name.
+/// The exit status if no package matches the requested name or version.
 const NOTHING_FOUND: u8 = 104;
 
 pub(super) fn zypper(call: &Call) -> Result<()> {

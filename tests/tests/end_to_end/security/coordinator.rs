@@ -75,7 +75,7 @@ async fn agent_runs_only_steps_that_were_signed_for_its_node() {
 
 // Invariant: SIGN-3
 #[tokio::test]
-async fn attacker_cannot_replay_or_roll_back_a_signed_plan() {
+async fn attacker_cannot_replay_a_signed_plan_or_start_an_unsigned_rollback() {
     let (mut fleet, mut impostor, ca) = taken(1).await;
     let mut w1 = impostor.victim("w1").await.unwrap();
     let older = share(&ca, "w1", vec![drain()]);
@@ -160,7 +160,7 @@ async fn machine_refuses_to_join_a_cluster_with_a_different_ca() {
 
 // Invariant: SIGN-7
 #[tokio::test]
-async fn agent_refuses_to_reset_its_node_if_the_drain_or_etcd_check_is_missing() {
+async fn agent_refuses_to_reset_its_node_if_the_lease_omits_the_drain_or_the_etcd_check() {
     let (fleet, mut impostor, ca) = taken(0).await;
     let (mut cp1, mut w1) = (impostor.victim("cp1").await.unwrap(), impostor.victim("w1").await.unwrap());
     refuses(&mut w1, &signed(&share(&ca, "w1", vec![reset()]), &[]), "did not order a drain").await;

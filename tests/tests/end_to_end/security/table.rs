@@ -50,9 +50,12 @@ enum Taken {
     },
 }
 
-/// Generates a module with three tests for each row of the table in SECURITY.md. Each row has four
-/// arguments: the text of its first cell, the number of signatures that the agents require, what
-/// the attacker controls, and a text that the error must contain if the attack is refused.
+/// Generates one module with three tests for each row of the table in SECURITY.md. Each row has
+/// four arguments, in this order:
+/// - the text of the row's first cell
+/// - the number of signatures that the agents require
+/// - what the attacker controls
+/// - a text that the error must contain if the attack is refused
 macro_rules! rows {
     ($($name:ident: $row:literal, $signatures:literal, $taken:expr, $refusal:literal;)+) => {
         const ROWS: &[&str] = &[$($row),+];

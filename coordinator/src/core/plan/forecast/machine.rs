@@ -41,9 +41,9 @@ impl Machine {
     /// yet. So the forecast takes them from the nodes that leave the cluster (`goers`), and uses
     /// the highest values.
     ///
-    /// A new control plane gets the taints of the control plane that it replaces. If the old
-    /// control plane has no taint, the new one still gets a taint that no pod tolerates, because
-    /// kubeadm taints every new control plane.
+    /// A new control plane gets the taints of the control plane that it replaces. kubeadm taints
+    /// every new control plane. So if the old control plane has no taint, the forecast gives the
+    /// new one a taint that no pod tolerates.
     pub(super) fn room<'a>(
         &self,
         name: &NodeName,

@@ -411,7 +411,7 @@ pub(super) fn any_pods(nodes: usize, budgets: usize) -> impl Strategy<Value = Ve
 proptest! {
     // Invariant: FORECAST-1
     #[test]
-    fn drains_are_never_blocked_without_disruption_budgets_or_resource_limits(
+    fn no_drain_is_blocked_if_nodes_have_unlimited_room_and_pods_have_no_disruption_budget(
         (nodes, pods) in (2..6_usize).prop_flat_map(|nodes| (Just(nodes), any_pods(nodes, 0)))
     ) {
         let ordinary = |group: PodGroup| PodGroup { controlled: true, empty_dir: false, apart: false, ..group };
@@ -425,7 +425,8 @@ proptest! {
     }
 
     // Invariant: FORECAST-1
-    /// The test also checks that the simulation never loses a pod.
+    /// Simulated drains overcommit no further node and never lose a pod. They violate a disruption
+    /// budget only if the drain is forced.
     #[test]
     fn simulated_drains_respect_node_capacity_and_disruption_budgets(
         (rooms, pods) in prop::collection::vec((0..9000_u64, 0..9000_u64, 0..9_u32, any::<bool>()), 1..6)

@@ -117,7 +117,8 @@ mod tests {
     }
 
     // Invariant: ADDON-2
-    /// The plan is also refused if a control plane cannot read its add-ons.
+    /// The plan is refused if the control planes have different add-ons, or if a control plane
+    /// cannot read its add-ons.
     #[test]
     fn plan_is_refused_unless_all_control_planes_have_the_same_addons() {
         let refusals = |on_cp3: &[(&str, &str, &str)]| {

@@ -62,7 +62,7 @@ fn leads_there(situation: &Situation<'_>) -> bool {
     present != Some(situation.target) || situation.to_raise().next().is_some()
 }
 
-/// Describes which versions the catalogue approves instead of the refused target.
+/// Describes alternatives to a refused target: the nearest versions that the catalogue approves.
 fn allowed(situation: &Situation<'_>) -> String {
     let present = situation.cluster().map(|cluster| cluster.kubeadm_config_version);
     match (situation.catalogue().nearest(situation.target, present).as_slice(), present) {

@@ -4,9 +4,9 @@
 //! more than one minor behind.
 //!
 //! A kubelet that connects through a load balancer can reach an API server that is older than the
-//! kubelet. A gate checks for this only before an upgrade to 1.31, which is known to break such
-//! kubelets. A check before every upgrade would be useless: before 1.33, kubeadm makes every
-//! kubelet use the load balancer, so the gate would always be closed.
+//! kubelet. The upgrade to 1.31 is known to break such kubelets, so a gate looks for them before
+//! this upgrade. Before other upgrades, the gate does not look for them. It would always be closed,
+//! because kubeadm before 1.33 makes every kubelet use the load balancer.
 
 use liftlock_proto::version::KubernetesVersion;
 

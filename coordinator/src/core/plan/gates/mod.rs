@@ -64,8 +64,8 @@ pub enum Consent {
     /// An operator cannot accept any finding of this gate, because the upgrade would fail or could
     /// break the cluster.
     Never,
-    /// An operator can accept only the finding that a fact is unknown, because the operator can
-    /// check the fact by hand.
+    /// An operator can accept a finding only if the gate could not check its condition. The
+    /// operator can then check the condition by hand.
     ToTheUnknown,
     /// An operator can accept every finding.
     Always,
@@ -107,7 +107,8 @@ enum Look {
     Once(fn(&Situation<'_>, &ControlPlaneReport) -> Option<Finding>),
     /// The gate checks each node separately. Like `Cluster`, it needs a control plane's report.
     Nodes(fn(&Situation<'_>, &Candidate<'_>) -> Option<Finding>),
-    /// The gate also checks the plan's policy. Like `Cluster`, it needs a control plane's report.
+    /// The gate checks the plan's policy as well as the reports about the machines and the cluster.
+    /// Like `Cluster`, it needs a control plane's report.
     Plan(fn(&Situation<'_>, &Policy) -> Vec<Finding>),
     /// The gate checks nothing itself. Other code checks its condition.
     Elsewhere,
@@ -141,8 +142,8 @@ impl Finding {
         Self::because(format!("it is unknown {what}"), why)
     }
 
-    /// Creates a finding for a check that `cause` has prevented. If the same cause prevents the
-    /// checks of other gates, their refusals do not explain it again.
+    /// Creates a finding for a gate that could not be checked because of the error `cause`. If the
+    /// same error affects several gates, only the first gate's refusal explains the error.
     fn because(message: String, cause: &str) -> Self {
         Self { node: None, message, unread: Some(cause.to_owned()), fatal: false }
     }
@@ -163,8 +164,8 @@ impl Finding {
 }
 
 impl Candidate<'_> {
-    /// Checks a fact about this node with the function `problem`, which returns what is wrong with
-    /// the fact. If the fact is unknown, the finding says so and describes the fact with `what`
+    /// Checks a fact about this node. The function `problem` returns what is wrong with the fact.
+    /// If the fact is unknown, the finding says "it is unknown …", and `what` completes that phrase
     /// (see [`Finding::of`]).
     fn check<T>(
         &self,

@@ -26,7 +26,8 @@ pub(in crate::core::plan) fn not_ready(name: &NodeName) -> String {
 }
 
 /// Refuses an upgrade if all control planes are in one zone. If this zone fails during the upgrade,
-/// no control plane is left to complete it. The gate passes if a control plane has no zone label.
+/// no control plane is left to complete the upgrade. The gate passes if any control plane lacks a
+/// zone label.
 pub(super) static ONE_ZONE: Gate = Gate {
     name: "one-zone",
     about: "the control planes, if there are several, are not all in one zone",

@@ -77,11 +77,12 @@ pub(super) static PODS: Gate = Gate {
     }),
 };
 
-/// Delays workers while Kubernetes replaces the kube-proxy pods. kubeadm changes the template of
-/// kube-proxy's `DaemonSet` when it upgrades the last control plane (before 1.28, the first one).
-/// After that Kubernetes replaces the pods one by one. While a node has no kube-proxy pod, the
-/// Services on this node keep the old addresses of pods. The drain of a worker moves pods, so it
-/// must wait.
+/// Delays workers while Kubernetes replaces the kube-proxy pods.
+///
+/// kubeadm changes the template of kube-proxy's `DaemonSet` when it upgrades the last control plane
+/// (before 1.28, the first one). After that Kubernetes replaces the pods one by one. While a node
+/// has no kube-proxy pod, this node still routes the traffic of Services to the old addresses of
+/// pods. A drain gives pods new addresses, so the drain of a worker must wait.
 pub(super) static KUBE_PROXIES: Gate = Gate {
     name: "kube-proxy-rolling",
     about: "every node runs the current kube-proxy (checked only if there are at most 10 nodes)",

@@ -396,7 +396,7 @@ fn operator_can_accept_unready_coredns_unless_kubeadm_is_old() {
 
 // Invariant: DRAIN-4
 #[test]
-fn no_worker_is_upgraded_while_kube_proxy_pods_are_replaced() {
+fn no_worker_is_upgraded_during_a_rolling_update_of_kube_proxy() {
     let with = |ready, wanted| {
         let mut report = cluster_at(30);
         let (name, pods) = ("DaemonSet kube-proxy".to_owned(), Replicas { wanted, ready });
@@ -597,7 +597,7 @@ fn edited_manifest_is_refused_only_if_the_edit_would_be_lost() {
 }
 
 #[test]
-fn edit_of_kube_proxy_is_refused_once_and_not_once_per_control_plane() {
+fn edit_of_kube_proxy_causes_one_refusal_even_if_several_control_planes_report_it() {
     let words = ["env[HTTPS_PROXY]=http://proxy:3128", "would become nothing", "add-on"];
     needs_consent(30, "drift", &words, |report| {
         let file = "DaemonSet kube-system/kube-proxy";

@@ -281,8 +281,8 @@ fn within_the_skew(kubelet: KubernetesVersion, server: KubernetesVersion) -> boo
     kubelet.minor <= server.minor && server.minor - kubelet.minor <= allowed
 }
 
-/// kubeadm's limit for how far any kubelet can be behind when kubeadm upgrades the first control
-/// plane.
+/// Whether kubeadm accepts a kubelet of this version when it upgrades the first control plane to
+/// `target`. kubeadm limits how many minors any kubelet can be behind the target.
 fn kubeadm_goes_along(kubelet: KubernetesVersion, target: KubernetesVersion) -> bool {
     target.minor - kubelet.minor <= if target.minor >= 29 { 3 } else { 1 }
 }
@@ -418,8 +418,8 @@ fn removed_feature_is_refused_even_if_the_worker_skips_that_minor() {
     assert!(told(&skipping()));
 }
 
-/// [`make_path`] succeeds, because it adds a stop that upgrades etcd. [`make_stop`] alone refuses
-/// the upgrade.
+/// The cluster's etcd is too old for the target. [`make_path`] adds a stop that upgrades etcd, and
+/// so it succeeds. [`make_stop`] plans only the stop at the target, and so it refuses the upgrade.
 #[test]
 fn outdated_etcd_is_refused_unless_an_earlier_stop_upgrades_it() {
     let mut report = report(3, 2, minor(33, 7));

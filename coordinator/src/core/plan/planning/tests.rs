@@ -32,7 +32,8 @@ fn roles(plan: &Plan) -> Vec<(&str, Role)> {
     plan.nodes.iter().map(|node| (node.name.as_str(), node.role)).collect()
 }
 
-/// All control planes come before the workers.
+/// The plan upgrades all control planes before the workers, and only the first control plane runs
+/// `kubeadm upgrade apply`.
 #[test]
 fn only_the_first_control_plane_runs_kubeadm_upgrade_apply() {
     let plan = made(&report(3, 2));
@@ -121,7 +122,8 @@ fn windows_worker_is_left_out_of_the_plan() {
     assert!(refused(&report, TO).contains(&"kubelet-skew"), "a Windows kubelet can also be too old");
 }
 
-/// The two risks are an outage of the API and the drain of the only node that runs workloads.
+/// The upgrade of a small cluster has two risks: the API can be unavailable, and the only node that
+/// runs workloads can be drained.
 #[test]
 fn operator_must_accept_the_risks_of_upgrading_a_small_cluster() {
     assert_eq!(refused(&report(1, 1), TO), [API_OUTAGE, DRAIN_ONLY_NODE]);
@@ -155,7 +157,8 @@ fn nodes_that_run_the_target_version_are_left_out_of_the_plan() {
     }
 }
 
-/// If one `CoreDNS` pod is ready, the operator can accept that the others are not.
+/// If at least one `CoreDNS` pod is ready, the operator can accept the gate `coredns-degraded` and
+/// upgrade although the other pods are not ready.
 #[test]
 fn old_kubeadm_needs_at_least_one_ready_coredns_pod() {
     let with = |dns| {

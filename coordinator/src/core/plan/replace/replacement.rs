@@ -327,8 +327,9 @@ pub fn closed_before(
 
 /// The reason why no etcd member may be added or removed now; `None` if etcd allows the change.
 ///
-/// If the plan removes a dead member, only machines that join must wait for that removal. Otherwise
-/// etcd would count both the dead member and the new member for its quorum.
+/// An unhealthy member that the plan removes delays only the machines that join. They must wait
+/// until this member is removed, because etcd would otherwise count both the unhealthy member and
+/// the new member for its quorum.
 fn etcd_closed(
     cluster: &ControlPlaneReport,
     plan: &Plan,
@@ -370,8 +371,8 @@ fn servers_closed(report: &ClusterReport, planned: &PlannedNode, membership: &Me
     })
 }
 
-/// Checks whether all newly joined machines can take the pods of the node to drain. Returns the
-/// reason if one cannot.
+/// Checks whether every newly joined machine can take pods from the node `planned`, which is about
+/// to be drained. Returns the reason if a machine cannot.
 ///
 /// This is the only check before a node is retried. A retry skips the other checks of
 /// [`closed_before`], because the failed node itself may cause the problems that they find.

@@ -140,7 +140,8 @@ fn retries_and_rollbacks_do_not_wait_for_hooks() {
     assert!(back.after(&granted_back("n0", 2)).is_ok());
 }
 
-/// The `afterPlan` hook is not called if the rollout was aborted before it did anything.
+/// The `afterPlan` hook is called after an abort, but only if the rollout has already granted a
+/// lease or called a hook.
 #[test]
 fn final_hook_is_called_even_if_the_rollout_is_aborted() {
     let hooks = Hooks { after_plan: vec![named("ap")], ..Hooks::default() };
@@ -232,7 +233,7 @@ proptest! {
     /// successful hook is called again. This holds for any results of the hooks and any number of
     /// interruptions of the coordinator.
     #[test]
-    fn hooks_are_never_skipped_or_repeated_after_success(
+    fn no_hook_is_skipped_and_no_successful_hook_is_called_again(
         answers in proptest::collection::vec(0..3u8, 0..60)
     ) {
         let mut rollout = ready(one_each());

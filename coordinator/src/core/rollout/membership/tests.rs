@@ -32,7 +32,8 @@ fn surge() -> Rollout {
     ])
 }
 
-/// n1 takes the pods of w1 and w2, which stay in the cluster.
+/// A blue-green rollout that moves the pods of w1 and w2 to the new machine n1. w1 and w2 are
+/// drained but stay in the cluster.
 fn blue_green() -> Rollout {
     let empties = || empty(&Policy::default());
     rollout(&[
@@ -48,8 +49,8 @@ fn due(rollout: &Rollout) -> Vec<(String, Purpose)> {
     due.into_iter().map(|(planned, purpose)| (planned.name.to_string(), purpose)).collect()
 }
 
-/// Grants the next lease and ends it at the step with this index. The lease fails if `failure` is
-/// set.
+/// Grants the next lease, reports that the node has reached step number `index`, and ends the
+/// lease. The lease fails if `failure` is set.
 fn lease(rollout: &Rollout, failure: Option<&str>, index: u32) -> Rollout {
     let (node, purpose) = due(rollout).into_iter().next().unwrap();
     let token = rollout.nodes.iter().map(token_of).max().unwrap_or(0) + 1;
@@ -149,7 +150,8 @@ fn rollback_is_refused_after_a_node_has_started_to_leave() {
     assert!(back(&after_leases(&surge(), 3)).is_err());
 }
 
-/// A machine that has joined can be rolled back only together with the whole cluster.
+/// An old node can be rolled back alone after its drain has failed. A new machine that has joined
+/// can be rolled back only together with the whole cluster.
 #[test]
 fn drained_node_can_be_rolled_back_individually() {
     let failed = lease(&after_leases(&surge(), 2), Some("blocked"), 1);
@@ -192,7 +194,8 @@ fn word() -> impl Strategy<Value = Word> {
 
 proptest! {
     // Invariant: REPLACE-2
-    /// The test also checks that at least two workers run at all times.
+    /// A Node is deleted only after `kubeadm reset` has run on its machine, and at least two
+    /// workers run at all times.
     #[test]
     fn node_object_is_never_deleted_before_kubeadm_reset(
         green in any::<bool>(),

@@ -25,7 +25,7 @@ fn worker_with_a_blocked_drain_is_rolled_back_and_the_others_are_upgraded() {
 }
 
 // Invariant: DRAIN-2
-/// The operator can also abort the rollout instead.
+/// After a worker was skipped, an operator can either retry the worker or abort the rollout.
 #[test]
 fn operator_can_retry_a_skipped_worker() {
     let done = after(
@@ -40,7 +40,8 @@ fn operator_can_retry_a_skipped_worker() {
 }
 
 // Invariant: DRAIN-2
-/// The test also checks that a worker with a blocked drain is not skipped after an abort.
+/// A blocked drain of a control plane halts the rollout. After an abort, the rollout does not skip
+/// a worker with a blocked drain either.
 #[test]
 fn control_plane_with_a_blocked_drain_is_not_skipped() {
     let held = after(&ready(2), &[granted("n0", 1)]);

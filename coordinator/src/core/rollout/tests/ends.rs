@@ -79,7 +79,7 @@ proptest! {
     // Invariant: CRASH-8
     /// After any sequence of events, the rollout can still reach an end.
     #[test]
-    fn rollout_never_gets_stuck_silently(
+    fn rollout_always_ends_or_waits_for_an_operator(
         happened in prop::collection::vec(happens(), 0..80),
         limits in prop::array::uniform2(1u32..3),
         (canary_nodes, failure_budget, pause_after) in (0u32..2, 0u32..3, any::<bool>()),

@@ -45,7 +45,8 @@ async fn failure_to_create_an_event_is_ignored() {
     assert_eq!((state.writes(), state.events.len()), (1, 0));
 }
 
-/// The test also checks that an event's name and message are shortened if they are too long.
+/// An event is a warning if an operator must act, for example after a halt. An event's name and
+/// message are shortened if they are too long.
 #[test]
 fn event_is_a_warning_if_an_operator_must_act() {
     let known = |phase, before: &Before| {

@@ -145,7 +145,7 @@ fn forecast_assumes_that_a_new_node_lacks_labels_set_by_operators() {
 }
 
 // Invariant: FORECAST-2
-/// The pod starts again when a node with the same name joins.
+/// A pod that is bound to a removed node stays pending until a node with the same name joins.
 #[test]
 fn pod_bound_to_a_removed_node_stays_pending() {
     let bound = PodGroup { only_on: Some([node("w1")].into()), ..shop(&["w1"]) };

@@ -91,7 +91,8 @@ fn etcd_upgrade_is_refused_if_the_pinned_etcd_version_is_unknown() {
     assert!(make_path(&report, minor(33, 7), &Policy::default(), &OPEN).unwrap_err()[0].is_nothing_to_do());
 }
 
-/// The upgrade is refused if the new kubeadm cannot start the pinned etcd version.
+/// If the operator has pinned etcd's version, the path keeps this version. But if the new kubeadm
+/// cannot start the pinned version, the upgrade is refused.
 #[test]
 fn pinned_etcd_is_kept_as_long_as_kubeadm_supports_it() {
     let mut report = with_etcd(minor(33, 7), "3.5.20");

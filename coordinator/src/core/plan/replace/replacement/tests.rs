@@ -99,7 +99,8 @@ fn dead_worker_is_deleted_after_the_new_one_has_joined() {
     assert_eq!(changes(&plan), ["n1: kubeadm-join", "cp1: delete-node"]);
 }
 
-/// The operator does not need to accept a gate for this replacement.
+/// A reinstalled machine can replace its own dead node, and the operator does not need to accept a
+/// gate for this.
 #[test]
 fn dead_node_can_be_replaced_by_its_own_reinstalled_machine() {
     let mut report = report();
@@ -147,7 +148,7 @@ fn replacement_is_refused_if_etcd_could_lose_its_quorum() {
 }
 
 #[test]
-fn each_cluster_problem_prevents_the_replacement_of_a_node() {
+fn replacement_of_a_node_is_refused_with_the_matching_gate_for_each_cluster_problem() {
     let breaks: [(&str, Change); 6] = [
         ("no-such-node", |report| drop(report.nodes.remove(&name("w1")))),
         ("node-not-ready", |report| report.object_mut("w2").ready = false),
@@ -210,7 +211,8 @@ fn no_control_plane_joins_before_a_dead_etcd_member_is_removed() {
 }
 
 // Invariant: REPLACE-1
-/// The replacement also waits while the state of etcd is unknown.
+/// The replacement of a control plane waits while etcd has an alarm, and while the state of etcd is
+/// unknown.
 #[test]
 fn etcd_alarm_delays_the_replacement_of_a_control_plane() {
     let (plan, mut report) = control_plane_replaced();

@@ -160,7 +160,8 @@ fn refusal_to_replace_workers_says_what_is_allowed() {
 
 proptest! {
     // Invariant: REPLACE-2
-    /// The test also checks that every old worker leaves the cluster exactly once.
+    /// A new machine joins before each old worker leaves, and every old worker leaves the cluster
+    /// exactly once.
     #[test]
     fn surge_never_reduces_the_number_of_workers(
         workers in 1_usize..12,

@@ -37,7 +37,8 @@ fn control_planes_are_replaced_one_at_a_time_after_the_upgrade() {
     }
 }
 
-/// The control plane that runs the coordinator is replaced last.
+/// The policy lists the control planes that the cluster should have in the end. The other control
+/// planes are replaced, and the one that runs the coordinator is replaced last.
 #[test]
 fn control_plane_is_replaced_only_if_the_policy_does_not_list_it() {
     let mut report = report(&["n1", "n2"]);
