@@ -18,11 +18,16 @@ use crate::identity::scope::Scope;
 use crate::identity::subject::{Peer, Role, Subject};
 use crate::identity::token::{TokenRecord, TokenRefused};
 use crate::store::records::{Change, Enrolled, Issued};
+use crate::view::time::{clock, moment};
 
 /// An agent can replace its certificate for this many seconds (30 days) after the certificate was
 /// issued, even if the certificate has expired. So an upgrade can continue without an operator
 /// after a node or the coordinator was switched off.
 const REPLACEABLE_FOR: i64 = 30 * 24 * 3600;
+
+/// The longest time until a new certificate becomes valid, in seconds. A certificate that would
+/// start later is not issued, because TLS would refuse it without giving a reason.
+const LONGEST_WAIT: i64 = 60;
 
 /// The certificates that a client gets.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -105,7 +110,9 @@ impl Keeper {
         let is_needed =
             state.rollout().is_some_and(|rollout| !rollout.is_final() && rollout.node(&node).is_some());
         let is_too_old = now_s(self.clock.as_ref()) > from_s.saturating_add(REPLACEABLE_FOR);
-        if is_revoked || is_too_old || (!is_needed && state.has_left()(&node)) {
+        // A spare machine has no Node either, but it has never left the cluster.
+        let has_left = newest.is_none_or(|newest| newest.was_member) && state.has_left()(&node);
+        if is_revoked || is_too_old || (has_left && !is_needed) {
             return Err(refused());
         }
         tracing::info!("replacing the expired certificate of the agent on {node}");
@@ -168,10 +175,20 @@ impl Keeper {
     ) -> Result<(String, Issued)> {
         let after_revocation =
             state.saved.revocations.get(subject).map_or(0, |revocation| revocation.up_to_s + 1);
-        let from_s = now_s(self.clock.as_ref()).max(after_revocation);
+        let now_s = now_s(self.clock.as_ref());
+        if after_revocation > now_s.saturating_add(LONGEST_WAIT) {
+            let revoked = clock(moment(after_revocation.unsigned_abs().saturating_mul(1000)));
+            return Err(KeeperError::NotNow(format!(
+                "{subject} cannot get a certificate before {revoked}, because its certificates were revoked when the \
+                 coordinator's clock showed that time. Correct the clock if it is wrong now; otherwise wait, or use another name"
+            )));
+        }
+        let from_s = now_s.max(after_revocation);
         let certificate_pem = self.authority.sign(key, subject, scope, from_s..from_s + life_s)?;
         let signed_by = self.authority.signer().fingerprint().to_owned();
-        Ok((certificate_pem, Issued { key_sha256: key.key_sha256.clone(), from_s, signed_by }))
+        let was_member =
+            state.cluster().is_some_and(|cluster| cluster.nodes.iter().any(|node| node.name == subject.name));
+        Ok((certificate_pem, Issued { key_sha256: key.key_sha256.clone(), from_s, signed_by, was_member }))
     }
 
     /// Fails if a client's certificate is revoked, or if a user's certificate has expired. This

@@ -31,6 +31,7 @@ mod absent;
 mod agent_upgrade;
 mod budget;
 mod catalogue;
+mod certificates;
 mod disk;
 mod edit;
 mod forecast;

@@ -142,6 +142,9 @@ pub struct Issued {
     pub from_s: i64,
     /// SHA-256 of the CA that has signed the certificate.
     pub signed_by: String,
+    /// Whether the machine was a Node of the cluster when it got the certificate.
+    #[serde(default)]
+    pub was_member: bool,
 }
 
 impl Enrolled {

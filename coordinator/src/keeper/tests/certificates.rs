@@ -1,0 +1,34 @@
+//! Tests for certificates and signatures after a long outage, or with a wrong clock.
+
+use super::*;
+
+const NOON: &str = "2026-11-28T12:00:00Z";
+
+/// Enrols a machine. Returns the request with which its agent later replaces the expired certificate.
+fn enrol_machine(coordinator: &Coordinator, node: &str) -> v1::EnrollRequest {
+    let (token, key) = (coordinator.token(node), request());
+    let certified = coordinator.keeper.enroll(&enrolment(&token.id, &token.secret, node, &key.csr_der));
+    let expired_certificate_pem = certified.unwrap().certificate_pem;
+    v1::EnrollRequest { expired_certificate_pem, ..enrolment("", "", node, &key.csr_der) }
+}
+
+#[test]
+fn spare_machine_gets_a_new_certificate_after_days_but_a_deleted_node_does_not() {
+    let coordinator = Coordinator::with_clock(&Watch::at(NOON));
+    let control_plane = coordinator.connect("cp1");
+    let (spare, deleted) = (enrol_machine(&coordinator, "w7"), enrol_machine(&coordinator, "w1"));
+    control_plane.reports(&coordinator, |facts| {
+        facts.cluster.as_mut().unwrap().nodes.retain(|node| node.name != "w1");
+    });
+    coordinator.clock.set("2026-12-01T12:00:00Z");
+    coordinator.keeper.enroll(&spare).unwrap();
+    assert_fails(coordinator.keeper.enroll(&deleted), &["has left the cluster"]);
+}
+
+#[test]
+fn enrolment_is_refused_with_a_reason_if_a_revocation_lies_in_the_future() {
+    let coordinator = Coordinator::with_clock(&Watch::at("2027-11-28T12:00:00Z"));
+    coordinator.keeper.revoke_token(&coordinator.enrolled("w1"), false, "alice").unwrap();
+    coordinator.clock.set(NOON);
+    assert_fails(coordinator.enroll(&coordinator.token("w1"), "w1"), &["before 2027-11-28", "clock"]);
+}
