@@ -26,12 +26,6 @@ use crate::view::plan::{PlanAnswerView, PlanView};
 use crate::view::rollout::RolloutView;
 use crate::view::time::{clock, moment};
 
-/// How far the time of a plan's first signature may be in the future, in milliseconds.
-///
-/// A node refuses a plan that is older than a plan that the node has already run. Without this
-/// limit, a plan with a future time would therefore block all new plans until that time.
-const CLOCK_SKEW_MS: u64 = 10 * 60 * 1000;
-
 /// The options for signing a plan: `--sign` and `--valid-for`.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Signing")]
@@ -225,7 +219,7 @@ impl Signer {
 /// Checks a proposal before an operator signs it. Fails if the proposal is invalid, or if the time
 /// of its first signature is in the future.
 pub(super) fn review(proposal: &Proposal) -> Result<(), CliError> {
-    let is_early = proposal.terms.proposed_at_ms > SystemClock.unix_ms().saturating_add(CLOCK_SKEW_MS);
+    let is_early = proposal.terms.is_from_the_future(SystemClock.unix_ms());
     let early =
         is_early.then(|| "the time of its first signature is in the future; check the clocks".to_owned());
     match proposal.flaw().or(early) {

@@ -67,6 +67,14 @@ impl Keeper {
         let mut state = self.lock();
         let mut approved = state.to_sign(self.clock.unix_ms())?;
         if approved.signatures.is_empty() {
+            // The first signer cannot notice that their own clock is wrong.
+            if terms.is_from_the_future(self.clock.unix_ms()) {
+                return Err(KeeperError::NotNow(
+                    "the signature is refused, because your machine's clock is ahead of the coordinator's: correct the \
+                     wrong clock, and sign again"
+                        .to_owned(),
+                ));
+            }
             approved = approved.with_terms(terms);
         }
         let signed = signature.verify(&approved.root()).ok_or_else(|| {

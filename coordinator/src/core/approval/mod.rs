@@ -20,6 +20,12 @@ use crate::core::rollout::membership::steps_back;
 /// receives all digests with its signed steps.
 pub const MOST_DIGESTS: usize = 256;
 
+/// How far the time of a plan's first signature may be in the future, in milliseconds.
+///
+/// A node refuses a plan that is older than a plan that the node has already run. Without this
+/// limit, a plan with a future time would therefore block all new plans until that time.
+const CLOCK_SKEW_MS: u64 = 10 * 60 * 1000;
+
 /// What operators sign: the plans of a path, and the values that apply to all of these plans.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -45,6 +51,13 @@ pub struct Terms {
     /// The SHA-256 of each Kubernetes package that nodes may install. An empty list allows every
     /// package.
     pub package_digests: Vec<String>,
+}
+
+impl Terms {
+    /// Whether the time of the first signature is so far after `now_ms` that a clock must be wrong.
+    pub fn is_from_the_future(&self, now_ms: u64) -> bool {
+        self.proposed_at_ms > now_ms.saturating_add(CLOCK_SKEW_MS)
+    }
 }
 
 liftlock_proto::same_fields! {

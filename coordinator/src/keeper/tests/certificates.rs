@@ -1,6 +1,10 @@
 //! Tests for certificates and signatures after a long outage, or with a wrong clock.
 
+use liftlock_proto::approval::Signature;
+use liftlock_proto::plan::Purpose;
+
 use super::*;
+use crate::core::approval::Terms;
 
 const NOON: &str = "2026-11-28T12:00:00Z";
 
@@ -31,4 +35,12 @@ fn enrolment_is_refused_with_a_reason_if_a_revocation_lies_in_the_future() {
     coordinator.keeper.revoke_token(&coordinator.enrolled("w1"), false, "alice").unwrap();
     coordinator.clock.set(NOON);
     assert_fails(coordinator.enroll(&coordinator.token("w1"), "w1"), &["before 2027-11-28", "clock"]);
+}
+
+#[test]
+fn first_signature_is_refused_if_the_signers_clock_is_ahead() {
+    let (coordinator, _agents) = prepared(Coordinator::with_clock(&Watch::at(NOON)));
+    let terms = Terms { proposed_at_ms: coordinator.clock.unix_ms() + 3_600_000, ..Terms::default() };
+    let signature = Signature { purpose: Purpose::Raise, expires_at_ms: u64::MAX, pem: String::new() };
+    assert_fails(coordinator.keeper.approve(terms, signature, "alice"), &["clock is ahead"]);
 }
