@@ -86,7 +86,7 @@ struct Last {
     token: FencingToken,
     share: Share,
     is_rollback: bool,
-    /// True if the node has completed the plan's steps and has not been rolled back since.
+    /// The node has completed the plan's steps, and no rollback has started since then.
     is_done: bool,
 }
 
@@ -137,8 +137,7 @@ pub(crate) async fn lease(
             return Ok(Admitted { cluster_ca: pinned(place, lease)?, ..Admitted::default() });
         };
         write(place, LAST, &last)?;
-        let is_done =
-            last.is_done && !last.is_rollback && last.share.rollback_steps.as_ref() != Some(&lease.steps);
+        let is_done = last.is_done && last.share.rollback_steps.as_ref() != Some(&lease.steps);
         (Some(last.share), is_done)
     };
     let package_digests = share.map(|share| share.package_digests).unwrap_or_default();
@@ -199,7 +198,8 @@ async fn signed_lease(
     let rollback = Work::rollback(is_done || share.rollback_steps.is_some(), share.rolls_back_on_failure);
     let work = if is_rollback { rollback } else { Work::Upgrade };
     signers.check(work, &signed, place.host.clock.unix_ms())?;
-    Ok(Last { token: lease.token, share, is_rollback, is_done })
+    // Once a rollback has started, the node must never skip the plan's steps as done.
+    Ok(Last { token: lease.token, share, is_rollback, is_done: is_done && !is_rollback })
 }
 
 /// Parses `approval`, and returns the signatures and the part of the signed plan that applies to

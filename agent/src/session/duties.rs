@@ -197,6 +197,10 @@ impl Duties {
         };
         if let Some(held) = &held {
             tracing::info!(plan = %held.plan, token = %held.token, "this node holds a lease that had not ended when the agent stopped");
+            // The agent may have died after the journal's last record, and before it recorded the success.
+            if matches!(&held.stage, Stage::Ended(end) if end.failure.is_empty()) {
+                record_success(&place, held.token);
+            }
         }
         Ok(Self {
             place,
@@ -478,10 +482,8 @@ impl Duties {
             }
             let gear = gear(&place, &header.plan, held, admitted, outbox, mailbox);
             let outcome = carry_out(&fence, &journals, *header, gear).await;
-            if matches!(outcome, Outcome::Ended(End { failure: None, .. }))
-                && let Err(error) = admission::succeeded(&place, token)
-            {
-                tracing::warn!(%error, "cannot record that this node has completed the signed plan");
+            if matches!(outcome, Outcome::Ended(End { failure: None, .. })) {
+                record_success(&place, token);
             }
             outcome
         };
@@ -560,6 +562,13 @@ impl Held {
         tracing::info!(token = %self.token, failure = end.failure, "the lease has ended");
         outbox.push(Message::LeaseEnd(end.clone()));
         self.stage = Stage::Ended(end);
+    }
+}
+
+/// Records the success of a lease for the checks of later signed leases.
+fn record_success(place: &Workplace, token: FencingToken) {
+    if let Err(error) = admission::succeeded(place, token) {
+        tracing::warn!(%error, "cannot record that this node has completed the signed plan");
     }
 }
 

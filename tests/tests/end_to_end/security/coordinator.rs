@@ -1,6 +1,8 @@
 //! Tests what agents refuse if an attacker controls the coordinator. The attacker knows plans that
 //! operators have signed.
 
+use std::fs;
+
 use liftlock_proto::approval::{Position, Share};
 use liftlock_proto::encryption::SecretKey;
 use liftlock_proto::plan::{Purpose, Role};
@@ -12,7 +14,7 @@ use liftlock_tests::fleet::impostor::{Forged, Impostor, Victim};
 use super::{
     approval, bootstrap_tokens, cluster_ca, drain, fleet, in_an_hour, is_member, join, reset, share, signed,
 };
-use crate::{Printed, TO, restart_agent};
+use crate::{Printed, TO, below, restart_agent, see, tree};
 
 const ALICE: &[&str] = &["alice"];
 
@@ -98,6 +100,31 @@ async fn attacker_cannot_replay_a_signed_plan_or_start_an_unsigned_rollback() {
     assert!(!fleet.cluster.is_cordoned("w1"), "the node has run the same steps again");
     let both = approval(&newer, ALICE, &[Purpose::Raise, Purpose::RollBack], in_an_hour());
     runs(&mut w1, &Forged { approval: Some(both), ..rollback }).await;
+}
+
+// Invariant: SIGN-3
+#[tokio::test]
+async fn completed_plan_counts_as_done_after_a_crash_right_after_its_last_step() {
+    let (mut fleet, mut impostor, ca) = taken(1).await;
+    let lease = signed(&share(&ca, "w1", vec![drain()]), ALICE);
+    let mut w1 = impostor.victim("w1").await.unwrap();
+    runs(&mut w1, &lease).await;
+    let state = tree(&fleet, "w1").agent_state();
+    let closed = || below(state.clone()).into_iter().find(|path| path.extension() == Some("ended"));
+    see("the closed journal", || closed().is_some()).await;
+    fleet.kill_agent("w1").unwrap();
+
+    // Undo the two writes that follow the journal's last record.
+    let (journal, last) = (closed().unwrap(), state.join("signed-lease.json"));
+    fs::rename(&journal, journal.with_extension("journal")).unwrap();
+    let done = fs::read_to_string(&last).unwrap();
+    done.must_contain(&[r#""isDone":true"#]);
+    fs::write(&last, done.replace(r#""isDone":true"#, r#""isDone":false"#)).unwrap();
+
+    fleet.start_agent("w1").await.unwrap();
+    let mut w1 = impostor.victim("w1").await.unwrap();
+    let rollback = Forged { purpose: Purpose::RollBack, ..lease };
+    refuses(&mut w1, &rollback, "the rollback needs a valid signature").await;
 }
 
 // Invariant: SIGN-4
