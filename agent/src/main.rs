@@ -148,7 +148,14 @@ impl Start {
             || Ok::<_, anyhow::Error>(self.disk.read(&self.token_file).with_context(unreadable)?.is_some());
         let mut enrolled = match self.store.load()? {
             Some(enrolled) if clock.unix_ms() < enrolled.ends_at_ms || !token_is_there()? => enrolled,
-            _ => self.enroll(line, clock).await?,
+            // The token may be left from the first enrolment. The session can replace the certificate
+            // without a token.
+            Some(expired) => self.enroll(line, clock).await.unwrap_or_else(|error| {
+                let error = format!("{error:#}");
+                tracing::warn!(error, "cannot enrol with the join token; the agent tries to replace its expired certificate without it");
+                expired
+            }),
+            None => self.enroll(line, clock).await?,
         };
         if let Some(node) = self.config.node()
             && *node != enrolled.node

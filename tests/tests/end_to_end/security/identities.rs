@@ -83,6 +83,16 @@ async fn upgrade_continues_after_a_node_was_off_for_days() {
     fleet.log_of("w1").must_contain(&["has replaced the agent's expired certificate"]);
 }
 
+#[tokio::test]
+async fn agent_replaces_its_expired_certificate_despite_a_useless_join_token() {
+    let mut fleet = Fleet::start(&Shape::new(1, 1)).await.unwrap();
+    let token = fleet.token(&["--node", "w1"]).await.unwrap();
+    run(&fleet, &["token", "revoke", token.split('.').nth(1).unwrap()]).await;
+    write_secret(&tree(&fleet, "w1").at("/etc/liftlock/join-token"), &token).unwrap();
+    restart_after(&mut fleet, 3 * 24).await;
+    fleet.log_of("w1").must_contain(&["cannot enrol with the join token"]);
+}
+
 // Invariant: ACCESS-9
 #[tokio::test]
 async fn agent_certificate_gets_its_node_role_from_the_join_token() {
