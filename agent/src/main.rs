@@ -202,7 +202,7 @@ async fn run(relay: Option<Relay>, args: NodeArgs) -> Result<()> {
     match invitation::own_key(start.disk.as_ref(), &config.layout.state_dir) {
         Ok(key) => resources.invitation_key = Some(key),
         Err(error) => {
-            tracing::warn!(%error, "cannot store the key that this machine needs to join a cluster under a signed plan");
+            tracing::warn!(%error, "cannot store this machine's key for decrypting join credentials, so no signed plan can add this machine to a cluster");
         }
     }
     let place = Workplace {

@@ -155,7 +155,7 @@ fn option(argument: &Arg) -> String {
     let values: Vec<String> =
         argument.get_possible_values().iter().map(|value| format!("`{}`", value.get_name())).collect();
     if takes_value && !values.is_empty() {
-        let _ = write!(meaning, " ({})", values.join(", "));
+        let _ = write!(meaning, " [values: {}]", values.join(", "));
     }
     let defaults: Vec<String> =
         argument.get_default_values().iter().map(|value| value.to_string_lossy().into_owned()).collect();

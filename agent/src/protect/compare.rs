@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn each_type_of_change_to_a_sealed_path_is_reported() {
+    fn each_type_of_change_to_a_protected_path_is_reported() {
         let was = few();
         let one = |now: &Tree| found(&was, now);
         let is = |path: &str, differences: &[Difference]| vec![(path.to_owned(), differences.to_vec())];

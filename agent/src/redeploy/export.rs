@@ -33,7 +33,7 @@ const MARGIN: u64 = 64 << 20;
 /// The space that encryption needs: it adds one byte for every `AGE_OVERHEAD` bytes of data.
 const AGE_OVERHEAD: u64 = 4096;
 
-/// Exports the protected paths of all classes, and the agent's own state and configuration.
+/// Saves all protected paths for the new system, and the agent's own state and configuration.
 pub async fn export(cx: &Context, replacement: &Replacement) -> Result<Export, StepFailure> {
     let store = replacement.store(&cx.host.layout);
     let export = Export::of(&store, &cx.node, cx.lease.token());

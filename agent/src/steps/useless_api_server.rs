@@ -214,7 +214,7 @@ mod tests {
 
     // Invariant: NODE-3
     #[test]
-    fn api_server_with_an_outdated_image_may_be_stopped_early() {
+    fn agent_is_allowed_to_stop_an_api_server_with_an_outdated_image() {
         let old = container("kube-apiserver", "kube-apiserver:v1.35.3");
         let new = container("kube-apiserver", "kube-apiserver:v1.36.2");
         assert_eq!(found(true, NEW, std::slice::from_ref(&old)), Some(Useless::Replaced));

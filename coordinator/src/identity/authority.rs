@@ -582,7 +582,7 @@ mod tests {
         let signed = params.signed_by(&key, &authority.issuer).unwrap();
         assert_eq!(
             Peer::of_certificate(signed.der()).unwrap_err().why,
-            "its organisation is not a role of Liftlock"
+            "the Organization field of its subject names no role of Liftlock"
         );
     }
 }

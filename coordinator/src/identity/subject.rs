@@ -181,7 +181,7 @@ impl Peer {
         let name = only_text(subject.iter_common_name());
         let kind = organisation
             .and_then(|found| Role::ALL.into_iter().find(|role| role.organisation() == found))
-            .ok_or(foreign("its organisation is not a role of Liftlock"))?;
+            .ok_or(foreign("the Organization field of its subject names no role of Liftlock"))?;
         let name = name.ok_or(foreign("it does not have exactly one common name"))?.to_owned();
         Ok(Self {
             subject: Subject { kind, name },

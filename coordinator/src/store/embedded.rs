@@ -8,9 +8,11 @@
 //! - sled's own flush thread is off, so nothing is written outside a commit.
 //! - The store syncs the file before sled opens it. A killed process may have left data only in the
 //!   page cache, and sled's recovery relies on this data.
-//! - The store counts each commit twice: in its batch, and then in the [`Witness`]. If sled has the
-//!   lower number, commits were lost. sled itself does not report this, because it mistakes a
-//!   damaged record for the end of its log.
+//!
+//! The store also works around these weaknesses of sled:
+//! - sled mistakes a damaged record for the end of its log, and does not report the lost commits. So
+//!   the number of commits is kept both in sled and in the [`Witness`]. If sled's number is lower,
+//!   commits were lost.
 //! - When the store is closed, it waits for sled's writer thread. This thread releases the file
 //!   shortly after its last write.
 //! - A marker file stays in the folder until the store has been opened for the first time. If this

@@ -205,7 +205,7 @@ impl Way {
     pub(super) const ALL: [Self; 3] = [Self::Both, Self::Up, Self::Down];
 }
 
-/// The moment at which a coordinator ends.
+/// The moment at which the simulation crashes the coordinator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Commit {
     /// The coordinator ends before the nth commit to the store, counted from 1.

@@ -1,4 +1,5 @@
-//! `kubeadm join` and `kubeadm reset`, as recorded in `tests/fixtures/real/membership`.
+//! Simulates `kubeadm join` and `kubeadm reset`. The simulation follows the recordings of real runs
+//! in `tests/fixtures/real/membership`.
 
 use camino::Utf8PathBuf;
 

@@ -146,8 +146,8 @@ pub fn plan_for_etcd(
         refusals.push(refusal!(
             "etcd-version",
             "etcd must run {release} before the upgrade to the next Kubernetes minor, but it is unknown \
-             which etcd release kubeadm-config sets: {why}; on every control plane, install the same \
-             version of Liftlock as on the coordinator"
+             which etcd release kubeadm-config sets: {why}. The agents may be too old to report this: on every \
+             control plane, install the same version of Liftlock as on the coordinator"
         ));
     }
     if !refusals.is_empty() {

@@ -86,8 +86,7 @@ impl Rollout {
         }
     }
 
-    /// Describes what an aborted rollout has left incomplete for a machine that joins the cluster,
-    /// and how to remove the machine. `None` if nothing needs repair.
+    /// Describes the state of a node whose removal from the cluster was interrupted by an abort.
     fn half_joined(&self, planned: &PlannedNode, state: &NodeState, certificates: &str) -> Option<String> {
         let PlannedNode { name, role, .. } = planned;
         let joined = state.is_raised();

@@ -88,7 +88,7 @@ fn worker_must_report_its_files_before_getting_a_lease() {
 /// A lease lists the node's files that kubeadm overwrites. If the worker sends no new report about
 /// these files, the lease uses the worker's earlier report.
 #[test]
-fn worker_that_does_not_answer_gets_its_lease_after_a_minute() {
+fn lease_is_granted_after_a_minute_if_the_worker_sends_no_new_facts() {
     let (coordinator, mut agents) = reporting();
     for token in 1..=3 {
         report_file(&coordinator, &agents, &[]);

@@ -127,7 +127,7 @@ async fn coordinator_ca_can_be_rotated_during_an_upgrade() {
     see("new certificates", || before.iter().all(|(key, folder)| certificate_in(folder).key_sha256 != *key))
         .await;
     fleet.cli_as(&otto, &["nodes"]).await.unwrap().success().unwrap();
-    fails(&fleet, 3, &["ca", "finish", &state]).await.must_contain(&["old CA: operator otto."]);
+    fails(&fleet, 3, &["ca", "finish", &state]).await.must_contain(&["lose their access: operator otto."]);
     log_in(&fleet, &["--operator", "otto"]).await;
     run(&fleet, &["ca", "finish", &state]).await;
     restart_coordinator(&mut fleet).await;

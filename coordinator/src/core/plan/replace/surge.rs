@@ -206,8 +206,8 @@ pub fn plan(
     let Some(actor) = actor(report, &coming_and_going) else {
         refusals.push(Refusal::of(
             "no-other-control-plane",
-            "machines cannot join and nodes cannot be removed: both steps need a control plane that stays \
-             in the cluster and whose agent is connected and reaches its API server",
+            "no control plane is available to add machines and remove nodes. Liftlock needs one that stays in the \
+             cluster. Its agent must be connected, and must reach the API server on its node",
         ));
         return Err(refusals);
     };
