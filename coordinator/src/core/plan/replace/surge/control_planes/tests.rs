@@ -90,7 +90,7 @@ fn refusal_to_replace_control_planes_says_what_is_allowed() {
         (report(&["n1"]), &["n9", "cp2", "cp3"], &["names n9", "(cp1, cp2, cp3)", "available machines: n1"]),
         (report(&["n1"]), &["w1", "cp2", "cp3"], &["names w1"]),
         (without, &["n1", "cp2", "cp3"], &["n1's package repositories do not offer"]),
-        (alone, &["n1"], &["machines cannot join"]),
+        (alone, &["n1"], &["no control plane is available"]),
     ] {
         let refusals =
             path(&report, &Policy { accepted: owned(&["api-outage"]), ..policy(nodes) }).unwrap_err();
