@@ -11,7 +11,9 @@ use super::api::{ASK_EVERY, patiently};
 use super::kubeadm::{self, Command};
 use super::mark::Mark;
 use super::static_pods::Earlier;
-use super::{kubeadm_addons, kubelet, late_edits, missing_manifests, shortcuts, static_pods};
+use super::{
+    kubeadm_addons, kubelet, late_edits, missing_manifests, missing_mirror_pods, shortcuts, static_pods,
+};
 use crate::backup::{Backup, KUBELET_FILES};
 use crate::engine::context::{Context, TimeSpent};
 use crate::engine::step::{Observed, PreState, StepFailure};
@@ -53,8 +55,7 @@ pub(super) async fn upgrade(
         missing_manifests::put_back(cx, Some(&backup)).await?;
         static_pods::settle(cx, Some(&backup)).await?;
         kubeadm::require_space(cx, &backup).await?;
-        kubelet::wait_until_ready(cx, None).await?;
-        wait_until_all_are_ready(cx).await?;
+        wait_until_kubeadm_can_run(cx, &backup).await?;
         let patches = late_edits::patches(cx, &backup).await?;
         command = kubeadm_addons::as_they_are(cx, version, command.patched(patches.as_deref())).await?;
     }
@@ -65,10 +66,18 @@ pub(super) async fn upgrade(
     Ok(Mark { version, seen: [].into() }.write(cx).await?)
 }
 
+/// Waits until the API has everything that `kubeadm upgrade` requires: control planes that are Ready,
+/// and the mirror pods of this node.
+pub(super) async fn wait_until_kubeadm_can_run(cx: &Context, backup: &Backup) -> HostResult<()> {
+    kubelet::wait_until_ready(cx, None).await?;
+    wait_until_all_are_ready(cx).await?;
+    missing_mirror_pods::wait_until_created(cx, &static_pods::expected(cx, Some(backup)).await?).await
+}
+
 /// Waits until every control plane is Ready. kubeadm refuses to run while a control plane is not
 /// Ready, for example after a power cut. Also, this control plane must not stop while another one
 /// is still starting.
-pub(super) async fn wait_until_all_are_ready(cx: &Context) -> HostResult<()> {
+async fn wait_until_all_are_ready(cx: &Context) -> HostResult<()> {
     let clock = &cx.host.clock;
     let deadline = clock.monotonic() + READY_WITHIN;
     let mut said = Vec::new();

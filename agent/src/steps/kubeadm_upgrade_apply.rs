@@ -7,7 +7,7 @@ use liftlock_proto::version::KubernetesVersion;
 use super::api::patiently;
 use super::kubeadm::{Command, RETRY};
 use super::mark::Mark;
-use super::{control_plane, controllers, install_packages, kubeadm_addons, kubelet, late_edits, shortcuts};
+use super::{control_plane, controllers, install_packages, kubeadm_addons, late_edits, shortcuts};
 use crate::backup::Backup;
 use crate::backup::packages::PackageState;
 use crate::engine::context::Context;
@@ -112,8 +112,7 @@ impl StepRunner for KubeadmUpgradeApply {
             Mark { version: earlier, seen: [].into() }.write(cx).await?;
             let before = PackageState::before(cx, &backup).await?;
             install_packages::put_back(cx, &before, &["kubeadm"]).await?;
-            kubelet::wait_until_ready(cx, None).await?;
-            control_plane::wait_until_all_are_ready(cx).await?;
+            control_plane::wait_until_kubeadm_can_run(cx, &backup).await?;
             // Without the patches, etcd would run with its default quota for a moment. A larger
             // database would then raise an alarm, and the cluster would accept no more writes.
             let patches = late_edits::existing(cx, &backup).await?;

@@ -35,6 +35,7 @@ mod late_edits;
 mod mark;
 mod measure_space;
 mod missing_manifests;
+mod missing_mirror_pods;
 mod outdated_mirror_pods;
 mod pending_mirror_pods;
 mod pull_etcd_image;

@@ -153,7 +153,7 @@ impl Kube for NodeTwin {
             let component = name.strip_suffix(&format!("-{}", self.name))?;
             let machine = world.machine(&self.name)?;
             let container = machine.containers.get(component)?;
-            Some(MirrorPod {
+            (world.now() >= machine.has_mirror_pods_from).then(|| MirrorPod {
                 name: name.to_owned(),
                 resource_version: String::new(),
                 static_uid: container.pod_uid(),

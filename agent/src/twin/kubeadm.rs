@@ -24,6 +24,8 @@ pub(super) const SEVERAL_RUNTIMES: &str = "found multiple CRI endpoints on the h
 
 /// How long `kubeadm upgrade apply` waits for the Job that it runs first.
 const JOB: Duration = Duration::from_secs(15);
+/// How long `kubeadm upgrade` waits for the mirror pod of the node's API server.
+const MIRROR_POD: Duration = Duration::from_mins(1);
 
 /// The actions that a kubeadm command carries out. Returns kubeadm's error message if the command
 /// fails before its first action.
@@ -54,6 +56,14 @@ pub(super) fn script(world: &World, node: &str, arguments: &[&str]) -> Result<Ve
             {
                 return Err(format!(
                     "[upgrade/etcd] Failed to upgrade etcd: {dead}: context deadline exceeded"
+                ));
+            }
+            if world
+                .machine(node)
+                .is_some_and(|machine| world.now() + MIRROR_POD < machine.has_mirror_pods_from)
+            {
+                return Err(format!(
+                    "could not retrieve API endpoints for node \"{node}\" using pod annotations: context deadline exceeded"
                 ));
             }
             Ok(upgrade(arguments, &state(world, node, arguments)?))

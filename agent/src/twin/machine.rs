@@ -101,6 +101,8 @@ pub struct Machine {
     /// The time at which the kubelet's watch of pods works again. Until then, the kubelet receives
     /// no changes of pods.
     pub watches_pods_from: Duration,
+    /// The time at which the kubelet creates the mirror pods again. Until then, they are missing.
+    pub has_mirror_pods_from: Duration,
     /// The machine's files.
     pub disk: Disk,
     /// The packages by name.

@@ -75,6 +75,37 @@ fn unready_control_plane_blocks_the_kubeadm_upgrade() {
     assert_eq!(leased.count("kubeadm upgrade apply"), 0);
 }
 
+/// Simulates a kubelet that creates its mirror pods only after this time.
+fn lose_mirror_pods(leased: &Leased, time: Duration) {
+    let until = leased.twin.world().now() + time;
+    leased.meddle(|machine| machine.has_mirror_pods_from = until);
+}
+
+#[test]
+fn upgrade_and_rollback_start_kubeadm_only_after_the_mirror_pods_exist() {
+    let mut leased = Leased::new(&Twin::new(shape(1, 1)), "cp1", Role::FirstControlPlane);
+    let apply = leased.step("kubeadm-upgrade-apply");
+    leased.carry_until(apply.name());
+    lose_mirror_pods(&leased, Duration::from_mins(4));
+    assert_eq!(leased.carry(&apply), End::Done);
+    leased.reported("the mirror pod kube-apiserver-cp1 is missing");
+
+    lose_mirror_pods(&leased, Duration::from_mins(4));
+    assert_eq!(leased.undo(&apply), End::Done);
+    assert_eq!(leased.twin.world().cluster.version, FROM);
+    assert_eq!(leased.count("start `kubeadm upgrade apply"), 2, "{:#?}", leased.changes());
+}
+
+#[test]
+fn error_names_a_mirror_pod_that_the_kubelet_never_creates() {
+    let mut leased = first();
+    leased.carry_until("kubeadm-upgrade-apply");
+    lose_mirror_pods(&leased, Duration::from_hours(1));
+    let why = leased.fail("kubeadm-upgrade-apply");
+    says(&why, &["the kubelet of cp1 to create the mirror pods", "the mirror pod etcd-cp1 is missing"]);
+    assert_eq!(leased.count("kubeadm upgrade apply"), 0);
+}
+
 #[test]
 fn missing_manifest_is_restored_only_from_a_backup_of_the_same_plan() {
     let apiserver = Utf8Path::new("/etc/kubernetes/manifests/kube-apiserver.yaml");

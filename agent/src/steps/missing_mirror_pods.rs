@@ -1,0 +1,35 @@
+//! Waits for the mirror pods of the control plane before kubeadm runs.
+//!
+//! kubeadm reads the addresses of the API server and of etcd from their mirror pods, and gives up
+//! after one minute. But a mirror pod can be missing for longer after a restart of the API server.
+//! The kubelet deletes the old mirror pod, and tries only once to create the new one. It tries
+//! again after its watch of pods has reconnected and its next periodic sync has come
+//! (`tryReconcileMirrorPods` in `pkg/kubelet/kubelet.go`). Each of these can take a minute.
+
+use super::api::patiently;
+use super::static_pods::{self, name_of};
+use crate::engine::context::Context;
+use crate::host::HostResult;
+
+/// Waits until each of these static pods has a mirror pod that represents its running containers.
+/// An outdated mirror pod does not count, because the kubelet is about to delete it.
+pub(super) async fn wait_until_created(cx: &Context, components: &[&str]) -> HostResult<()> {
+    let what = format!("the kubelet of {} to create the mirror pods that kubeadm reads", cx.node);
+    static_pods::wait_until_none(cx, what, static_pods::LIMIT, || find(cx, components)).await
+}
+
+/// Describes each mirror pod that is missing or outdated.
+async fn find(cx: &Context, components: &[&str]) -> HostResult<Vec<String>> {
+    let running = patiently(cx, || cx.host.runtime.running()).await?;
+    let mut findings = Vec::new();
+    for name in components.iter().map(|component| name_of(cx, component)) {
+        match cx.host.kube.mirror_pod(&name).await {
+            Ok(Some(mirror)) if running.iter().any(|container| container.pod_uid == mirror.static_uid) => {}
+            Ok(Some(_)) => findings.push(format!("the mirror pod {name} is outdated")),
+            Ok(None) => findings.push(format!("the mirror pod {name} is missing")),
+            // The API server answers 403 if a kubelet asks for a pod that does not exist.
+            Err(error) => findings.push(format!("the mirror pod {name} may be missing ({error})")),
+        }
+    }
+    Ok(findings)
+}
