@@ -56,12 +56,6 @@ struct Failed {
 }
 
 impl Attempts {
-    /// Returns why the upgrade of the document with this hash could not start. Returns `None` if
-    /// the last attempt succeeded or was for another document.
-    pub(super) fn failed(&self, hash: &str) -> Option<&NotBegun> {
-        self.failed.as_ref().filter(|failed| failed.hash == hash).map(|failed| &failed.why)
-    }
-
     /// Starts the upgrade that a document describes. If the same document was refused a short time
     /// ago, tries again only if the coordinator knows of a change since then.
     pub(super) async fn begin(

@@ -114,6 +114,7 @@ async fn upgradeplan_is_applied_once_and_its_conditions_show_the_progress() {
     until(&fleet, "autumn", "Accepted", "True", "Begun").await;
 
     restart_coordinator(&mut fleet).await;
+    until_status(&fleet, "upgradeplan back is refused: downgrade: ", true).await;
     fault.disarm().unwrap();
     // The only API server restarts during the upgrade, and the coordinator finds it again.
     let rollout = raised(&fleet, TO).await;

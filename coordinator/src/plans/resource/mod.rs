@@ -199,10 +199,9 @@ impl ResourceFollower {
                     Err(why) => Acceptance::Waiting(format!("{waits}: {why}")),
                 };
             }
-            // If the object was refused before, it stays refused. It is checked again after the
-            // active rollout has ended.
-            let attempts = self.attempts.entry(object.uid.clone()).or_default();
-            return attempts.failed(hash).and_then(refused).unwrap_or(Acceptance::Waiting(waits));
+            // A refused object is checked again only after the active rollout has ended. Its status
+            // keeps the refusal until then, also if the coordinator restarts.
+            return object.before.refusal(object.generation).unwrap_or(Acceptance::Waiting(waits));
         }
         let attempts = self.attempts.entry(object.uid.clone()).or_default();
         match attempts.begin(&self.keeper, &followed, document, hash).await {

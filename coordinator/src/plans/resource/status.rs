@@ -141,7 +141,7 @@ pub(super) enum Acceptance {
     Waiting(String),
     /// The document cannot be parsed, or gates refuse the upgrade.
     Refused {
-        /// The name of the first gate that prevents the upgrade, such as `api-outage`.
+        /// The name of the first gate that prevents the upgrade, such as `api-outage` or `ApiOutage`.
         rule: String,
         /// All reasons for the refusal.
         why: String,
@@ -192,6 +192,13 @@ impl Before {
             && self.condition(Kind::Accepted).is_some_and(|accepted| {
                 accepted.status == Is::True && accepted.observed_generation == generation
             })
+    }
+
+    /// Returns the refusal that the status shows for this generation of the object's spec.
+    pub(super) fn refusal(&self, generation: i64) -> Option<Acceptance> {
+        let accepted = self.condition(Kind::Accepted)?;
+        (accepted.status == Is::False && accepted.observed_generation == generation)
+            .then(|| Acceptance::Refused { rule: accepted.reason.clone(), why: accepted.message.clone() })
     }
 
     /// Returns whether the status shows the result of the upgrade.
