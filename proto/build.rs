@@ -20,7 +20,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     // `NodeFacts` is by far the largest variant of `AgentMessage`. Without this box, every
     // `AgentMessage` would take that much memory.
     let own_messages = tonic_prost_build::configure().boxed(".liftlock.v1.AgentMessage.message.facts");
-    // The implementations of `Debug` in lib.rs hide the secrets in these messages.
+    // These messages contain secrets, so do not derive `Debug` for them. lib.rs has implementations
+    // of `Debug` that hide the secrets.
     let secret = [".liftlock.v1.Invitation", ".liftlock.v1.OpenSession"];
     own_messages.btree_map(".").skip_debug(secret).compile_fds(own)?;
 

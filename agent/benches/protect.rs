@@ -52,8 +52,8 @@ fn main() -> Result<()> {
         hashed = hashed.min(best(|| hash_all(&paths, threads))?);
         first = first.min(best(|| look(None))?);
     }
-    // The files are so new that the next check for changes would read them again. A later start
-    // time in the manifest prevents that.
+    // The test files were just written, and a check for changes always rereads such new files. To
+    // prevent that, give the first scan a start time far in the future.
     let known = Arc::new(Tree { began: Moment(i64::MAX, 0), ..manifest });
     let (mut unchanged, mut walked) = (Duration::MAX, Duration::MAX);
     for _ in 0..3 {
@@ -104,7 +104,8 @@ fn fill(tree: &Utf8Path, files: usize, bytes: usize) -> Result<Vec<Utf8PathBuf>>
             std::fs::create_dir_all(&folder)?;
         }
         let path = folder.join(format!("file-{number}"));
-        // Two consecutive files together have twice the mean size.
+        // The files have different sizes, but the sizes in each pair of files add up to `2 * mean`.
+        // This keeps the mean size at `mean`.
         let share = mean * (number / 2 % 9 + 1) / 10;
         let size = if number % 2 == 0 { share } else { 2 * mean - share };
         File::create(&path)?.write_all(

@@ -79,7 +79,7 @@ pub async fn end(host: &Host, path: &Utf8Path) -> HostResult<Option<ASN1Time>> {
     Ok(content.and_then(|content| match path.extension() {
         Some("conf") => match client_certificate(&content)? {
             ClientCertificate::Inside(pem) => not_after(&pem),
-            // kubeadm did not create this kubeconfig.
+            // This kubeconfig refers to a separate certificate file, so kubeadm did not create it.
             ClientCertificate::File(_) => None,
         },
         _ => not_after(&content),
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn agent_suggests_kubeadm_certs_renew_only_with_a_local_ca_key() {
+    fn kubeadm_certs_renew_is_suggested_only_if_the_ca_key_is_on_the_node() {
         const ENDED: [&str; 2] =
             ["/etc/kubernetes/ssl/apiserver.crt", "/etc/kubernetes/controller-manager.conf"];
         let twin = control_plane();

@@ -248,7 +248,8 @@ impl Config {
             path: self.settings.path.clone().unwrap_or_else(path),
             runtime_endpoint: self.settings.runtime_endpoint.clone(),
             etcd_endpoint: self.settings.etcd_endpoint.clone(),
-            // A negative timeout means the same as zero: ask once.
+            // A negative timeout counts as zero: the agent sends each API request once and does not
+            // retry.
             api_timeout: self
                 .settings
                 .api_timeout

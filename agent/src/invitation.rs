@@ -1,13 +1,15 @@
-//! The data with which a machine joins the cluster. The joining machine asks for this data during
-//! its lease. A control plane that has no lease at that moment creates the data.
+//! The data that a machine needs to join the cluster, such as a bootstrap token. The joining
+//! machine asks for this data during its lease. A control plane that has no lease at that moment
+//! creates the data.
 //!
 //! The data is secret and exists only during the join. It passes through the coordinator, encrypted
-//! with the public key of the joining machine. An old agent may have no such key. Then the data is
-//! sent unencrypted or, if the plan is signed, the join is refused. On the joining machine, the
-//! data is in a file of the agent while kubeadm reads it.
+//! with the public key of the joining machine. An old agent may have no such key. In that case, the
+//! join is refused if the plan is signed, and otherwise the data is sent unencrypted. The joining
+//! agent keeps the data in a file while kubeadm reads it.
 //!
 //! The agent creates the bootstrap token through the API, because `kubeadm token create` would
-//! print it. kubeadm uploads the certificates, because only kubeadm knows their format.
+//! print the token. The agent lets kubeadm upload the certificates, because only kubeadm knows
+//! their format.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};

@@ -148,8 +148,9 @@ impl Start {
             || Ok::<_, anyhow::Error>(self.disk.read(&self.token_file).with_context(unreadable)?.is_some());
         let mut enrolled = match self.store.load()? {
             Some(enrolled) if clock.unix_ms() < enrolled.ends_at_ms || !token_is_there()? => enrolled,
-            // The token may be left from the first enrolment. The session can replace the certificate
-            // without a token.
+            // Enrolment may fail, because the join token may be the used one from the first
+            // enrolment. The agent then keeps the expired certificate, which the session can
+            // replace without a token.
             Some(expired) => self.enroll(line, clock).await.unwrap_or_else(|error| {
                 let error = format!("{error:#}");
                 tracing::warn!(error, "cannot enrol with the join token; the agent tries to replace its expired certificate without it");
@@ -296,7 +297,7 @@ async fn join(args: JoinArgs) -> Result<()> {
         enrolled => enrolled,
     };
     if from_input {
-        // If the coordinator has refused the token, the file still exists.
+        // Remove the token file. It still exists if the coordinator has refused the token.
         start
             .disk
             .remove(&start.token_file)
@@ -376,8 +377,8 @@ async fn import(store: Option<Utf8PathBuf>, key_file: Option<Utf8PathBuf>, args:
     let node = start.config.node_name(start.disk.as_ref())?;
     let config = start.config.host(node.clone());
     let host = liftlock_agent::real_host::host(&config)?;
-    // If an operator starts a second import by hand, it waits for the first one and then finds
-    // nothing to do.
+    // This lock lets only one import run at a time. If an operator starts a second import, that
+    // import waits for the first one and then has nothing to do.
     let _alone = host::real::lock_instance(&layout.root).await?;
     let key_file = key_file.or_else(|| start.config.redeploy()?.key_file.clone());
     match liftlock_agent::redeploy::import::import(&host, &node, &store, key_file.as_deref()).await? {

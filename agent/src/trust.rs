@@ -11,8 +11,8 @@ use crate::host::{HostResult, Layout, Trees};
 /// above it. A file is not trusted either if its path contains a symbolic link.
 pub async fn distrust(trees: &dyn Trees, layout: &Layout, place: &Utf8Path) -> HostResult<Option<String>> {
     let look = async |path: &Utf8Path| HostResult::Ok(trees.survey(Survey::at(path)).await?.root);
-    // The survey returns no entry for /, because / has no parent folder. In this case root is the
-    // owner.
+    // Find the owner of the node's root folder. For / itself, the lookup returns nothing, because /
+    // has no parent folder. The user root then counts as the owner.
     let (uid, gid) = look(&layout.root).await?.map_or((0, 0), |root| (root.uid, root.gid));
     for path in place.ancestors().take_while(|path| *path != layout.root) {
         let Some(entry) = look(path).await? else { continue };

@@ -85,8 +85,8 @@ fn not_a_test_but_a_child_process() {
 /// Commits until the disk is full. A limit on the size of files simulates the full disk. When the
 /// limit is reached, a write fails in the middle.
 fn fill_up(folder: &Path) {
-    // The limit also sends a signal that would end the process. With the signal blocked, only the
-    // error remains.
+    // A write beyond the file size limit also raises SIGXFSZ, which would end the process. Block
+    // this signal, so that the write only returns an error.
     let mut limit = SigSet::empty();
     limit.add(Signal::SIGXFSZ);
     limit.thread_block().unwrap();
@@ -119,7 +119,7 @@ fn written_files_are_synced_before_a_commit_is_acknowledged() {
 
 // Invariant: CRASH-6
 #[test]
-fn trace_detects_a_store_that_never_syncs_its_files() {
+fn tracing_system_calls_detects_a_store_that_never_syncs_its_files() {
     let trace = follow("flush-only");
     assert_eq!(trace.acknowledgements, COMMITS);
     let found = trace.unsynced.get("db").copied().unwrap_or(0);

@@ -145,7 +145,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn address_keeps_its_host_and_port(host in "[a-z]{1,8}([.-][a-z0-9]{1,8}){0,3}|10[.]0[.]0[.][1-9]|\\[fd00::[1-9a-f]\\]", port: u16) {
+        fn parsing_a_coordinator_url_returns_its_host_and_port(host in "[a-z]{1,8}([.-][a-z0-9]{1,8}){0,3}|10[.]0[.]0[.][1-9]|\\[fd00::[1-9a-f]\\]", port: u16) {
             let url: CoordinatorUrl = format!(" https://{host}:{port}/\n").parse().unwrap();
             prop_assert_eq!((url.host(), url.port()), (host.as_str(), port));
         }

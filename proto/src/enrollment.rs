@@ -249,7 +249,8 @@ fn is_refusal(status: &Status) -> bool {
             | Code::FailedPrecondition
             | Code::Unimplemented
     );
-    // An error with a cause was made by this program, not sent by the coordinator.
+    // A status with a `source` is a local error, not an answer from the coordinator. So it is not a
+    // refusal.
     final_word && status.source().is_none()
 }
 

@@ -40,7 +40,8 @@ pub mod unknown_question;
 pub mod version;
 pub mod workers;
 
-/// The version of this build. `deploy/package` gives the programs the version of their package.
+/// The version of this build. When `deploy/package` builds a package, it sets this constant to the
+/// package's version.
 pub const VERSION: &str = match option_env!("LIFTLOCK_VERSION") {
     Some(version) => version,
     None => env!("CARGO_PKG_VERSION"),

@@ -37,7 +37,7 @@ pub fn described(file: &str, text: Option<&str>) -> String {
     match text.map(toml::from_str::<Value>) {
         None => format!("{file} does not exist, so all settings have their defaults\n"),
         Some(Ok(settings)) => format!("{:#}\n", cleaned("", settings)),
-        // The error could quote a secret.
+        // Leave out the parser's error message, because it could quote a secret from the file.
         Some(Err(_)) => format!("{file} is not valid TOML\n"),
     }
 }
@@ -130,8 +130,8 @@ pub fn starts_entry(line: &str) -> bool {
 
 fn without_private_keys(text: &str) -> String {
     const LABEL: &str = "PRIVATE KEY-----";
-    // The label occurs in the BEGIN and END lines of a key, so every second part is a key's
-    // content.
+    // `LABEL` occurs in both the BEGIN line and the END line of a private key. So if the text is
+    // split at `LABEL`, every second part is the content of a key.
     let parts = text.split(LABEL).enumerate();
     parts.map(|(number, part)| if number % 2 == 1 { MASK } else { part }).collect::<Vec<_>>().join(LABEL)
 }
@@ -211,7 +211,8 @@ fn announces_value(before: &str, after: &str) -> bool {
     let before = before.trim_end_matches(['"', '\'', '\\', ' ']);
     let is_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.' | '[' | ']');
     let name = before.rsplit(|c: char| !is_name(c)).next().unwrap_or_default();
-    // "/etc/liftlock/join-token: it is empty" has no secret.
+    // A name after a slash is part of a file path, not a setting. For example, the message
+    // "/etc/liftlock/join-token: it is empty" contains no secret.
     let is_file = before.strip_suffix(name).is_some_and(|folder| folder.ends_with('/'));
     let is_flag = name.starts_with("--");
     let is_value = if after.starts_with('=') { is_flag || is_variable(name) } else { VALUES.contains(&name) };
@@ -271,7 +272,8 @@ fn without_random_words(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for part in text.split_inclusive(|c: char| !is_code(c)) {
         let word = part.trim_end_matches(|c: char| !is_code(c));
-        // Dots separate the parts of a JSON Web Token.
+        // Also mask a word that follows a masked word and a dot. It may be the next part of a JSON
+        // Web Token, whose parts are separated by dots.
         let follows = shown.strip_suffix('.').is_some_and(|before| before.ends_with(MASK));
         if (is_random(word) || (follows && !word.is_empty())) && !shown.ends_with("sha256:") {
             shown.push_str(MASK);
@@ -359,7 +361,7 @@ mod tests {
 
     /// Both the arguments and the output of an operator's command are masked.
     #[test]
-    fn commands_configured_by_operators_are_masked() {
+    fn arguments_and_output_of_commands_that_operators_configured_are_masked() {
         assert_eq!(masked_command("/opt/lb --pin 1234"), "/opt/lb ***");
         assert_eq!(masked_command("/opt/lb"), "/opt/lb");
         assert_eq!(masked_command("kubeadm upgrade node"), "kubeadm upgrade node");

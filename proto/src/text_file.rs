@@ -26,7 +26,8 @@ pub fn decode(content: &[u8]) -> Result<Cow<'_, str>, NotText> {
     if !is_broken {
         return Ok(text);
     }
-    // The decoder puts a replacement character at each place that it cannot decode.
+    // Find the position of the first error. The decoder has put a replacement character at each
+    // place that it could not decode.
     let before = text.split(char::REPLACEMENT_CHARACTER).next().unwrap_or_default();
     let line = before.rsplit('\n').next().unwrap_or_default();
     let number = |count: usize| u64::try_from(count).unwrap_or(u64::MAX).saturating_add(1);

@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn percentage_of_workers_gives_at_least_one_worker() {
+    fn percentage_of_workers_is_converted_to_a_count_of_at_least_one() {
         let of = |percent, workers| Share::Percent(percent).of(workers);
         assert_eq!((of(20, 14), of(20, 15), of(20, 4), of(100, 7), of(50, 0)), (2, 3, 1, 7, 1));
         assert_eq!(Share::Nodes(3).of(2), 3);

@@ -7,7 +7,8 @@ use liftlock::cli::exit::Exit;
 use liftlock::cli::man::{ENVIRONMENT, FILES};
 use liftlock::core::plan::gates::{self, Consent, When};
 
-/// Options that nearly every verb has. They are described once.
+/// Options that nearly every subcommand has. The reference describes them once, instead of under
+/// each subcommand.
 const SHARED: [&str; 5] = ["output", "coordinator", "identity", "color", "log_format"];
 
 const INTRODUCTION: &str = "\

@@ -29,9 +29,11 @@ const REDACTIONS: [(&str, &str); 16] = [
     (r"\b\d+ ?ms\b", "DURATION"),
     (r"(lease|child|wait|snapshot|overhead)_s(.?): [\d.]+", "${1}_s${2}: NUMBER"),
     (r"(/tmp|/dev/shm)/liftlock-[A-Za-z0-9]+", "FOLDER"),
-    // Timing decides which line was the last one before a lease ended.
+    // Hide the value of `last_output`. Which line a command printed last before the end of a lease
+    // depends on timing.
     (r"(last_output.?: ).+", "${1}LINE"),
-    // The columns' width depends on their contents.
+    // Reduce the padding between table columns to two spaces, because the width of a column depends
+    // on its contents.
     (r"(\S)  +", "${1}  "),
 ];
 

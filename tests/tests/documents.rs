@@ -103,7 +103,7 @@ fn readme_of_the_cluster_tests_lists_every_scenario() {
 }
 
 #[test]
-fn agent_counts_objects_for_every_api_kind_in_the_table_of_removed_kinds() {
+fn agent_counts_the_stored_objects_of_every_api_kind_that_a_kubernetes_minor_removes() {
     let table = liftlock::core::plan::minors::minors();
     let vanishing: BTreeSet<&str> = table
         .removed(0, u16::MAX, liftlock::core::plan::minors::Removed::Kind)

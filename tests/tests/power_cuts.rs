@@ -86,7 +86,7 @@ fn utf8(path: &Path) -> &Utf8Path {
     Utf8Path::from_path(path).unwrap()
 }
 
-// The agent's journal and fencing token.
+// Tests of the agent's journal and fencing token.
 
 /// The fencing tokens of two leases, one after the other.
 const TOKENS: [u64; 2] = [7, 8];
@@ -100,7 +100,8 @@ fn header(token: u64) -> Header {
 fn events() -> Vec<Event> {
     let spent = Spent::default();
     let started = |index, attempt| Event::Started { index, attempt, pre: json!("as it was") };
-    // These records span several blocks, and a disk may write the later blocks first.
+    // Make these records longer than one disk block, to test a disk that writes a record's later
+    // blocks before its first one.
     let ended = Event::Ended(End { failure: Some("no".repeat(900)), lease_ms: 1, spent, blocked: false });
     let failed = |index| Event::Failed { index, failure: "no room".repeat(200), spent };
     vec![
@@ -193,7 +194,8 @@ fn check_journals(state: &State) {
         let captured: &Captured = journal.state().captured();
         assert!(captured.contains_key("etcd-snapshot"), "{name}: what lease 7 captured is lost");
     }
-    // The journal accepts the next event, or reports how the lease ended.
+    // The recovered journal must be usable: it either accepts the next event, or reports how the
+    // lease ended.
     match journals(folder).begin(header(token)).unwrap_or_else(|error| panic!("{name}: {error}")) {
         Begun::Ended(_) => {}
         Begun::Run(mut journal) => {
@@ -213,7 +215,7 @@ fn journal_records_and_fencing_tokens_survive_a_power_cut() {
     states.iter().for_each(check_journals);
 }
 
-// The coordinator's store.
+// Tests of the coordinator's store.
 
 const COMMITS: u32 = 24;
 
@@ -325,7 +327,7 @@ fn power_cut_test_detects_a_store_that_never_syncs() {
     assert_eq!(found, 0, "sled synced a part of the file");
 }
 
-// Backups.
+// Tests of a node's backups.
 
 const FROM: KubernetesVersion = KubernetesVersion::new(1, 30, 4);
 

@@ -61,7 +61,8 @@ async fn upgraded(fleet: &Fleet) -> Result<()> {
 async fn agents_of_the_last_release_work_with_the_current_coordinator() -> Result<()> {
     let terms = Terms { agent: Some(released("liftlock-agent")?), ..Terms::default() };
     let fleet = Fleet::start_on(&Shape::new(1, 2), terms).await?;
-    // The released agents accept no SHA-512.
+    // Remove the SHA-512 checksums from the repository, because the agents of the last release do
+    // not accept them.
     fs::write(fleet.cluster.machine("cp1")?.facts.repository.join(WITHOUT_SHA512), "")?;
     apply(&fleet).await?;
     upgraded(&fleet).await
@@ -100,7 +101,7 @@ async fn agents_and_operators_keep_their_access_after_liftlock_is_upgraded() -> 
 
     fleet.upgrade_coordinator().await?;
     fleet.operator().await?.wait_for_facts(&fleet.nodes(), LIMIT).await?;
-    // The certificate becomes due for its renewal, as it would after half a day.
+    // Make cp1's certificate 13 hours older, so that it is due for renewal.
     let (old, state) = (certificate()?, fleet.coordinator_state());
     let request = CertificateRequest::for_key(&fs::read_to_string(identity.join("key.pem"))?, "cp1")?;
     let validity = old.not_before_s - 13 * 3600..old.not_after_s - 13 * 3600;

@@ -25,7 +25,8 @@ fn random_faults_break_no_invariant() {
 // Invariant: CRASH-1
 #[test]
 fn rollout_recovers_automatically_from_a_crash_at_any_point() {
-    // This tests some of the points. `cargo simulate --points` tests all of them.
+    // To save time, crash only at every 23rd point of the rollout. `cargo simulate --points` tests
+    // every point.
     let report = every_point(23, JOBS, &authority().unwrap());
     if let Some((schedule, violation)) = &report.broken {
         panic!("{violation}\nwith {schedule}");
@@ -51,7 +52,7 @@ fn rollout_recovers_automatically_from_a_crash_at_any_point() {
 const LESSONS: [u64; 4] = [7_009_532, 19_330, 36_574, 2_432];
 
 #[test]
-fn simulated_rollouts_that_once_broke_an_invariant_now_pass() {
+fn seeds_that_found_bugs_in_earlier_simulations_break_no_invariant() {
     let authority = authority().unwrap();
     for seed in LESSONS {
         let ended = run(&Schedule::of(seed), None, &authority, false);

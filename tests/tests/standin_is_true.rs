@@ -146,19 +146,21 @@ fn similar(what: &str, standin: &str, real: &str) {
 fn normalized(text: &str) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for line in text.lines() {
-        // apt's progress and sizes, and debconf's messages about its own set-up.
+        // Drop the lines with apt's progress and download sizes, and debconf's messages about its
+        // own set-up.
         let dropped = ["Need to get ", "After this operation", "Get:", "(Reading database", "debconf: "];
         if dropped.iter().any(|start| line.starts_with(start)) {
             continue;
         }
-        // klog's date, time and process.
+        // Remove the date, time and process ID that klog puts before a warning.
         let line = match line.split_once("] Warning: ") {
             Some((start, words)) if start.starts_with('W') => words,
             _ => line,
         };
         let words: Vec<String> = line.trim_end().split(' ').map(normalized_word).collect();
         let line = words.join(" ");
-        // kubeadm repeats a hash while it waits.
+        // Keep only one of several identical lines in a row, because kubeadm prints a pod's hash
+        // repeatedly while it waits.
         if lines.last() != Some(&line) {
             lines.push(line);
         }
@@ -245,7 +247,7 @@ async fn fake_kubeadm_upgrades_control_planes_and_workers_like_the_real_one() {
 }
 
 #[tokio::test]
-async fn fake_kubeadm_and_kubelet_1_35_print_the_real_versions_and_images() {
+async fn fake_kubeadm_and_kubelet_1_35_print_the_same_versions_and_images_as_the_real_ones() {
     let real = started(Shape::new(1, 0), [(35, 3), (36, 2)]).await;
     // The order of the images differs from release to release.
     let lines = |text: &str| text.lines().map(str::to_owned).collect::<BTreeSet<_>>();
@@ -311,7 +313,8 @@ async fn fake_kubeadm_1_36_behaves_like_the_real_one() {
         ("cp3", "cp3-node"),
         ("w1", "w1-node"),
     ] {
-        // The real kubeadm ran as a unit on cp2, so its transcript has no output to compare.
+        // Use the transcript of cp3 for cp2. On cp2 the real kubeadm ran as a systemd unit, so that
+        // transcript has no output.
         let recorded = if name == "cp2-node" { "cp3-node" } else { name };
         let recorded = Transcript::read_in("v1.36", &format!("upgrade/{recorded}")).unwrap();
         let (status, stdout, stderr) = real.run(node, &recorded.argv).await;
@@ -426,8 +429,8 @@ async fn fake_dnf_and_rpm_handle_packages_like_the_real_ones() {
     assert_eq!(rpm::RpmDatabase::read(&tree).unwrap().of("kubeadm"), ["1.31.2-1.1"]);
     fs::write(tree.at(rpm::REPO_FILE), rpm::repo_file(30)).unwrap();
     compare("dnf/install-back").await;
-    // A transaction that was interrupted after it installed the new package and before it removed
-    // the old one.
+    // Simulate an interrupted rpm transaction: the new version of kubectl is installed, but the old
+    // version was not removed.
     let mut database = rpm::RpmDatabase::read(&tree).unwrap();
     assert_eq!(database.of("kubeadm"), ["1.30.4-1.1"]);
     database.packages.push(("kubectl".to_owned(), "1.31.2-1.1".to_owned()));
@@ -445,8 +448,8 @@ async fn fake_zypper_handles_packages_like_the_real_one() {
     let tree = real.cluster.machine("cp1").unwrap().tree.clone();
     rpm::install_by_zypper(&tree, 30).unwrap();
     let lead = |minor| fs::write(tree.at(rpm::ZYPPER_REPO_FILE), rpm::repo_file(minor)).unwrap();
-    // The names, versions and repositories of the found packages. The recorded repository has a
-    // second build of one version.
+    // Extracts the name, version and repository of each package in zypper's output. The real
+    // repository has two builds of one version (`-1.1` and `-1.2`), which count as one here.
     let rows = |text: &str| -> BTreeSet<String> {
         let rows = text.lines().filter(|line| line.contains("| package |"));
         let rows = rows.map(|line| line.replace("-150500.", "-").replace("-1.2 ", "-1.1 "));
@@ -531,7 +534,8 @@ async fn fake_systemd_handles_units_like_the_real_one() {
     let real = recorded_shape().await;
     let root = real.cluster.machine("cp1").unwrap().tree.root();
     let path = std::env::var("PATH").unwrap();
-    // The recorded commands are programs of the system, which the stand-in's folder does not have.
+    // The transcripts run ordinary system programs, which a stand-in node does not have. So look
+    // for each program on this machine's `PATH`.
     let start = |name: &str, command: &[&str]| -> Vec<String> {
         let program = path
             .split(':')
@@ -573,7 +577,8 @@ async fn fake_systemd_handles_units_like_the_real_one() {
             text.lines().filter_map(state).collect()
         };
         let recorded = states(&stdout);
-        // The unit's state changes only after its process has ended, so wait for it.
+        // Poll until the unit has the recorded state, because the state changes only after the
+        // unit's process has ended.
         let mut seen = BTreeSet::new();
         for _ in 0..400 {
             seen = states(&real.run("cp1", &argv).await.1);

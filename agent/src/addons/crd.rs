@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn crd_defines_only_its_own_group_version_and_kind() {
+    fn crd_matches_only_objects_with_its_group_its_kind_and_one_of_its_versions() {
         let definition = json!({
             "kind": "CustomResourceDefinition",
             "spec": {"group": "example.com", "names": {"kind": "Widget"}, "versions": [{"name": "v1"}, {"name": "v2"}]},

@@ -51,7 +51,8 @@ fn manifest(file: &str, place: &str, mut object: Value) -> Result<Manifest, Stri
     let metadata = object.get_mut("metadata").and_then(Value::as_object_mut);
     let metadata = metadata
         .ok_or_else(|| format!("{place}: metadata is not a map; write the object's name as metadata.name"))?;
-    // Manifests that were read from an API server have these fields.
+    // Remove the fields that only the API server sets. A manifest contains these fields if it was
+    // exported from a cluster.
     metadata.retain(|field, _| !OF_THE_SERVER.contains(&field.as_str()));
     let labels = metadata.entry("labels").or_insert_with(|| Value::Object(Map::new()));
     if labels.is_null() {

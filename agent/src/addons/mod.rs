@@ -37,8 +37,8 @@ const LEFT: [&str; 4] =
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
 pub struct Addons {
-    /// The folder that contains one folder for each version. The path is absolute. If the setting
-    /// `root` is set, the agent looks for this path below that root folder.
+    /// The absolute path of the add-ons' folder, which has one subfolder for each Kubernetes
+    /// version. If the agent's configuration sets `root`, this path is below that root folder.
     #[serde(deserialize_with = "directory")]
     pub directory: Utf8PathBuf,
     /// Whether add-ons may also change fields that other field managers own.

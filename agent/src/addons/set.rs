@@ -17,8 +17,8 @@ use crate::trust::distrust;
 /// The largest total size of the files for one version, in bytes. It is limited because all objects
 /// are kept in memory.
 const LARGEST: u64 = 8 << 20;
-/// The largest number of objects in the manifests for one version. Their names are stored in one
-/// `ConfigMap`, and the changes are sent in one gRPC message.
+/// The largest number of objects in the manifests for one version. The number is limited because
+/// the names of all objects must fit into one `ConfigMap`, and their changes into one gRPC message.
 const MOST: usize = 500;
 /// The extensions of manifest files. Files with other extensions are ignored.
 const ENDINGS: [&str; 3] = [".yaml", ".yml", ".json"];

@@ -43,8 +43,9 @@ pub struct Contents {
     pub keys: u64,
 }
 
-/// Reads the whole etcd database. The error says why the database is invalid or incomplete. The
-/// error's text starts with the word "it" or with the number of a database page.
+/// Reads the whole etcd database, and returns its revision and number of keys. If the database is
+/// invalid or incomplete, the error says why. The error's text does not name the file: it calls the
+/// database "it", or starts with the number of a page.
 pub fn contents(file: &mut dyn RandomAccess) -> Result<Contents, String> {
     let mut store = Store::default();
     let mut database = Database::open(file)?;
@@ -153,8 +154,8 @@ struct Database<'a> {
 
 impl<'a> Database<'a> {
     fn open(file: &'a mut dyn RandomAccess) -> Result<Self, String> {
-        // The second meta page starts where the first page ends. The page size is not known yet, so
-        // look for the second meta page at each common page size.
+        // A bbolt file starts with two meta pages, so the offset of the second one equals the page
+        // size. The page size is not known yet, so try each common page size as the offset.
         let metas = [0, 4096, 8192, 16384, 65536].into_iter().filter_map(|offset| {
             let mut page = [0; PAGE_HEADER + META + 8];
             file.read_at(offset, &mut page).ok()?;
@@ -391,7 +392,8 @@ mod tests {
 
     #[test]
     fn truncated_database_is_never_accepted() {
-        // A snapshot ends with a digest of 32 bytes, which is not part of the database.
+        // Always cut off more than the last 32 bytes. These bytes are the snapshot's digest, and
+        // the database is still complete without them.
         for kept in (0..REAL.len() - 32).step_by(509) {
             assert!(contents(&mut REAL[..kept].to_vec()).is_err(), "{kept} bytes were accepted");
         }
@@ -420,8 +422,8 @@ mod tests {
     #[test]
     fn etcd_database_with_a_page_referenced_twice_is_refused() {
         let mut bytes = bolt::database(5, &[("a".to_owned(), vec![1])]);
-        // Make the bucket `key` point to the page that lists the buckets, so this page is
-        // referenced twice.
+        // Damage the database: make the bucket named `key` point to the root page, which lists all
+        // buckets. The root page is then referenced twice.
         let at = bytes.windows(3).position(|window| window == b"key").unwrap() + 3;
         let root = bolt::ROOT;
         bytes[at..at + 8].copy_from_slice(&root.to_le_bytes());

@@ -40,8 +40,9 @@ pub struct Index {
     /// The size and the SHA-256 of the etcd snapshot. The SHA-256 covers everything except the
     /// digest that etcd appends. `None` if the node has no local etcd.
     pub snapshot: Option<FileDigest>,
-    /// Whether the plan had already changed the node when the backup was made. This happens if the
-    /// first backup was lost. A rollback does not use such a backup.
+    /// Whether this backup was made after the plan had already changed the node. The agent makes
+    /// such a late backup if the plan's first backup was lost. A rollback does not use a late
+    /// backup.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub late: bool,
     /// The backup's files, sorted by path. The etcd snapshot is not in this list but in `snapshot`.
@@ -121,7 +122,7 @@ impl Index {
     }
 
     fn sha256(&self) -> String {
-        // Strings, numbers and lists can always be serialized.
+        // The serialization cannot fail, because an index contains only strings, numbers and lists.
         FileDigest::of(&serde_json::to_vec(self).unwrap_or_default()).sha256
     }
 }

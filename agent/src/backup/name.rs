@@ -33,7 +33,7 @@ impl BackupName {
     }
 
     /// The time at which the backup was started, in milliseconds since the Unix epoch. The time is
-    /// rounded to seconds.
+    /// rounded down to whole seconds.
     pub fn taken_at_ms(&self) -> u64 {
         u64::try_from(self.taken_at.as_millisecond()).unwrap_or_default()
     }
@@ -44,8 +44,8 @@ impl BackupName {
         let (plan, node) = rest.strip_suffix('-')?.split_at_checked("p-0123456789ab".len())?;
         let taken_at = DateTime::strptime(TIME, time).ok()?.to_zoned(TimeZone::UTC).ok()?.timestamp();
         let name = Self { plan: plan.parse().ok()?, node: node.strip_prefix('-')?.parse().ok()?, taken_at };
-        // strptime also accepts other notations of a time. Liftlock never writes them, so they are
-        // refused.
+        // Accept the name only if Liftlock would write it in exactly this form. This check is
+        // needed because `strptime` also accepts other notations of the time.
         (name.to_string() == text).then_some(name)
     }
 }

@@ -1,14 +1,14 @@
-//! A trial restore of an etcd snapshot. The snapshot is read as a database. If the node has a
-//! suitable tool, this tool also restores the snapshot to a temporary folder inside the backup
-//! (0700). The agent then removes the folder.
+//! Tests an etcd snapshot with a trial restore. The agent first reads the snapshot as a database.
+//! If the node has a suitable etcdutl or etcdctl, this tool then restores the snapshot to a
+//! temporary folder (0700) inside the backup. The agent removes this folder afterwards.
 //!
-//! The tools are part of etcd and not installed on every node. The running container of etcd has
-//! them, but they cannot read the backup there. Without a tool only [`bolt`] reads the snapshot.
-//! It checks the pages, the trees, the revisions and the number of keys. This does not prove that
+//! Not every node has these tools. etcd's running container has them, but the container cannot read
+//! the backup. If the node has neither tool, only [`bolt`] reads the snapshot. That module checks
+//! the pages, the trees, the revisions and the number of keys. These checks do not prove that
 //! etcd's own code can restore the snapshot.
 //!
-//! If a value was already damaged on etcd's disk, the trial restore does not notice it: etcd has
-//! computed the snapshot's checksum from the damaged value.
+//! The trial restore cannot detect a value that was already damaged on etcd's disk, because etcd
+//! has computed the snapshot's checksum from the damaged value.
 
 use std::time::Duration;
 
@@ -59,9 +59,9 @@ pub async fn rehearse<C: Clearance>(
     let scratch = folder.path().join(SCRATCH);
     let restore = argv::etcd_rehearse(tool.program, path.as_str(), scratch.as_str());
     if host.files.exists(&scratch).await? {
-        // An interrupted trial restore left this folder. If its command still runs, this call waits
-        // until the command ends. Otherwise this call starts a new command, which fails at once
-        // because the folder exists.
+        // The temporary folder is left over from an interrupted trial restore, whose command may
+        // still run. This call waits for that command before the folder is removed. If the command
+        // no longer runs, the call starts a new one, which fails at once because the folder exists.
         if let Err(error) = host.commands.run_undisturbing(unit, &restore, RESTORE, lines).await {
             tracing::debug!(%error, "could not complete an interrupted trial restore of a snapshot; starting a new one");
         }

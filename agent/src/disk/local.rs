@@ -47,13 +47,14 @@ impl Disk for LocalDisk {
 
     fn replace(&self, path: &Utf8Path, content: &[u8]) -> io::Result<()> {
         let new = Utf8PathBuf::from(format!("{path}.new"));
-        // A file that a crash left behind may have the wrong owner or mode.
+        // Remove any temporary file that a crash left behind, because it may have the wrong owner
+        // or mode.
         self.remove(&new)?;
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
         let written = file.write_all(content).and_then(|()| file.sync_all());
         if let Err(error) = written {
-            // The disk may be full, so the incomplete file is removed. Only the first error is
-            // reported.
+            // Remove the incomplete file, because the disk may be full. If the removal fails too,
+            // report only the error of the write.
             let _ = std::fs::remove_file(&new);
             return Err(error);
         }
@@ -87,7 +88,8 @@ struct LocalFile(File);
 impl Appender for LocalFile {
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.0.write_all(bytes)?;
-        // fdatasync also makes the new length durable, because the bytes cannot be read without it.
+        // `sync_data` (fdatasync) is enough here: it syncs the file's new length together with the
+        // appended bytes.
         self.0.sync_data()
     }
 }
@@ -118,14 +120,14 @@ mod tests {
     }
 
     #[test]
-    fn replacing_a_file_leaves_no_temporary_file_and_allows_later_appends() {
+    fn replaced_file_can_be_appended_to_and_no_temporary_file_is_left() {
         let folder = NodeFolder::new();
         let path = folder.at("journal");
         LocalDisk.replace(&path, b"1").unwrap();
         LocalDisk.replace(&path, b"abcdef").unwrap();
         assert_eq!(LocalDisk.read(&path).unwrap().as_deref(), Some(&b"abcdef"[..]));
         assert_eq!(LocalDisk.list(&folder.at("")).unwrap(), ["journal"]);
-        // The file is first truncated to the given length.
+        // `append_to` truncates the file to 3 bytes before anything is appended.
         LocalDisk.append_to(&path, 3).unwrap().append(b"xy").unwrap();
         assert_eq!(LocalDisk.read(&path).unwrap().as_deref(), Some(&b"abcxy"[..]));
     }

@@ -10,9 +10,9 @@ use super::{Compared, Patch, PatchType, edit, pod};
 /// The first minor whose kubeadm can patch the Deployment of `CoreDNS`.
 const PATCHED: u16 = 32;
 
-/// The fields of the pod template that the agent compares with kubeadm's values. The agent skips
-/// them if kubeadm is too old to patch the Deployment, because older versions of kubeadm write
-/// different values into these fields.
+/// The fields of the `CoreDNS` pod template in which the agent looks for an operator's changes. The
+/// agent skips these fields if kubeadm is too old to patch the Deployment. Such an old kubeadm
+/// writes other values than the agent expects.
 const FIELDS: [&str; 4] = ["affinity", "nodeSelector", "tolerations", "topologySpreadConstraints"];
 
 /// The values that kubeadm writes into the Deployment of `CoreDNS`

@@ -45,8 +45,9 @@ pub fn unseen(kubeadm: KubernetesVersion, running: KubernetesVersion) -> Option<
 /// Finds the manifests of this control plane that differ from what kubeadm would write for the
 /// version `running`. The installed kubeadm must have the same minor version as `running`.
 ///
-/// `kubeadm upgrade diff` does not include etcd's manifest. If kubeadm is too old for patches, this
-/// function compares that manifest too. Otherwise [`super::Edits::find`] compares it.
+/// `kubeadm upgrade diff` leaves out etcd's manifest, so the agent compares that manifest itself.
+/// This function does so if kubeadm is older than [`FIRST_WITH_PATCHES`]. With a newer kubeadm,
+/// [`super::Edits::find`] does so.
 pub async fn find(host: &Host, running: KubernetesVersion) -> HostResult<Vec<Difference>> {
     let mut found = match host.commands.read(&argv::kubeadm_upgrade_diff(running), LIMIT).await {
         Err(HostError::Command { output, .. }) if output.contains(CRI_SOCKET) => {

@@ -85,7 +85,8 @@ fn made(found: &Value, configured: &[(String, String)], variables: &[&str]) -> V
         mounts.retain(is_ours);
     }
     if let Some(resources) = etcd.get_mut("resources").filter(|resources| **resources != json!({})) {
-        // Early releases of kubeadm also request ephemeral storage.
+        // Early releases of kubeadm give etcd a request for 100Mi of ephemeral storage, so such a
+        // request does not count as an operator's change.
         let asks_for_storage = resources.pointer("/requests/ephemeral-storage") == Some(&json!("100Mi"));
         *resources = if asks_for_storage {
             json!({"requests": {"cpu": "100m", "memory": "100Mi", "ephemeral-storage": "100Mi"}})
@@ -138,10 +139,10 @@ mod tests {
         }
     }
 
-    /// The kubeadm in this test is too old to patch the kubelet's configuration, so Liftlock makes
-    /// no patches at all.
+    /// With kubeadm 1.24, Liftlock makes no patches that keep an operator's edits. It must still
+    /// report an edit of etcd's manifest.
     #[test]
-    fn edited_etcd_manifest_is_reported_even_with_an_old_kubeadm() {
+    fn edit_of_the_etcd_manifest_is_reported_even_if_kubeadm_is_too_old_for_patches() {
         let version = "v1.24.9".parse().unwrap();
         let twin = Twin::new(Shape { control_planes: 1, workers: 0, version, offered: version });
         let found = || {

@@ -109,7 +109,7 @@ mod tests {
     /// If the `ConfigMap` kubelet-config and a node's file both have a setting, the upgrade uses
     /// the value from the `ConfigMap`.
     #[test]
-    fn upgrade_keeps_kubelet_settings_that_only_the_node_has() {
+    fn upgrade_keeps_kubelet_settings_that_are_in_the_nodes_file_but_not_in_the_config_map() {
         let (cluster, mut node) = real();
         node["maxPods"] = json!(250);
         node["evictionHard"]["memory.available"] = json!("500Mi");

@@ -138,11 +138,13 @@ impl Edits {
         Ok(Some(edits))
     }
 
-    /// Finds an operator's changes to a file by comparing the file with the earlier copy `copy`.
-    /// `path` is one of [`REWRITTEN`]. `kubeadm` is the version of the kubeadm that is about to
-    /// overwrite the file. The result includes patches that keep the changes; [`late_patches`]
-    /// returns their file names. Returns `None` if the file is missing or damaged, for example
-    /// after a power cut.
+    /// Finds the changes that an operator has made to the file at `path` since the copy `copy` was
+    /// taken. `path` is one of [`REWRITTEN`]. `kubeadm` is the version of the kubeadm that is about
+    /// to overwrite the file.
+    ///
+    /// The result includes patches that keep the changes. [`late_patches`] returns the file names
+    /// of these patches. The result is `None` if the file is missing or damaged, for example after
+    /// a power cut.
     pub async fn since(
         host: &Host,
         kubeadm: KubernetesVersion,
@@ -182,9 +184,9 @@ impl Edits {
     }
 }
 
-/// A suffix in the file names of the patches that [`Edits::since`] makes. The suffix follows the
-/// name of the patched component. kubeadm still recognizes the component, and applies these patches
-/// after those without the suffix.
+/// [`Edits::since`] appends this suffix to the component's name in the file name of each patch, as
+/// in `kube-apiserver-late+strategic.json`. kubeadm still recognizes the component, and applies
+/// such a patch after the patches without the suffix.
 const LATE: &str = "-late";
 
 /// The names of all patches that [`Edits::since`] can make for a file.

@@ -120,7 +120,8 @@ fn compare_flags(
         let is_list = LISTS.contains(&name.as_str());
         let lost = |made: &[String]| edit(name, &joined(values), EditFate::Lost, &joined(made));
         match made.get(name) {
-            // If a flag is not a list, only its last value counts.
+            // The operator has not changed this flag. If a flag accepts only one value but is given
+            // several times, compare only its last value, because the component uses that one.
             Some(made) if made == values || (!is_list && made.last() == values.last()) => {}
             Some(made) if is_list || configured.iter().any(|(flag, _)| flag == name) => {
                 edits.push(lost(made));
@@ -187,7 +188,8 @@ pub(super) fn difference(
                 changes.push((format!("{field}[{}]", told(&gone[key])), Value::Null));
                 patch.push(json!({"$patch": "delete", key: gone[key]}));
             }
-            // Only the order of the items differs.
+            // If the patch is empty, the two lists differ only in their order, which does not count
+            // as a change.
             if patch.is_empty() { None } else { Some(Value::Array(patch)) }
         }
         _ => {

@@ -146,8 +146,9 @@ mod tests {
         assert_eq!(fence.highest(), FencingToken(0));
     }
 
-    // The command must not remove the file. Without the file, the import of saved files treats the
-    // system as new, and fails if the store contains only files of other nodes.
+    // The error suggests a command that overwrites the damaged file instead of removing it. Without
+    // this file, `liftlock-agent redeploy import` would treat the system as newly installed. The
+    // import would then fail if its folder contains only the saved files of other nodes.
     #[test]
     fn error_explains_how_to_replace_a_damaged_fencing_token_file() {
         let error = FenceError::Damaged(PATH.into()).to_string();

@@ -26,8 +26,9 @@ pub(crate) struct Damage {
 pub(crate) enum Next<'a> {
     /// A complete frame. The next one starts at `end`.
     Frame { payload: &'a [u8], end: usize },
-    /// The end of the journal. If a write was interrupted, part of a record may be left. The engine
-    /// did nothing that depends on this record.
+    /// The journal has no further complete record. An interrupted write may have left part of a
+    /// record here. Ignoring this part is safe, because the engine acts only after a record is
+    /// completely written.
     Tail,
 }
 
@@ -46,8 +47,8 @@ pub(crate) fn encode(offset: usize, payload: &[u8]) -> Vec<u8> {
 /// Reads the frame at an offset.
 pub(crate) fn next(file: &[u8], offset: usize) -> Result<Next<'_>, Damage> {
     let rest = file.get(offset..).unwrap_or_default();
-    // A file system may extend the file before the appended bytes arrive. Bytes that were never
-    // written are zeros.
+    // If only zeros remain, an append was interrupted. A file system may extend the file before it
+    // writes the appended bytes, and unwritten bytes are read as zeros.
     if rest.iter().all(|byte| *byte == 0) {
         return Ok(Next::Tail);
     }

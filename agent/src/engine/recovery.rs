@@ -120,8 +120,9 @@ impl Journals {
             Some(entry) => self.resume(entry, &lease)?,
             None => Begun::Run(Box::new(self.create(lease, &entries)?)),
         };
-        // Close the journals of older leases last. If the power fails before this line, they are
-        // still open and show what the older leases started.
+        // Close the journals of older leases only now, after the journal of this lease exists. If
+        // the power fails earlier, the old journals are still open and show which work the older
+        // leases started.
         for passed in entries.iter().filter(|entry| entry.open && entry.token < token) {
             self.put_away(passed)?;
         }
@@ -175,8 +176,9 @@ impl Journals {
     }
 
     fn create(&self, mut lease: Header, entries: &[Entry]) -> Result<Journal, JournalError> {
-        // An older lease of this plan may have left the node half changed. So use the state that
-        // the older lease captured: it is the original one.
+        // An older lease of this plan may have left the node half changed. So the new lease
+        // inherits the state that the older lease captured, because that state shows the node
+        // before any change.
         let earlier = entries.iter().filter(|entry| entry.plan == lease.plan && entry.token < lease.token);
         let newest = earlier.max_by_key(|entry| entry.token).map(|entry| self.read(entry)).transpose()?;
         if lease.purpose == Purpose::RollBack && newest.as_ref().is_none_or(lacks_first_lease) {
@@ -267,9 +269,9 @@ impl Journals {
 
 /// Whether the journal of a plan's first lease is lost. The argument is the plan's newest journal.
 ///
-/// If the step `back-up-node` found an existing backup, an earlier lease must have run this step.
-/// If no journal records that run, the journal of that lease is lost. The lost journal may list
-/// more steps that a rollback must undo.
+/// The journal counts as lost if the step `back-up-node` found an existing backup, but no journal
+/// records the making of this backup. An earlier lease must have made the backup. The lost journal
+/// of that lease may list more steps that a rollback must undo.
 fn lacks_first_lease(Reading { header, state, .. }: &Reading) -> bool {
     header.steps.iter().enumerate().any(|(index, step)| {
         matches!(step, Step::BackUpNode { .. })
@@ -340,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn new_lease_inherits_the_captured_state_of_a_failed_lease() {
+    fn new_lease_inherits_the_node_state_that_a_failed_lease_captured_for_a_rollback() {
         let disk = MemoryDisk::default();
         let mut journal = begin(&disk, 7);
         journal.append(1, &started()).unwrap();
@@ -465,7 +467,8 @@ mod tests {
         let went = prune(&disk, &[backed_up]);
         assert_eq!(went, [format!("/journal/{other}-2.ended")]);
         assert!(prune(&disk, &[backed_up]).is_empty());
-        // The plan of the backup can still be rolled back with the journal that stayed.
+        // Pruning kept the journal of the plan that has a backup, so this plan can still be rolled
+        // back.
         let back = Header { plan: backed_up.parse().unwrap(), purpose: Purpose::RollBack, ..header(30) };
         let Begun::Run(journal) = journals(&disk).begin(back).unwrap() else { panic!() };
         assert_eq!(journal.state().captured()["etcd-snapshot"], json!("as it was"));

@@ -46,7 +46,8 @@ impl StepPolicy {
         if failed >= self.attempts || matches!(failure, StepFailure::Refused(_)) {
             return None;
         }
-        // The node's state did not cause the kill, so a pause would not help.
+        // If a signal killed the command in the first attempt, retry at once. The node's state did
+        // not cause the kill, so a pause would not help.
         let killed = matches!(failure, StepFailure::Host(HostError::CommandKilled { .. }));
         Some(if failed == 1 && killed { Duration::ZERO } else { self.pause })
     }

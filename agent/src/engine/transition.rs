@@ -179,7 +179,8 @@ impl State {
     ) -> Result<Self, Illegal> {
         let mut tracked: Vec<Tracked> = Vec::new();
         for name in steps {
-            // Two steps with the same name would share one captured state.
+            // Refuse a step that appears twice. Captured states are stored by step name, so both
+            // steps would share one state.
             if tracked.iter().any(|earlier| earlier.name == name) {
                 return Err(Illegal(format!("the lease contains the step {name} twice")));
             }
@@ -393,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn valid_sequence_of_journal_events_ends_the_lease() {
+    fn journal_accepts_a_valid_sequence_of_events_up_to_the_end_of_the_lease() {
         let end = after(&[
             started(0, 1),
             succeeded(0),

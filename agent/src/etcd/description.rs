@@ -34,8 +34,8 @@ pub async fn describe(host: &Host) -> EtcdDescription {
         }
         Err(error) => description.unreachable = error.to_string(),
     }
-    // A tool that is older than etcd cannot restore its snapshot. If etcd does not run, the version
-    // of its image is used.
+    // Find etcd's version, because a snapshot can be restored only by a tool that is at least as
+    // new as etcd. If etcd does not run, use the version of the image in its manifest.
     let known = [&description.version, &description.configured_version].into_iter();
     let version = known.map(String::as_str).find(|version| !version.is_empty());
     description.tool = rehearsal::tool(host, version).await.unwrap_or_default();
@@ -63,8 +63,9 @@ async fn external(host: &Host) -> HostResult<Option<String>> {
         return Ok(None);
     };
     let servers = api_server.required("etcd-servers")?;
-    // An external etcd may run on the same machine. But kubeadm creates this certificate only for an
-    // etcd that it manages.
+    // A local address does not prove that kubeadm manages etcd, because an external etcd may run on
+    // the same machine. So also check for etcd's server certificate, which kubeadm creates only for
+    // its own etcd.
     let certificate = places::certificates(files, layout).await?.join("etcd/server.crt");
     let is_external = !stacked(servers, api_server.flag("advertise-address"))
         || !files.exists(&layout.at(certificate.as_str())).await?;

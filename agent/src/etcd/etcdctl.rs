@@ -12,7 +12,8 @@ use crate::places;
 /// etcd's pod, so it works on every machine with kubectl.
 pub(crate) async fn command(host: &Host, node: &str) -> String {
     let (files, layout) = (host.files.as_ref(), &host.layout);
-    // An error message is more useful with kubeadm's defaults than without a command.
+    // If etcd's manifest or the certificates' folder cannot be found, build the command with
+    // kubeadm's defaults. Such a command helps the operator more than no command.
     let etcd = StaticPod::read(files, layout, "etcd").await.ok().flatten();
     let url = etcd.as_ref().map_or_else(|| USUAL.to_owned(), client_url);
     let certificates = places::certificates(files, layout).await;

@@ -66,8 +66,8 @@ impl RealEtcd {
             return Ok(endpoint.clone());
         }
         let etcd = StaticPod::read(self.files.as_ref(), &self.layout, "etcd").await?;
-        // The manifest is missing if kubeadm was interrupted while it replaced the file. A member
-        // that still runs can be reached at the default URL.
+        // If kubeadm was interrupted while it replaced etcd's manifest, the manifest is missing.
+        // etcd may still run, so use the default URL.
         Ok(etcd.as_ref().map_or_else(|| manifest::USUAL.to_owned(), client_url))
     }
 
@@ -83,10 +83,12 @@ impl RealEtcd {
                 why: format!("this file is missing; {cure}"),
             })
         };
-        // All members share this CA. kubeadm cannot recreate it, and would create a different CA.
+        // The error for a missing CA tells the operator to copy the file. All etcd members share
+        // this CA, and kubeadm could only create a different one.
         let ca = "copy it from another control plane, or from a backup in /etc/kubernetes/tmp";
         let ca = read("ca.crt", ca).await?;
-        // kubeadm creates a new certificate only if both files are missing.
+        // The suggested fix first removes the certificate and its key, because kubeadm creates a
+        // new certificate only if both files are missing.
         let client = format!(
             "to create a new client certificate, run `rm -f {folder}/healthcheck-client.*` and then `kubeadm init phase \
              certs etcd-healthcheck-client --cert-dir={certificates}`"
@@ -110,8 +112,9 @@ impl RealEtcd {
     /// Refuses an external etcd. kubeadm does not upgrade it, and Liftlock does not back it up.
     async fn refuse_external(&self) -> HostResult<()> {
         let path = self.layout.manifests().join("kube-apiserver.yaml");
-        // The manifest is missing if kubeadm was interrupted while it replaced the file. In this
-        // case, a request to the local member shows whether this node runs etcd.
+        // If kubeadm was interrupted while it replaced the API server's manifest, the manifest is
+        // missing. Do not refuse in this case: the next request to the local etcd member shows
+        // whether this node runs etcd.
         let Some(manifest) = self.files.read(&path).await? else {
             return Ok(());
         };
@@ -131,8 +134,8 @@ impl RealEtcd {
 
 impl Local {
     async fn list(&self) -> HostResult<MemberListResponse> {
-        // Since 3.5 this request is linearizable, so a member without quorum cannot answer it.
-        // Earlier releases return the member's own view.
+        // Since etcd 3.5, this request is linearizable, so a member without quorum cannot answer
+        // it. In earlier releases, a member answers with the list that it knows locally.
         let request = MemberListRequest { linearizable: true };
         let mut client = ClusterClient::new(self.channel.clone());
         let listed = answer(REQUEST, client.member_list(request)).await;
@@ -169,7 +172,8 @@ impl Etcd for RealEtcd {
     async fn keys(&self, revision: u64) -> HostResult<u64> {
         let etcd = self.local("cannot count the keys of this node's etcd").await?;
         let mut client = KvClient::new(etcd.channel.clone());
-        // This range contains all keys. `serializable` lets this member answer alone.
+        // For etcd, the range from `\0` to `\0` means all keys. With `serializable`, this member
+        // answers without asking the other members.
         let request = RangeRequest {
             key: vec![0],
             range_end: vec![0],

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kubeadm_job_cannot_run_if_all_uncordoned_nodes_are_tainted() {
+    fn kubeadms_health_check_job_cannot_run_if_all_uncordoned_nodes_are_tainted() {
         let node = |unschedulable, dedicated| NodeState {
             ready: true,
             unschedulable,

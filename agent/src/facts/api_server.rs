@@ -15,8 +15,8 @@ pub(crate) async fn api_server(host: &Host) -> ApiServerFacts {
 async fn ask(host: &Host) -> HostResult<ApiServerFacts> {
     let mut own = host.kube.own_api_server().await?;
     let mut requested = Vec::new();
-    // If the API server is not ready, its metrics may be unavailable too. In that case only the
-    // failed readiness check is reported.
+    // Read the metrics only from a ready API server, because an unready one may not serve them. For
+    // an unready server, report only the failed readiness check.
     if own.unready.is_empty() {
         match host.kube.deprecated_apis_in_use().await {
             Ok(found) => requested = found,

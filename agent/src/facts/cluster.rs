@@ -59,7 +59,7 @@ fn quota_to_come(configured: &[(String, String)], manifest: Option<&StaticPod>) 
         Some((_, bytes)) => Some(bytes.as_str()),
         None => manifest.and_then(|manifest| manifest.flag("quota-backend-bytes")),
     };
-    // 0 means etcd's default.
+    // Treat a quota of 0 as not set, because etcd then uses its default quota.
     let given = given.and_then(|bytes| bytes.parse::<u64>().ok()).filter(|&bytes| bytes > 0);
     given.unwrap_or(DEFAULT_QUOTA_BYTES)
 }

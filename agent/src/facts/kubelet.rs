@@ -19,12 +19,12 @@ use crate::yaml;
 const FLAG_FILES: [&str; 3] =
     ["/var/lib/kubelet/kubeadm-flags.env", "/etc/default/kubelet", "/etc/sysconfig/kubelet"];
 
-/// The folders in which systemd finds the kubelet's unit. If /lib is a link to /usr/lib, only
-/// /usr/lib is used.
+/// The folders in which systemd looks for the kubelet's unit. /lib may be a link to /usr/lib, so
+/// the agent skips /lib if it has already found the kubelet's drop-in files in /usr/lib.
 const UNIT_FOLDERS: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 
-/// The name that the agent reports as the source of a kubelet setting if the setting comes from the
-/// cluster-wide configuration and not from a file.
+/// The agent reports the source of each kubelet setting, which is usually a file. It reports this
+/// text for a setting that comes from the cluster-wide configuration.
 const CLUSTERS: &str = "the ConfigMap kubelet-config";
 
 /// Collects facts about the flags and the configuration of this node's kubelet.
@@ -158,8 +158,9 @@ struct Layer {
 /// names.
 async fn layers(host: &Host, path: &Utf8Path, folder: Option<&str>) -> HostResult<Vec<Layer>> {
     let mut layers = Vec::new();
-    // If no API server answers, the current file is the best source. Other gates report that no API
-    // server answers.
+    // The kubelet's future configuration comes from the API server. If no API server answers, use
+    // the node's current file instead. Ignore the error, because other gates report an unreachable
+    // API server.
     let to_come =
         if path == KUBELET_CONFIGURATION { kubelet_to_come(host).await.ok().flatten() } else { None };
     if let Some((cluster, own)) = to_come {
@@ -181,8 +182,8 @@ async fn layers(host: &Host, path: &Utf8Path, folder: Option<&str>) -> HostResul
 
 async fn file(host: &Host, path: Utf8PathBuf) -> HostResult<Option<Layer>> {
     let Some(text) = host.files.read(&host.layout.at(path.as_str())).await? else { return Ok(None) };
-    // The module `edits` parses the same file. Both places must report the same error, so that the
-    // coordinator shows it only once.
+    // Parse the file with the same function as the module `edits`. An invalid file then causes the
+    // same error text in both places, and the coordinator shows this error only once.
     let value = yaml::parse(path.as_str(), &text)?;
     layer(path, value).map(Some)
 }
@@ -241,7 +242,7 @@ mod tests {
 
     /// A later configuration file overrides an earlier file. Flags override all files.
     #[test]
-    fn last_source_of_a_kubelet_setting_takes_precedence() {
+    fn later_kubelet_configuration_files_and_flags_override_earlier_ones() {
         let version = "v1.30.4".parse().unwrap();
         let twin = Twin::new(Shape { control_planes: 1, workers: 1, version, offered: version });
         let put = |path: &str, text: &str| {

@@ -55,8 +55,8 @@ pub async fn gather(host: &Host, resources: &Resources) -> NodeFacts {
     let mut errors = Errors::default();
     let manifests = host.layout.manifests();
     let apiserver = errors.note(host.files.exists(&manifests.join("kube-apiserver.yaml")).await);
-    // A control plane has this file even if its manifests were moved away. Do not check admin.conf,
-    // because operators copy it to workers.
+    // Recognize a control plane by controller-manager.conf, which exists even if the manifests were
+    // moved away. Do not use admin.conf for this, because operators copy it to workers.
     let kubeconfig = host.layout.at("/etc/kubernetes/controller-manager.conf");
     let control_plane = errors.note(host.files.exists(&kubeconfig).await) || apiserver;
     let local_etcd = errors.note(host.files.exists(&manifests.join("etcd.yaml")).await);
@@ -107,8 +107,8 @@ pub async fn gather(host: &Host, resources: &Resources) -> NodeFacts {
         (Some(_), ..) => (Vec::new(), "the version of kubeadm or of the API server is unknown".to_owned()),
     };
     let edits = match kubeadm_version.parse() {
-        // Without an API server, the agent cannot read the cluster's configuration to compare the
-        // node's files with.
+        // Look for the operator's edits only if the cluster's configuration is available from an
+        // API server. The node's files must be compared with that configuration.
         Ok(kubeadm) if !not_joined && (cluster.is_some() || !control_plane) => {
             let manifests = control_plane.then_some(manifests.as_slice());
             edits::facts(Edits::find(host, kubeadm, manifests).await)
@@ -120,7 +120,7 @@ pub async fn gather(host: &Host, resources: &Resources) -> NodeFacts {
     let drift = manifests.into_iter().map(Into::into).collect();
     let machine = errors.note(machine(host).await);
     NodeFacts {
-        // The caller fills this in.
+        // The caller sets `answers` to the number of the coordinator's newest request for facts.
         answers: 0,
         machine,
         control_plane,
@@ -172,8 +172,8 @@ pub(crate) async fn not_joined(host: &Host) -> HostResult<bool> {
 async fn cluster_facts(host: &Host, local_etcd: bool, errors: &mut Errors) -> Option<ClusterFacts> {
     let (version, nodes, dns) =
         futures::join!(host.kube.kubeadm_config_version(), host.kube.nodes(), host.kube.cluster_dns());
-    // If the Nodes cannot be read, nothing is reported about the cluster. All other facts are
-    // optional.
+    // If the Nodes cannot be read, report no facts about the cluster at all. If any other fact
+    // cannot be read, the remaining facts are still reported.
     let nodes = match nodes {
         Ok(nodes) => nodes,
         Err(error) => {
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn all_readers_of_an_invalid_kubelet_configuration_report_the_same_error() {
+    fn invalid_kubelet_configuration_causes_the_same_error_wherever_it_is_read() {
         let version = KubernetesVersion::new(1, 30, 4);
         let twin = Twin::new(Shape { control_planes: 1, workers: 1, version, offered: version });
         let broken = "maxPods: [250\n";

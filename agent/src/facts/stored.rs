@@ -44,7 +44,8 @@ pub(crate) async fn stored(host: &Host) -> StoredFacts {
 async fn count(host: &Host) -> HostResult<Vec<StoredKind>> {
     let mut kinds = Vec::new();
     for (kind, collections) in VANISHING {
-        // An object is stored once, but listed under every served version.
+        // The API server lists the same objects under each API version that it serves. So take the
+        // largest count, not the sum.
         let mut objects = 0;
         for collection in collections {
             objects = host.kube.stored_objects(collection).await?.max(objects);

@@ -36,8 +36,8 @@ impl BootstrapToken {
                 what: "cannot create a bootstrap token".to_owned(),
                 why: format!("the system provides no random numbers: {error}"),
             })?;
-            // 252 is the largest multiple of 36 that fits into a byte. Higher values would favour
-            // some letters.
+            // Skip bytes of 252 and above, so that all 36 characters are equally likely. 252 is the
+            // largest multiple of 36 that fits into a byte.
             let fair = bytes.into_iter().filter(|byte| *byte < 252);
             let letters = fair.filter_map(|byte| Self::LETTERS.get(usize::from(byte % 36)));
             text.extend(letters.map(|letter| char::from(*letter)).take(count - text.len()));

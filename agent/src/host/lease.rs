@@ -62,8 +62,9 @@ impl Lease {
         Self { token, state: Arc::new(Mutex::new(State::Held { deadline })), known: Vec::new() }
     }
 
-    /// Attaches to the lease a description of the files that kubeadm will overwrite. The agent
-    /// reported this description earlier, and the coordinator sent it back with the lease.
+    /// Stores the description of the files that kubeadm will overwrite, so that [`Self::known`] can
+    /// return it. The agent reported this description before the lease, and the coordinator sent it
+    /// back with the lease.
     #[must_use]
     pub fn knowing(self, known: Vec<RewrittenFile>) -> Self {
         Self { known, ..self }
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn permit_becomes_invalid_when_the_lease_ends() {
+    fn permit_to_change_the_node_becomes_invalid_when_its_lease_expires_or_is_lost() {
         let (renewed, lost) = (lease(30), lease(30));
         let (still, not) = (renewed.permit(&At(29)).unwrap(), lost.permit(&At(29)).unwrap());
         renewed.renew(Duration::from_mins(1));

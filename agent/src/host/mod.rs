@@ -191,11 +191,15 @@ pub trait Files: Send + Sync {
     async fn install_program(&self, permit: &Permit, from: &Utf8Path, to: &Utf8Path) -> HostResult<()>;
     /// Creates a folder and its parents with this mode; succeeds if the folder exists.
     async fn create_dir(&self, permit: &Permit, path: &Utf8Path, mode: u32) -> HostResult<()>;
-    /// Copies a file or a folder: `from/x` becomes `to/x`; if `from` is a file, `to` is the name of
-    /// the copy. `to` must be in a folder of Liftlock. Missing parents of `to` are created (0700).
-    /// If an earlier copy was interrupted, its remains are replaced. The copy keeps owners, modes,
-    /// times and links, crosses no mount, and is synced. Returns the path (relative to `from`),
-    /// size and SHA-256 of each regular file, or an empty list if `from` does not exist.
+    /// Copies a file or a folder. If `from` is a folder, `from/x` becomes `to/x`. If `from` is a
+    /// file, `to` is the path of the copy. `to` must be inside one of Liftlock's own folders.
+    /// Missing parents of `to` are created (0700), and the remains of an interrupted copy are
+    /// replaced.
+    ///
+    /// The copy keeps owners, modes, times and links, crosses no mount, and is synced.
+    ///
+    /// Returns the size, the SHA-256 and the path (relative to `from`) of each regular file. The
+    /// list is empty if `from` does not exist.
     async fn copy_tree(&self, permit: &Permit, from: &Utf8Path, to: &Utf8Path)
     -> HostResult<Vec<CopiedFile>>;
     /// Copies the file `from` to `to`, which must be in the agent's state folder. The copy gets
@@ -247,7 +251,8 @@ pub async fn inspected<T: Send + 'static>(
 ) -> HostResult<Option<T>> {
     let (found, finding) = std::sync::mpsc::channel();
     let inspection = move |file: &mut dyn RandomAccess| {
-        // If the caller was cancelled, nothing receives the result any more.
+        // Ignore a failed send. It only means that the caller was cancelled and no longer waits for
+        // the result.
         let _ = found.send(inspect(file));
     };
     files.inspect(path, Box::new(inspection)).await?;
@@ -271,8 +276,8 @@ pub struct Space {
     pub free: u64,
     /// The size of the file system in bytes.
     pub total: u64,
-    /// The number of the file system's device (`st_dev`). A file can be moved with `rename` if both
-    /// paths have the same device number.
+    /// The number of the file system's device (`st_dev`). A file can be moved with `rename` only if
+    /// both paths have the same device number.
     pub device: u64,
 }
 
@@ -314,8 +319,9 @@ pub trait Commands: Send + Sync {
         limits: Limits,
         lines: &dyn Lines,
     ) -> HostResult<()>;
-    /// Runs a command that upgrades the package of the agent, as a transient unit. The package
-    /// restarts the agent while the command runs. The command then continues.
+    /// Runs a command that upgrades the agent's own package. The installation of the package
+    /// restarts the agent. The command survives this restart, because it runs as a transient
+    /// systemd unit.
     async fn upgrade_agent(&self, by: &Idle, argv: &Argv, limits: Limits) -> HostResult<()>;
     /// Waits until every command that changes the node has ended. An earlier agent process may have
     /// started such a command. If a command still runs, calls `waits` with the name of its unit.
@@ -360,9 +366,9 @@ impl From<Limits> for Bounds {
 pub trait Lines: Send + Sync {
     /// Receives one line, without the newline.
     fn line(&self, line: &str);
-    /// The step that runs the command whose output this receiver gets. If this is `None`, the
-    /// output is not stored on the node. An implementation that wraps another `Lines` must return
-    /// the inner value's `origin()`.
+    /// Returns the step whose command produces this output. If the result is `None`, the output is
+    /// not stored on the node. An implementation that wraps another `Lines` must return the
+    /// `origin()` of the wrapped value.
     fn origin(&self) -> Option<Origin>;
 }
 
@@ -621,7 +627,8 @@ pub struct OwnApiServer {
     pub unready: String,
 }
 
-/// What [`Kube::wait_for_node`] waits for. The Node must also be Ready.
+/// The condition that [`Kube::wait_for_node`] waits for. In addition to this condition, that method
+/// always waits until the Node is Ready.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeCondition {
     /// The version that the Node's kubelet must report; `None` accepts any version.
@@ -697,8 +704,8 @@ pub struct MirrorPod {
     pub containers: Vec<String>,
     /// Whether the pod's phase is `Pending`.
     pub pending: bool,
-    /// Whether the kubelet has written the pod's status. It does so only after it has seen the
-    /// mirror pod in its watch.
+    /// Whether the kubelet has written the mirror pod's status. A written status shows that the
+    /// kubelet has already seen the mirror pod through its watch on the API server.
     pub seen_by_kubelet: bool,
 }
 
@@ -816,8 +823,8 @@ pub struct RuntimeEndpoint {
 pub struct ImageStore {
     /// The folder with the unpacked images; `None` if the runtime does not report it.
     pub folder: Option<Utf8PathBuf>,
-    /// The size of each image in bytes, by tag. containerd reports the size in the registry, and
-    /// CRI-O the unpacked size.
+    /// The size of each image in bytes, by tag. containerd reports the size that the image has in
+    /// the registry. CRI-O reports the size of the unpacked image.
     pub sizes: BTreeMap<String, u64>,
 }
 

@@ -14,8 +14,8 @@ use crate::host::{Files, HostError, HostResult, Layout, inspected};
 const RECORD: &str = ".json";
 
 /// The largest number of bytes of a command's output that the agent sends in one message. The
-/// coordinator accepts messages of up to 1 MiB from agents. The text may grow to three times this
-/// size, because a byte that is not valid UTF-8 becomes three bytes.
+/// message must stay within the coordinator's limit of 1 MiB, even if the output triples in size.
+/// That can happen because each byte that is not valid UTF-8 is replaced with three bytes.
 const PAGE: u64 = 256 * 1024;
 
 /// The largest number of commands that `liftlock logs` lists for a node. It lists the newest
@@ -160,8 +160,8 @@ pub async fn page(
     };
     let after = |line_end: Option<usize>| line_end.map_or(0, |end| end + 1);
     let end = after(bytes.iter().rposition(|byte| *byte == b'\n'));
-    // If the answer starts after the requested offset, its first line may be incomplete. Leave it
-    // out.
+    // If the read skipped ahead to the last bytes of the output, it may have started in the middle
+    // of a line. So leave out the first line.
     let begin = if start > offset { after(bytes.iter().position(|byte| *byte == b'\n')) } else { 0 };
     let text = String::from_utf8_lossy(bytes.get(begin..end).unwrap_or_default()).into_owned();
     let next = start.saturating_add(u64::try_from(end).unwrap_or_default());

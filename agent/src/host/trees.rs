@@ -424,7 +424,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn joined_path_splits_into_the_same_parts() {
+    fn splitting_a_joined_path_returns_the_original_folder_and_file_name() {
         let path = Name::from("net.d").join(&"10-flannel.conflist".into());
         assert_eq!(path.to_string(), "net.d/10-flannel.conflist");
         assert_eq!(path.split(), Some(("net.d".into(), "10-flannel.conflist".into())));

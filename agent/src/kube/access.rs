@@ -176,8 +176,9 @@ impl Access {
             config.cluster_url = server.parse().map_err(|error| unusable(&error))?;
             config.tls_server_name = None;
         }
-        // The client does not retry, because a drain must see a 429. It ignores the proxy in the
-        // agent's environment, which is for package repositories and not for the cluster's network.
+        // This client never retries a request, because a drain must see when an eviction is refused
+        // with HTTP 429. The client also ignores the proxy in the agent's environment. That proxy
+        // is meant for package repositories, not for the cluster's network.
         let client = client(&config).map_err(|error| unusable(&*error))?;
         *kept = Some(client.clone());
         Ok((client, true))

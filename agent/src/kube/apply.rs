@@ -32,7 +32,7 @@ struct ServedResource {
 #[async_trait]
 impl Objects for RealKube {
     async fn resource(&self, api_version: &str, kind: &str) -> HostResult<Option<Resource>> {
-        // The core API has no group name.
+        // The core API (`v1`) has no group name, and is served under `/api` instead of `/apis`.
         let group = if api_version.contains('/') {
             format!("/apis/{api_version}")
         } else {

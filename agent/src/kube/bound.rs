@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn only_node_affinity_by_name_or_hostname_is_evaluated() {
+    fn node_affinity_is_evaluated_only_for_node_names_and_hostname_labels() {
         let is = |key: &str, values: &[&str]| json!({"key": key, "operator": "In", "values": values});
         let hosts = |values: &[&str]| json!({"matchExpressions": [is(HOSTNAME, values)]});
         let some = |names: &[&str]| Some(names.iter().map(|&name| name.to_owned()).collect());

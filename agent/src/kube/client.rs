@@ -1,9 +1,10 @@
 //! Builds an API client from a kubeconfig: its server, its certificate authorities, and its client
 //! certificate or token.
 //!
-//! This module replaces the `kube` crate's own client. That client includes every login method that
-//! a kubeconfig may name, from external programs to cloud tokens. The kubeconfigs of a node contain
-//! only a client certificate, and the agent runs on every node, so it must stay small.
+//! The agent does not use the `kube` crate's own client, because the agent runs on every node and
+//! must stay small. That client includes every login method that a kubeconfig may name, from
+//! external programs to cloud tokens. The agent does not need these methods, because the
+//! kubeconfigs of a node contain only a client certificate.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -431,7 +431,8 @@ impl Evictable {
             room
         };
         let nodes = self.nodes.into_values().map(with_labels).collect();
-        // Skip nodes that have joined after the Nodes were read.
+        // `places` converts node names to their indices in the list of Nodes. It skips a node that
+        // joined the cluster after this list was read.
         let places = |on: Vec<String>| on.iter().filter_map(|node| numbers.get(node).copied()).collect();
         let groups = self.pods.into_iter().map(|(mut alike, on)| {
             let only_on = alike.only_on.take();

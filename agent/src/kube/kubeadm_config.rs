@@ -57,7 +57,8 @@ pub(super) fn pin_etcd(map: &Value, tag: Option<&str>) -> HostResult<Option<Valu
         tag => drop(local.insert("imageTag".to_owned(), json!(tag))),
     }
     let text = serde_saphyr::to_string(&configuration).map_err(|error| malformed(&error.to_string()))?;
-    // The rest of the configuration belongs to the operator and must not change.
+    // Parse the new YAML text again, to check that writing it has changed none of the operator's
+    // other settings.
     if serde_saphyr::from_str::<Value>(&text).ok().as_ref() != Some(&configuration) {
         return Err(malformed(
             "the agent cannot change etcd's image tag in this configuration without changing other settings too",

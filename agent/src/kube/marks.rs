@@ -31,8 +31,9 @@ impl Taints {
     pub(super) fn patch(&self, marked: bool) -> Option<Value> {
         let mut taints = self.spec.taints.clone();
         if marked {
-            // The API server accepts only one taint with the same key and effect. If another client
-            // has set such a taint, it has the same effect as Liftlock's.
+            // If the Node already has a taint with Liftlock's key and effect, add nothing, because
+            // the API server refuses a duplicate. Such a taint serves the same purpose even if
+            // another client has set it.
             if taints.iter().any(takes_our_place) {
                 return None;
             }

@@ -10,7 +10,8 @@ const REQUESTED: &str = "apiserver_requested_deprecated_apis{";
 /// 0 if the removal is not announced yet. Returns `None` if the line names no deprecated API.
 pub(super) fn deprecated_api(line: &str) -> Option<(String, u16)> {
     let labels = line.strip_prefix(REQUESTED)?.split_once('}')?.0;
-    // The values of these labels never contain a comma or a quote.
+    // Splitting at commas is safe, because the values of this metric's labels never contain a comma
+    // or a quote.
     let label = |name: &str| {
         let mut pairs = labels.split(',').filter_map(|pair| pair.split_once('='));
         pairs.find(|(key, _)| *key == name).map(|(_, value)| value.trim_matches('"'))

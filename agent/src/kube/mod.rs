@@ -332,8 +332,9 @@ impl Kube for RealKube {
         let mut first: Option<LeaseSpec> = None;
         let decide = |seen: Seen<LeaderLease>| {
             let lease = seen.objects().into_iter().next()?;
-            // A scheduler that shuts down also writes a new time to the Lease, but removes its own
-            // name.
+            // A new time in the Lease counts as a renewal only if the Lease names a holder. A
+            // scheduler that shuts down writes a new time too, but it removes its name from the
+            // Lease.
             let renewed = !lease.spec.holder_identity.is_empty()
                 && first.as_ref().is_some_and(|first| first.renew_time != lease.spec.renew_time);
             first.get_or_insert(lease.spec);
@@ -662,8 +663,8 @@ async fn each<T: DeserializeOwned>(
         let request = get(&format!("{path}?limit={page}&continue={next}"));
         let request = request.map_err(|error| Refusal::Other(error.to_string()))?;
         let text = access.text(&request).await?;
-        // Objects are parsed one at a time. All parsed objects of a page together would increase
-        // the agent's memory permanently.
+        // Parse the objects one at a time. Parsing a whole page at once would need more memory, and
+        // the agent's process would keep that memory permanently.
         let list: List<&RawValue> =
             serde_json::from_str(&text).map_err(|error| access::unreadable(&error))?;
         for item in list.items {

@@ -123,7 +123,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn all_notations_of_a_quantity_agree(amount: u32) {
+        fn quantity_is_parsed_to_the_same_value_in_every_notation(amount: u32) {
             let kilo = Some(u128::from(amount) * 1_000_000);
             for text in [format!("{amount}k"), format!("{amount}e3"), format!("{amount}000.0"), format!("{amount}000000m")] {
                 prop_assert_eq!(thousandths(&text), kilo, "{}", text);

@@ -218,7 +218,7 @@ async fn mirror_pod_is_parsed_with_its_static_pod_uid_and_its_containers() {
 
 // Invariant: NODE-9
 #[tokio::test]
-async fn mirror_pod_is_not_marked_as_running_if_it_changed_in_the_meantime() {
+async fn agent_does_not_mark_a_mirror_pod_as_running_if_the_pod_changed_after_it_was_read() {
     let pod = MirrorPod {
         name: "etcd-w1".to_owned(),
         resource_version: "7".to_owned(),
@@ -310,7 +310,7 @@ async fn cordon_and_uncordon_need_one_patch_each() {
 }
 
 #[tokio::test]
-async fn missing_node_object_is_detected_without_an_error() {
+async fn check_for_the_node_object_returns_false_and_no_error_if_the_object_is_missing() {
     let server = Server::start([refusal(404, ""), replay(recorded!("api/cordon-self"))]).await;
     let kube = server.kube();
     assert!(!kube.has_node().await.unwrap());
@@ -510,7 +510,7 @@ async fn waiting_for_an_uncordon_ends_when_the_unschedulable_taint_is_gone() {
 }
 
 #[tokio::test]
-async fn kube_proxy_update_is_not_awaited_in_a_large_cluster() {
+async fn agent_does_not_wait_for_the_update_of_kube_proxy_in_a_large_cluster() {
     for (sets, expected) in [
         (vec![], true),
         (vec![kube_proxies([2, 1, 4, 0, 0])], true),
@@ -578,8 +578,9 @@ async fn workloads_are_read_from_recorded_responses_of_kubernetes_1_20() {
     let names: Vec<&str> = description.nodes.iter().map(|node| node.name.as_str()).collect();
     assert_eq!(names, ["cp1", "cp2", "cp3", "w1", "w2"]);
     let free = |at: usize| description.nodes[at].free.unwrap();
-    // 2 CPUs minus 100m for etcd, 250m for the API server, 200m for the controller manager and 100m
-    // for the scheduler. kube-proxy requests nothing, so it only counts as a pod.
+    // cp1 has 1350m of CPU free: 2 CPUs minus 100m for etcd, 250m for the API server, 200m for the
+    // controller manager and 100m for the scheduler. kube-proxy requests no CPU, so it only reduces
+    // the number of free pod slots.
     assert_eq!((free(0).cpu_m, free(0).pods), (1350, 105));
     assert_eq!(free(0).memory_bytes, (24_684_084 - 100 * 1024) * 1024);
     assert_eq!((free(3).cpu_m, free(3).pods), (2000, 109));
@@ -620,7 +621,7 @@ async fn groups(pods: &[Value]) -> Vec<liftlock_proto::v1::PodGroup> {
 }
 
 #[tokio::test]
-async fn similar_pods_from_several_pages_are_counted_together() {
+async fn similar_pods_are_grouped_even_if_the_api_server_lists_them_on_different_pages() {
     let controllers = json!([{"kind": "StatefulSet", "name": "db", "controller": true}]);
     let owned = json!({"metadata": {"ownerReferences": controllers}});
     let found = groups(&[
@@ -801,7 +802,7 @@ async fn local_volumes_and_hostname_selectors_restrict_pods_to_certain_nodes() {
     assert_eq!(seen, expected);
 }
 
-/// A patch that fails with a conflict is retried.
+/// The test also checks that the agent retries a patch that fails with a conflict (409).
 #[tokio::test]
 async fn only_nodes_whose_taints_must_change_are_patched() {
     let node = |name: &str, version: &str, taints: &[&Value]| json!({"metadata": {"name": name, "resourceVersion": version}, "spec": {"taints": taints}});

@@ -100,7 +100,8 @@ mod tests {
         serde_json::from_value::<Workload>(object).unwrap().unready("Kind")
     }
 
-    /// The cluster DNS is not included in the list of unready workloads.
+    /// The cluster's DNS is an exception: it is never in the list of unready workloads, because the
+    /// agent checks it separately.
     #[test]
     fn workloads_with_missing_replicas_are_reported_as_unready() {
         let replicas = |wanted, ready| Some(("Kind x".to_owned(), Replicas { wanted, ready }));
@@ -117,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_with_an_earlier_template_do_not_count_as_ready() {
+    fn pods_created_from_an_outdated_pod_template_do_not_count_as_ready() {
         let proxies = |observed, updated| {
             json!({
                 "metadata": {"name": "x", "generation": 2},

@@ -120,7 +120,8 @@ async fn metrics(address: SocketAddr, mut requests: Requests, to_root: OwnedWrit
             let _ = ask.send(reply).await;
             match text.await {
                 Ok(text) => text,
-                // Never answer, because an empty answer would look as if the agent had no metrics.
+                // The root half has sent no metrics. Leave the scrape unanswered, because an empty
+                // answer would look as if the agent had no metrics.
                 Err(_) => pending().await,
             }
         }

@@ -92,8 +92,8 @@ impl NodePackages {
             Some(manager) => *manager,
             None => match self.detected().await? {
                 Some(manager) => *self.manager.get_or_init(|| manager),
-                // Nothing is installed, or only a part. The default package manager reports the
-                // details.
+                // Detection failed, because the Kubernetes programs are not installed, or only some
+                // of them are. Use the default package manager, which reports the details.
                 None => PackageManager::default(),
             },
         };

@@ -43,7 +43,8 @@ pub(super) struct Directory {
 pub(super) struct Offer {
     /// The program's name: `kubeadm`.
     pub(super) name: String,
-    /// The version as the package manager writes it: `1.31.2-1.1`. Without a package: `1.31.2`.
+    /// The version as the package manager writes it, such as `1.31.2-1.1`. For a program file that
+    /// is not a package, it is the plain version, such as `1.31.2`.
     pub(super) version: String,
     /// The file's path relative to the package folder.
     file: String,
@@ -512,7 +513,8 @@ mod tests {
     // Invariant: PKG-6
     #[test]
     fn copying_packages_can_be_retried_after_the_disk_was_full() {
-        // The list and four packages are copied.
+        // The agent copies five files: `SHA256SUMS` and four packages. Each round makes a different
+        // copy fail.
         for nth in 1..=5 {
             let (twin, directory) = with_packages();
             twin.inject("cp1", nth, Fault::Fails);

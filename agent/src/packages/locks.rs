@@ -136,7 +136,8 @@ impl<'a> Wait<'a> {
         self.said.append(self.saying.get_mut().unwrap_or_else(PoisonError::into_inner));
         let line = format!("waiting for another package manager to end: {lock}");
         if !self.said.contains(&line) {
-            // The output of a plan's queries is not shown, so the line is also logged.
+            // Also log the line, because nobody sees the output of the queries that run while a
+            // plan is made.
             tracing::info!("{line}");
             self.lines.line(&line);
             self.said.insert(line);

@@ -39,8 +39,8 @@ pub(super) const FURTHEST: u16 = 8;
 /// The operations that differ between package managers. A method without a comment does the same as
 /// the method of that name in [`Packages`][crate::host::Packages].
 ///
-/// The implementation for programs without a package has no repositories. So it keeps the default
-/// versions of the repository methods, which return an error.
+/// The repository methods return an error by default. These defaults are for nodes whose programs
+/// were installed without packages, because such nodes have no repositories.
 #[async_trait]
 pub(super) trait Manager: Send + Sync {
     /// The package manager's name in the settings.

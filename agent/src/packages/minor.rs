@@ -50,7 +50,7 @@ pub async fn split_files(files: &dyn Files, layout: &Layout) -> HostResult<Vec<S
     let mut found = Vec::new();
     for path in paths {
         let Some(content) = files.read(&path).await? else { continue };
-        // A file that is not UTF-8 contains no such URL.
+        // Skip a file that is not UTF-8. It contains no URL of a Kubernetes repository.
         let Ok(content) = String::from_utf8(content) else { continue };
         if !minors(&content).is_empty() {
             found.push(SplitFile { path, content });

@@ -137,7 +137,8 @@ mod tests {
     fn debian_package_versions_are_ordered_by_debians_policy() {
         for order in [
             "1.30.4-00 < 1.30.4-1.1 < 1.30.4-1.9 < 1.30.4-1.10 < 1.30.4-2.1 < 1.30.10-1.1 < 1:1.0-1",
-            // This is the policy's own example. The end of the text comes before a letter.
+            // This example is from Debian's policy. The fourth item is the empty string, which
+            // sorts before a letter.
             "~~ < ~~a < ~ <  < a",
             "1.31.0~rc.1-1 < 1.31.0-1 < 1.31.0-1+b1 < 1.31.0a-1 < 1.31.0+1-1 < 1.31.0.1-1",
         ] {
@@ -156,7 +157,7 @@ mod tests {
         ] {
             holds(PackageFormat::Rpm, order);
         }
-        // All separators are equal.
+        // rpm treats all separators, such as `_` and `.`, as equal.
         assert_eq!(compare(PackageFormat::Rpm, "1.30.4-1_1", "1.30.4-1.01"), Ordering::Equal);
     }
 

@@ -209,7 +209,8 @@ mod tests {
             (offered(recorded!("apt/madison-kubeadm"), &PACKAGES), vec![]),
             (offered(text, &PACKAGES), vec!["v1.31.2"]),
             (offered("", &PACKAGES), vec![]),
-            // The repositories are split by minor.
+            // The next cases come from a node that has a separate repository for each Kubernetes
+            // minor.
             (offered(recorded!("apt/split-madison"), &PACKAGES), vec!["v1.30.4"]),
             (offered(recorded!("apt/split-madison-ahead"), &PACKAGES), vec!["v1.31.2"]),
             (offered(recorded!("apt/split-madison-led-unread"), &PACKAGES), vec![]),
@@ -308,7 +309,7 @@ mod tests {
         }
 
         #[test]
-        fn versions_available_for_all_packages_are_offered_in_ascending_order(
+        fn offered_versions_are_sorted_and_include_only_those_available_for_all_packages(
             rows in proptest::collection::vec((0_usize..3, 0_u16..4, 0_u16..4), 0..30)
         ) {
             let row = |(package, minor, patch): &(usize, u16, u16)| {

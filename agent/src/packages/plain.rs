@@ -121,7 +121,8 @@ impl Manager for PlainFiles {
 
     async fn download(&self, version: KubernetesVersion, lines: &dyn Lines) -> HostResult<()> {
         self.refuse_links().await?;
-        // The replaced programs are kept, so a rollback needs nothing from the folder.
+        // Pass `false`, so that no files for a rollback are copied from the package folder. A
+        // rollback uses the agent's copies of the replaced programs.
         for file in self.required()?.prepare(&self.installed().await?, version, false).await? {
             lines.line(&format!("{file} has the checksum that SHA256SUMS lists"));
         }

@@ -165,9 +165,9 @@ impl Manager for Rpm {
         }
         let names: Vec<&str> =
             KUBERNETES_PACKAGES.into_iter().filter(|name| installed.contains_key(*name)).collect();
-        // The agent needs the package files to list kubeadm's images. It downloads them even if
-        // this version is already installed, because an existing file may come from another
-        // repository.
+        // The agent needs the downloaded kubeadm to list the images. So it downloads the packages
+        // even if this version is already installed. It does not reuse an existing package file,
+        // which may come from another repository.
         let into = self.machine.layout.state_dir.join(RPMS);
         let mut argv = self.installer.commands.fetch(&names, version, into.as_str());
         let led = {

@@ -63,7 +63,8 @@ async fn needed(host: &Host, node: &NodeName) -> HostResult<Option<BTreeSet<Kube
     let mut states = vec![host.packages.installed().await?];
     for backup in Inventory::take(host, node).await?.backups {
         let Some(json) = host.files.read(&backup.folder.path().join(NAME)).await? else {
-            // An unfinished backup is never restored.
+            // A backup without a valid index is unfinished. It is never restored, so it needs no
+            // packages.
             if backup.index.is_err() {
                 continue;
             }
@@ -167,7 +168,7 @@ mod tests {
 
     // Invariant: PKG-5
     #[test]
-    fn no_package_file_is_removed_if_a_complete_backup_has_no_list_of_packages() {
+    fn cleanup_keeps_all_package_files_if_a_complete_backup_does_not_list_its_packages() {
         let twin = node_with_backups(&[(9, true)]);
         put_all(&twin, &["1.26.0"]);
         assert_eq!(removed(&twin), 0);

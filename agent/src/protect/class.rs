@@ -59,7 +59,8 @@ pub const DEFAULTS: [(&str, Class); 27] = [
     ("/var/log/kubeadm-join.log", Class::Live),
     ("/var/log/kubernetes", Class::Live),
     ("/var/log/pods", Class::Live),
-    // kubeadm's leftovers and Liftlock's backups.
+    // This folder is not protected, because it contains kubeadm's leftover files and Liftlock's
+    // backups.
     ("/etc/kubernetes/tmp", Class::Except),
 ];
 

@@ -260,7 +260,8 @@ mod tests {
         assert_eq!(one(&broken), [("a".to_owned(), links.clone()), ("b".to_owned(), links)]);
     }
 
-    /// For a new folder, the comparison lists only the folder itself.
+    /// For a removed folder, the comparison also lists the files inside it. For a new folder, it
+    /// lists only the folder itself.
     #[test]
     fn comparison_lists_the_files_inside_a_removed_folder() {
         let was = few();
@@ -283,7 +284,7 @@ mod tests {
     /// `live` is the class of protected paths whose content may change. Such a path must not be
     /// removed, replaced, or moved to another mount.
     #[test]
-    fn replacing_or_removing_a_live_path_is_reported_as_a_change() {
+    fn protected_path_of_class_live_counts_as_changed_if_it_is_replaced_or_removed() {
         let mount = |source: &str| Mount {
             point: "/var/lib/etcd".to_owned(),
             kind: "ext4".to_owned(),
@@ -322,7 +323,7 @@ mod tests {
         }
 
         #[test]
-        fn swapping_old_and_new_state_gives_the_same_changed_paths(one in any_tree(), other in any_tree()) {
+        fn comparing_two_trees_finds_the_same_changed_paths_in_both_directions(one in any_tree(), other in any_tree()) {
             let there = sealed(&one, &other, |_| false);
             let back = sealed(&other, &one, |_| false);
             let keys = |differences: &Differences| differences.keys().cloned().collect::<Vec<_>>();

@@ -44,7 +44,7 @@ pub enum Cure {
     /// Move the file or folder to the backup folder, because it did not exist before the upgrade.
     Aside,
     /// Do nothing. The file's content is intact, and only its hard links have changed. The agent
-    /// links the file's other paths to this path again when it restores them.
+    /// recreates these hard links when it restores the file's other paths.
     Follows,
     /// The file or folder cannot be restored. The field gives the reason.
     None(&'static str),
@@ -104,7 +104,9 @@ pub async fn find(
         match rules.class_of(&tree.path).unwrap_or(tree.class) {
             Class::Except => {}
             Class::Sealed | Class::Managed if tree.class.is_compared() => {
-                // After the whole system was replaced, any path may contain files of the new image.
+                // `written` says whether the upgrade may have written to this path. This is true
+                // for every path if the node's whole system was replaced, because the new image may
+                // have files anywhere.
                 let written =
                     came_back.is_some() || tree.class == Class::Managed || packages_bring_files(&tree.path);
                 findings.extend(sealed(host, rules, manifest, tree, written).await?);
@@ -130,7 +132,8 @@ async fn sealed(
     written: bool,
 ) -> HostResult<Vec<Finding>> {
     let now = look(host, rules, &tree.path, tree.class, Some(Arc::clone(&tree.tree))).await?;
-    // The paths that have their own rules now, or had them when the manifest was made.
+    // Collect the nested paths that have their own rules now, or had them when the manifest was
+    // made. This comparison skips these paths.
     let mut others = rules.below(&tree.path);
     others.extend(below(&tree.path, manifest.trees.iter().map(|other| other.path.as_path())));
     let skip = |path: &Name| {
@@ -208,8 +211,9 @@ impl Cures<'_> {
         let names = compare::first_names(&self.tree.tree);
         if let Some(first) = names.get(path) {
             let mut group = names.iter().filter(|(_, its)| *its == first).map(|(name, _)| name);
-            // Link to a name whose content is unchanged, if there is one. Otherwise link to the
-            // first name, whose content is restored from the copy.
+            // The file has several hard links. Choose the path to which the others are linked
+            // again: a path whose content is unchanged, if there is one. Otherwise choose the first
+            // path, whose content is restored from the copy.
             let source = group.find(|name| self.is_intact(name)).unwrap_or(first);
             if source == path && self.is_intact(path) {
                 return Cure::Follows;

@@ -315,7 +315,7 @@ mod tests {
     /// package manager may write to some of them, such as `/etc/default/kubelet`.
     // Invariant: PROTECT-5
     #[test]
-    fn sealed_paths_are_read_only_for_kubeadm() {
+    fn protected_paths_of_class_sealed_are_read_only_for_kubeadm() {
         let rules = read(None, &[("a.conf", "/srv\nlive /srv/spool\n")]).unwrap();
         let layout = Layout { root: "/node".into(), state_dir: "/node/var/lib/liftlock".into() };
         let kubeadm = rules.bounds(Program::Kubeadm, &layout, limits());

@@ -147,8 +147,9 @@ pub async fn import(
     }
     let Some(export) = whole.iter().rfind(|export| export.node == *node) else {
         let others: Vec<&str> = whole.iter().map(|export| export.node.as_str()).collect();
-        // A missing export is an error only on a new system. A system that has seen a lease is not
-        // new, and its store may hold only the exports of other nodes.
+        // The store has no export of this node. This is an error only if the system is new and the
+        // store contains exports of other nodes. A system that has a file with a fencing token has
+        // seen a lease, so it is not new.
         if others.is_empty() || fence.is_some() {
             return Ok(Imported::Nothing(format!("the folder {store} contains no saved files of {node}")));
         }
@@ -307,7 +308,8 @@ impl Import<'_> {
         let root = Record::path(&self.host.layout);
         let json = serde_json::to_vec(&record)
             .map_err(|error| HostError::Malformed { what: root.to_string(), why: error.to_string() })?;
-        // The record gets the owner of the state folder.
+        // The file that records the system's replacement gets the same owner as the agent's state
+        // folder.
         let folders = self.index.trees.iter().filter_map(|exported| {
             let below = root.parent()?.strip_prefix(self.host.layout.at(exported.path.as_str())).ok()?;
             exported.tree.entry(&below.as_str().into())

@@ -190,8 +190,9 @@ async fn mount(host: &Host, path: Utf8PathBuf) -> HostResult<Option<Mount>> {
 /// Whether the source folder of `mount` is inside the source folder of `of`. The caller must check
 /// that both mounts belong to the same file system.
 ///
-/// That check alone is not enough. A node in a container mounts many folders of its host's file
-/// system, and only some of these folders survive the replacement of the node's system.
+/// A common file system alone does not prove that both mounts survive the replacement of the node's
+/// system. A node in a container mounts many folders of its host's file system, and only some of
+/// these folders survive.
 fn is_part(mount: &Mount, of: &Mount) -> bool {
     Utf8Path::new(&mount.root).starts_with(&of.root)
 }
@@ -203,7 +204,7 @@ mod tests {
     /// A mount inside the volume for the saved files survives when the host's system is replaced.
     // Invariant: HOST-1
     #[test]
-    fn mount_inside_the_volume_for_saved_files_is_recognized() {
+    fn mount_counts_as_part_of_a_volume_only_if_it_mounts_the_volume_or_a_folder_in_it() {
         let mount = |root: &str| Mount {
             point: "/x".to_owned(),
             kind: "ext4".to_owned(),
@@ -222,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn only_command_and_store_are_required_in_the_redeploy_settings() {
+    fn redeploy_settings_require_only_the_fields_command_and_store() {
         let text =
             "command = ['/usr/local/sbin/replace-system', '--all']\nstore = '/mnt/persistent/liftlock/'\n";
         let replacement = read(text).unwrap();

@@ -301,12 +301,13 @@ async fn restore_of_saved_files_ignores_unknown_files_and_incomplete_copies() {
 }
 
 #[tokio::test]
-async fn absence_of_saved_files_is_an_error_only_on_a_replaced_system() {
+async fn finding_no_saved_files_is_an_error_only_after_the_hosts_system_was_replaced() {
     let bench = Bench::new();
     bench.export().await;
     let store = bench.replacement.store(&bench.host.layout);
     let other = "w2".parse().unwrap();
-    // An operator writes 0 if the file with the fencing token is damaged.
+    // The token 0 must also count as a used system, because an operator writes 0 to repair a
+    // damaged file with the fencing token.
     for token in [7, 0] {
         bench.put("var/lib/liftlock/fence", &fence::encode(FencingToken(token)));
         let imported = import(&bench.host, &other, &store, None).await.unwrap();
@@ -316,7 +317,8 @@ async fn absence_of_saved_files_is_an_error_only_on_a_replaced_system() {
         );
     }
     bench.replace();
-    // On a new system, the wrong store may be mounted.
+    // On a new system the same import fails, because missing files there may mean that the wrong
+    // store is mounted.
     let refused = import(&bench.host, &other, &store, None).await;
     assert!(matches!(refused, Err(ImportError::OtherNodes { .. })), "{refused:?}");
 }

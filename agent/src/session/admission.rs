@@ -115,8 +115,9 @@ pub(crate) async fn lease(
     lease: &Header,
     approval: Option<&Approval>,
 ) -> Result<Admitted, Refused> {
-    // A lease with a journal was admitted earlier, and the journal refuses other steps. Such a lease
-    // continues even if its signatures have expired, so that the node does not stay half upgraded.
+    // If the lease has a journal, this node has already accepted the lease, and its steps must
+    // match those in the journal. Such a lease continues even if its signatures have expired, so
+    // that the node does not stay half upgraded.
     let (share, is_done) = if journals.has(&lease.plan, lease.token)? {
         let last = read::<Last>(place, LAST)?.filter(|last| last.token == lease.token);
         (last.map(|last| last.share), false)
@@ -198,7 +199,7 @@ async fn signed_lease(
     let rollback = Work::rollback(is_done || share.rollback_steps.is_some(), share.rolls_back_on_failure);
     let work = if is_rollback { rollback } else { Work::Upgrade };
     signers.check(work, &signed, place.host.clock.unix_ms())?;
-    // Once a rollback has started, the node must never skip the plan's steps as done.
+    // A rollback clears `is_done`, so that a later upgrade under this plan runs its steps again.
     Ok(Last { token: lease.token, share, is_rollback, is_done: is_done && !is_rollback })
 }
 
@@ -243,7 +244,8 @@ async fn refuse_bare_reset(place: &Workplace, journals: &Journals, lease: &Heade
     let host = &place.host;
     if before.iter().any(|step| matches!(step, Step::EtcdQuorumGate { .. }))
         || !host.files.exists(&host.layout.manifests().join("etcd.yaml")).await?
-        // The member of a failed join can be unhealthy, and must be able to leave all the same.
+        // If the machine joined under this plan, the join may have failed and left an unhealthy
+        // etcd member. The machine must still be able to leave the cluster.
         || journals.joined_under(&lease.plan)?
     {
         return Ok(());

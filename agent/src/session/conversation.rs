@@ -115,8 +115,8 @@ impl Agent {
         loop {
             let greet_by = (!talk.welcomed).then_some(greet_by);
             let renew_at = self.duties.to_renew().map(|_| talk.renew_at);
-            // First reserve a place in the channel. Without a place, a message that was taken from
-            // the outbox would be lost.
+            // Reserve a slot in the channel before taking a message from the outbox. Otherwise the
+            // message could be lost while it waits for a slot.
             let speak = async {
                 let Ok(place) = say.reserve().await else {
                     // The stream is closing. The last message that arrives says why.
@@ -212,8 +212,9 @@ impl Agent {
                 talk.renew_at = self.place.host.clock.monotonic();
             }
             Order::LeaseRenewed(renewed) => {
-                // Answers arrive in the order of the renewals. Renewals of earlier leases are
-                // skipped.
+                // The coordinator answers renewal requests in the order in which they were sent. So
+                // this answer belongs to the oldest open request with the same token. Requests for
+                // earlier leases are dropped.
                 let token = FencingToken(renewed.fencing_token);
                 while let Some((asked, sent)) = talk.renewals.pop_front() {
                     if asked == token {
@@ -231,7 +232,8 @@ impl Agent {
             }
             Order::CertificatePem(pem) => {
                 if self.take_certificate(pem) {
-                    // If this machine's clock is ahead, every new certificate looks old at once.
+                    // Wait at least `CERTIFICATE_RETRY` before the next renewal. If this machine's
+                    // clock is ahead, every new certificate seems due for renewal at once.
                     let wait = self.until_certificate_renewal().max(CERTIFICATE_RETRY);
                     talk.certificate_at = self.place.host.clock.monotonic().saturating_add(wait);
                 }

@@ -197,7 +197,9 @@ impl Duties {
         };
         if let Some(held) = &held {
             tracing::info!(plan = %held.plan, token = %held.token, "this node holds a lease that had not ended when the agent stopped");
-            // The agent may have died after the journal's last record, and before it recorded the success.
+            // The journal may show a successful lease whose success is not stored yet for the
+            // checks of later signed leases. This happens if the agent died between the two writes,
+            // so store the success now.
             if matches!(&held.stage, Stage::Ended(end) if end.failure.is_empty()) {
                 record_success(&place, held.token);
             }
@@ -278,9 +280,9 @@ impl Duties {
         }
     }
 
-    /// Starts a new session with the coordinator. If the previous session requested the node's
-    /// facts, these facts do not answer any request of the new session. The agent also sends its
-    /// step reports again, because the coordinator may have missed them.
+    /// Starts a new session with the coordinator. Facts that the previous session requested do not
+    /// count as an answer in the new session. The agent also sends its step reports again, because
+    /// the coordinator may have missed them.
     pub(crate) fn of_another_session(&mut self) {
         self.inquiry.of_another_session();
         self.outbox.forget_what_facts_answer();
@@ -292,7 +294,8 @@ impl Duties {
     /// journal could not be read, first tries to read it again, because an operator may have moved
     /// the damaged file away.
     pub(crate) fn read_facts(&mut self, asked: v1::FactsRequest) {
-        // While a lease runs, its engine writes to the journal.
+        // Read the journals again only if no lease runs, because a running lease writes to its
+        // journal.
         if self.unreadable.is_some() && self.held.is_none() && matches!(self.journals.held(), Ok(None)) {
             tracing::info!("the unreadable journal is gone, so this node accepts leases again");
             self.unreadable = None;
@@ -471,7 +474,8 @@ impl Duties {
         // The engine needs its own thread, because each fsync of the journal blocks.
         let work = async move {
             let _busy = turn.take().await;
-            // This check comes before the fence, so that a forged lease cannot use up the tokens.
+            // Check the lease before its fencing token is stored. Otherwise a forged lease with a
+            // very high token would make the node refuse all later leases.
             let admitted = match admission::lease(&place, &journals, &header, approval.as_ref()).await {
                 Ok(admitted) => admitted,
                 Err(refused) => return Outcome::Refused(refused.to_string()),
@@ -536,7 +540,8 @@ impl Stage {
             let waits = |unit: &str| {
                 let line = left_running(unit);
                 tracing::warn!("{line}");
-                // The name of the unit contains the plan and the step.
+                // The message needs no fields for the plan and the step, because `line` contains
+                // the name of the systemd unit, which includes both.
                 outbox.push(Message::OutputLine(v1::OutputLine { line, ..v1::OutputLine::default() }));
             };
             while let Err(error) = host.commands.until_idle(&waits).await {

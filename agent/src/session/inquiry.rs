@@ -28,7 +28,8 @@ impl Inquiry {
     /// afterwards, because the coordinator needs facts that are read after its request.
     pub(crate) fn ask(&mut self, place: &Workplace, asked: FactsRequest) {
         if self.under_way.is_some() {
-            // Use the shorter pause, because an early answer does no harm.
+            // Merge this request with the one that already waits, if any. The merged request gets
+            // the shorter of the two pauses, because an early answer does no harm.
             self.again = Some(self.again.map_or(asked, |earlier| FactsRequest {
                 refresh_packages: earlier.refresh_packages || asked.refresh_packages,
                 pause_ms: earlier.pause_ms.min(asked.pause_ms),

@@ -61,7 +61,8 @@ impl Reporter for LeaseReporter {
     }
 
     fn spent(&self, _on: TimeSpent, _during: Range<Duration>) {
-        // The engine adds up the times itself and reports them at the end of the lease.
+        // Nothing to do here: the engine adds up the time that the steps spend, and reports it at
+        // the end of the lease.
     }
 }
 
@@ -108,7 +109,8 @@ pub(crate) fn reports(header: &Header, events: &[(u64, Event)]) -> Vec<StepRepor
                 started = *attempt;
                 started
             }
-            // These steps did not run.
+            // The attempt is 0, because the step did not run: it was already complete, or it was
+            // undone.
             Event::Adopted { .. } | Event::Undone { .. } => 0,
             _ => started,
         };

@@ -83,7 +83,8 @@ impl Questions {
             None => Err(NoReply::Refused(format!(
                 "the agent on {node} {UNKNOWN_QUESTION}: install the same version of Liftlock on both machines"
             ))),
-            // A machine that joins the cluster must not wait for operators.
+            // The limit does not apply to a request for join credentials. A machine that joins the
+            // cluster must not wait until operators' questions are answered.
             Some(kind) if self.0.len() >= AT_ONCE && !matches!(kind, Kind::Invite(_)) => {
                 Err(NoReply::Refused(format!(
                     "the agent on {node} is already answering {AT_ONCE} other requests: try again later"

@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn task_returns_its_result_or_its_panic() {
+    async fn awaiting_a_task_returns_its_result_or_an_error_with_its_panic_message() {
         assert_eq!(Task::start(&Threads, async { 7 }).await.unwrap(), 7);
         let panics = Task::start_blocking(&Threads, async { panic!("no such step") });
         let failed: Result<(), TaskFailed> = panics.await;

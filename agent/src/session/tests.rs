@@ -424,7 +424,8 @@ async fn restarted() -> (Bench, Running, Stream, v1::Hello, OwnedMutexGuard<()>)
     let (mut bench, agent, _stream, held) = leased().await;
     agent.stop().await;
     // The engine of the stopped agent still exists, because the test's process did not end. So the
-    // new agent gets a new node. The old engine keeps the old one, where its step never continues.
+    // new agent gets a new test node. The old engine keeps the old test node, on which its step
+    // stays blocked.
     bench.node = Node::default();
     let agent = bench.start().await;
     let (stream, hello) = bench.connected().await;
@@ -485,7 +486,7 @@ async fn steps_are_reported_again_after_a_reconnect_or_an_agent_restart() {
     let ended_ms = stream.step(v1::StepState::Succeeded).await.at_ms;
     stream.lease_end().await;
     drop(stream);
-    // While a stream is open, the agent opens no other one.
+    // Keep each stream open, so that the agent does not reconnect before the test restarts it.
     let mut open = Vec::new();
     for restarts in [false, true] {
         if restarts {
@@ -583,7 +584,8 @@ async fn revoked_lease_ends_only_after_its_running_command_exits() {
     let (bench, agent, mut stream, _, _held) = restarted().await;
     let kubeadm = Arc::clone(&bench.node.command).lock_owned().await;
     stream.revoke_lease("the store is an older copy").await;
-    // Another plan's lease would start a second kubeadm.
+    // Grant a lease of another plan. The agent must not start it yet, because two kubeadm commands
+    // would then run at once.
     let (plan_id, plan_hash) = ("p-ba9876543210".to_owned(), "ba9876543210".to_owned());
     let other_plan = v1::Grant { plan_id, plan_hash, ..grant(8, PATIENCE) };
     stream.tell(Told::Grant(other_plan)).await;
@@ -662,7 +664,8 @@ async fn lease_with_a_lower_fencing_token_is_refused_with_a_reason() {
 #[tokio::test]
 async fn rollback_without_a_journal_succeeds_only_on_an_unchanged_node() {
     let (_bench, agent, mut stream) = connected().await;
-    // The node has v1.19.7.
+    // The node has kubeadm v1.19.7. So it counts as unchanged by a plan that installs v1.20.2, but
+    // not by a plan that installs v1.19.7.
     for (token, to, is_unchanged) in [(7, "v1.20.2", true), (8, "v1.19.7", false)] {
         let steps = vec![Step::InstallKubeadm { version: to.parse().unwrap() }.into()];
         let purpose = v1::Purpose::RollBack.into();
@@ -759,11 +762,13 @@ async fn facts_collected_for_an_old_session_are_not_reused_for_a_new_request() {
     let (mut bench, agent, mut stream) = connected().await;
     stream.tell(facts_request(1_000_001, 1000)).await;
     stream.tell(facts_request(1_000_002, 0)).await;
-    // The answer shows that both requests have arrived.
+    // Ask a question and wait for its answer. The answer proves that the agent has received both
+    // earlier requests for facts.
     stream.ask(1, None).await;
     drop(stream);
     let (mut stream, _) = bench.connected().await;
-    // The clock of this coordinator was set back, so its numbers are lower.
+    // Simulate a coordinator whose clock was set back, so that its request numbers are lower than
+    // in the previous session.
     stream.tell(facts_request(1, 0)).await;
     assert_eq!(stream.answered(1).await, [0, 1]);
     agent.stop().await;

@@ -13,7 +13,8 @@ use crate::host::{Host, HostResult};
 
 /// Returns true only if it is certain that the plan of this lease has changed nothing on this node.
 pub(super) async fn is_unchanged(host: &Host, journals: &Journals, lease: &Header) -> bool {
-    // If the agent cannot list its journals, the lease cannot start either, and its error says why.
+    // If the agent cannot list its journals, assume that the node has changed. The lease then fails
+    // to start for the same reason, and reports the error.
     if journals.has_any_of(&lease.plan).unwrap_or(true) {
         return false;
     }
@@ -27,7 +28,8 @@ pub(super) async fn is_unchanged(host: &Host, journals: &Journals, lease: &Heade
 /// than the versions that the plan installs. Returns false if the plan installs neither program,
 /// because the installed versions then prove nothing.
 async fn is_as_before(host: &Host, lease: &Header) -> HostResult<bool> {
-    // The name of a backup contains the plan's ID, even if the removal of the backup has started.
+    // Look for a backup whose name contains the plan's ID. This also finds a backup whose removal
+    // has started, because its name still contains the ID.
     let names = host.files.list(&host.layout.backups()).await?;
     if names.iter().any(|name| name.contains(lease.plan.as_str())) {
         return Ok(false);
@@ -99,7 +101,7 @@ mod tests {
 
     /// A lease leaves no traces if the disk was too full for the agent to write a journal.
     #[test]
-    fn node_without_a_journal_or_other_traces_counts_as_unchanged() {
+    fn node_counts_as_unchanged_if_it_has_no_journal_and_no_other_sign_of_an_upgrade() {
         assert!(Node::new().is_unchanged());
     }
 

@@ -73,8 +73,9 @@ impl StepRunner for ApplyAddons {
         for manifest in &set.manifests {
             wait_for(cx, &manifest.name).await?;
         }
-        // Delete the objects that were applied before but not now. An object that was applied again
-        // with another API version still has the same uid, so it is kept.
+        // Delete the objects that Liftlock applied earlier and that are no longer in the manifests.
+        // An object that was applied again with another API version still has the same uid, so it
+        // is kept.
         let (now, before) = (set.names(), earlier.record.into_iter().flat_map(|record| record.objects));
         let mut known = union(record.objects, before);
         known.sort_by_key(|name| Reverse(order::rank(&name.kind)));

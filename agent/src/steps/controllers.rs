@@ -68,9 +68,9 @@ const FEW_NODES_WITHOUT_APPS: u32 = 3;
 /// a minute, because it deletes the old pod only at its next garbage collection of sandboxes.
 const KUBE_PROXY: Duration = Duration::from_mins(1);
 
-/// Decides whether and how long a drain waits for the new kube-proxy pods. `going` lists the pods
-/// that the drain evicts. Returns a number of nodes and the time limit of the wait. The drain waits
-/// only if the cluster has at most this number of nodes.
+/// Returns the two limits for a drain's wait for the new kube-proxy pods: the largest number of
+/// nodes for which the drain waits at all, and the time limit of the wait. `going` lists the pods
+/// that the drain evicts.
 fn patience(going: &[PodState]) -> (u32, Duration) {
     let apps = going.iter().any(|pod| pod.namespace != "kube-system");
     let few = if apps { FEW_NODES } else { FEW_NODES_WITHOUT_APPS };
@@ -109,7 +109,7 @@ mod tests {
 
     // Invariant: DRAIN-4
     #[test]
-    fn drain_that_evicts_application_pods_waits_longer_for_kube_proxy() {
+    fn drain_waits_longer_for_kube_proxy_if_it_evicts_pods_outside_kube_system() {
         let pod = |namespace: &str| PodState { namespace: namespace.to_owned(), ..PodState::default() };
         assert_eq!(patience(&[pod("kube-system")]), (3, Duration::from_mins(4)));
         assert_eq!(patience(&[pod("kube-system"), pod("shop")]), (10, Duration::from_mins(11)));

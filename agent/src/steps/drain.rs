@@ -153,7 +153,8 @@ impl Drain {
                     return Err(self.timed_out(cx, &uids, &blocked).await);
                 }
                 self.force(cx, &blocked).await?;
-                // Deleted pods may take as long to terminate as evicted ones.
+                // Start the time limit again, because deleted pods may take as long to terminate as
+                // evicted ones.
                 wait = Waiting::new(clock.monotonic(), self.timeout);
                 continue;
             }

@@ -44,7 +44,8 @@ impl EtcdSnapshot {
                 .await;
         let Rehearsal { contents, with } = match rehearsal {
             Ok(rehearsal) => rehearsal,
-            // A lost lease or a killed command says nothing about the snapshot.
+            // A lost lease or a killed command does not mean that the snapshot is faulty, so return
+            // the error unchanged.
             Err(error @ (HostError::LeaseLost(_) | HostError::CommandKilled { .. })) => {
                 return Err(error.into());
             }

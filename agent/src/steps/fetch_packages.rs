@@ -25,8 +25,9 @@ impl Preparation for FetchPackages {
     async fn run(&self, cx: &PrepareContext) -> Result<(), StepFailure> {
         self.has_room(cx).await?;
         if let Err(error) = cx.host.packages.download(self.version, cx).await {
-            // Check again whether the disk has become full. This gives the exact numbers, and each
-            // package manager reports a full disk differently.
+            // The download may have failed because the disk is full, so check the free space again.
+            // The error of this check gives the exact sizes, whereas each package manager reports a
+            // full disk differently.
             self.has_room(cx).await?;
             return Err(error.into());
         }

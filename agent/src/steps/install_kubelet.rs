@@ -37,8 +37,9 @@ impl StepRunner for InstallKubelet {
         kubelet::put_back_files(cx, &backup).await?;
         let earlier = before.installed.get("kubelet").and_then(|version| kubernetes_version(version));
         let Some(earlier) = earlier else { return Ok(()) };
-        // Restart the kubelet even if the earlier version runs already. This also waits for a
-        // restart that an earlier agent process has started, and removes its unit.
+        // Restart the kubelet even if the earlier version runs already. An earlier agent process
+        // may have started a restart too. This call then waits for that restart, and removes the
+        // systemd unit in which it ran.
         kubelet::restart(cx).await?;
         kubelet::wait_until_ready(cx, Some(earlier)).await?;
         if static_pods::are_here(cx).await? {

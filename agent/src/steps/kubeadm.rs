@@ -97,7 +97,8 @@ impl Command {
     /// `sealed` are read-only for the command.
     async fn end(&self, cx: &Context) -> HostResult<()> {
         let bounds = Rules::load(&cx.host).await?.bounds(Program::Kubeadm, &cx.host.layout, LIMITS);
-        // A command that runs already may have more options, such as `--patches`.
+        // If the command runs already, use its actual command line. That line may have more options
+        // than `self.argv`, such as `--patches`.
         let argv = cx.running(self.unit).await?.unwrap_or_else(|| self.argv.clone());
         let ended = cx.run(self.unit, &argv, &bounds).await;
         make_durable(cx).await?;

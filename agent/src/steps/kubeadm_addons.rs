@@ -87,8 +87,9 @@ pub(super) async fn without_restored(
 /// because kube-proxy must not be newer than an API server. Also, the earlier kubeadm refuses to
 /// run if the cluster has a newer `CoreDNS` than it would install.
 pub(super) async fn put_back(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
-    // A kubeadm without phases writes both add-ons again when it returns the cluster to its earlier
-    // version. Then they have the earlier images, but not the operator's settings.
+    // Before 1.32, `kubeadm upgrade apply` cannot skip the add-ons. So it writes both add-ons again
+    // when it rolls the cluster back. The add-ons then have the earlier images, but not the
+    // operator's settings.
     let written_again = Mark::read(cx).await?.is_some_and(|mark| {
         Some(mark.version) == backup.index.cluster_version && mark.version.minor < PHASES
     });
@@ -97,8 +98,8 @@ pub(super) async fn put_back(cx: &Context, backup: &Backup) -> Result<(), StepFa
         let before: Value = serde_json::from_slice(&json)?;
         let Some(now) = patiently(cx, || addon.read(&cx.host)).await? else { continue };
         let is_same = now.pointer("/spec/template") == before.pointer("/spec/template");
-        // Usually, if the images are the same, kubeadm has not applied the add-on, and all other
-        // changes are the operator's.
+        // Skip an add-on that kubeadm has not replaced. Unchanged images usually show this, and any
+        // other difference is then an operator's change that must stay.
         if is_same || (!written_again && images(&now) == images(&before)) {
             continue;
         }
@@ -106,7 +107,8 @@ pub(super) async fn put_back(cx: &Context, backup: &Backup) -> Result<(), StepFa
             let (resource, name) = addon.config_map();
             replace(cx, &resource, &name, &read_yaml(&name, &yaml)?).await?;
         }
-        // Replace the workload last. Until then its images show that a restore is needed.
+        // Restore the workload after its `ConfigMap`. If the restore is interrupted between the
+        // two, the workload's newer images show that it must be repeated.
         let (resource, name) = addon.workload();
         replace(cx, &resource, &name, &before).await?;
         cx.reporter.line(

@@ -79,9 +79,9 @@ impl KubeadmJoin {
                 .await
                 .is_ok_and(|known| known == invitation.ca_cert_hashes)
         {
-            // An earlier join has written this cluster's CA here. Remove the file: kubeadm refuses
-            // to run if it exists, and writes it again. A file with another CA stays, because only
-            // an operator can decide about it.
+            // An earlier join has left this cluster's CA file here. Remove the file, because
+            // kubeadm refuses to run if it exists. kubeadm then writes the file again. A file with
+            // another CA is not removed, because only an operator can decide about it.
             let ca = cx.host.layout.at(folder.join(CA).as_str());
             cx.host.files.remove_file(&cx.permit()?, &ca).await?;
         }
@@ -101,8 +101,8 @@ impl KubeadmJoin {
         runtime: Option<RuntimeEndpoint>,
     ) -> SecretString {
         let registration = match runtime {
-            // If there are several runtimes, kubeadm selects none. Name the one that has the
-            // images.
+            // kubeadm cannot choose between several container runtimes. So give it the socket of
+            // the runtime that has the images.
             Some(RuntimeEndpoint { url, is_one_of_several: true }) => {
                 json!({"name": cx.node.as_str(), "criSocket": url})
             }
@@ -142,7 +142,8 @@ impl StepRunner for KubeadmJoin {
         let path = configuration_path(&cx.host.layout);
         let mark = Mark::read(cx).await?.is_some_and(|mark| mark.version == self.version);
         let joined = cx.host.files.exists(&cx.host.layout.kubelet_kubeconfig()).await?;
-        // The file with the credentials must no longer exist, because no other step removes it.
+        // The step is done only if the file with the join credentials is gone, because no other
+        // step removes this file.
         let forgotten = !cx.host.files.exists(&path).await?;
         Ok(match (mark && joined && forgotten, has_traces(cx, self.role).await?) {
             (true, _) => Observed::Done,
@@ -153,8 +154,9 @@ impl StepRunner for KubeadmJoin {
 
     async fn capture(&self, cx: &Context) -> Result<PreState, StepFailure> {
         if has_cluster_files(cx).await? {
-            // Without this manifest, kubeadm has installed no etcd here, and must not delete the
-            // data of another one.
+            // The error below suggests a command that resets the machine. If etcd's manifest is
+            // missing, kubeadm has installed no etcd here. The command must then not delete etcd's
+            // data, which belongs to an unrelated etcd.
             let has_member = cx.host.files.exists(&cx.host.layout.manifests().join("etcd.yaml")).await?;
             let role = if has_member { Role::ControlPlane } else { Role::Worker };
             return Err(StepFailure::Refused(format!(
@@ -179,7 +181,8 @@ impl StepRunner for KubeadmJoin {
     async fn run(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         let command = self.command(cx);
         if !command.is_there(cx).await? {
-            // The mark can be left from an earlier join, after which the machine was reset.
+            // Remove any old mark of success. It may be left from an earlier join, after which the
+            // machine was reset.
             Mark::remove(cx).await?;
             if has_traces(cx, self.role).await? {
                 kubeadm_reset::reset(cx, self.role).await?;

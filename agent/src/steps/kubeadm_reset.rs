@@ -31,7 +31,8 @@ async fn command(cx: &Context, role: Role) -> HostResult<Command> {
     if certificates != places::CERTIFICATES {
         argv.push(format!("--cert-dir={certificates}"));
     }
-    // If no runtime is found, the option is not needed.
+    // kubeadm needs `--cri-socket` only if there are several container runtimes. So it is no error
+    // if no runtime is found.
     if let Ok(RuntimeEndpoint { url, is_one_of_several: true }) = cx.host.runtime.endpoint().await {
         argv.push(format!("--cri-socket={url}"));
     }

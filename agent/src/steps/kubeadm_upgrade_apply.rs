@@ -50,7 +50,8 @@ impl StepRunner for KubeadmUpgradeApply {
         if observed == Observed::Partial {
             return Ok(observed);
         }
-        // If no API server answers, for example after a crash, the version counts as different.
+        // If no API server answers, for example after a crash, assume that kubeadm-config does not
+        // have the target version.
         let at_target = cx.host.kube.kubeadm_config_version().await.is_ok_and(|found| found == self.version);
         Ok(match observed {
             Observed::Done if !at_target => Observed::Partial,
@@ -107,14 +108,16 @@ impl StepRunner for KubeadmUpgradeApply {
             && (going_back(cx, earlier).await?
                 || patiently(cx, || cx.host.kube.kubeadm_config_version()).await? != earlier)
         {
-            // kubeadm changes kubeadm-config first and other things later. If this undo is
-            // interrupted, the next one sees from the mark that kubeadm has not finished.
+            // Write a mark to record that the cluster's rollback has started. If this undo is
+            // interrupted, the mark tells the next undo to run kubeadm again. The version in
+            // kubeadm-config cannot show this, because kubeadm changes it before everything else.
             Mark { version: earlier, seen: [].into() }.write(cx).await?;
             let before = PackageState::before(cx, &backup).await?;
             install_packages::put_back(cx, &before, &["kubeadm"]).await?;
             control_plane::wait_until_kubeadm_can_run(cx, &backup).await?;
-            // Without the patches, etcd would run with its default quota for a moment. A larger
-            // database would then raise an alarm, and the cluster would accept no more writes.
+            // Apply the patches with the operator's edits. Without them, etcd would run with its
+            // default quota for a moment. A database that exceeds this quota would raise an alarm,
+            // and the cluster would accept no more writes.
             let patches = late_edits::existing(cx, &backup).await?;
             let back = self.back(earlier).patched(patches.as_deref());
             let back = kubeadm_addons::without_restored(cx, &backup, earlier, back).await?;

@@ -52,7 +52,8 @@ pub(super) async fn patches(cx: &Context, backup: &Backup) -> Result<Option<Utf8
                     files.create_dir(&cx.permit()?, &folder, 0o700).await?;
                     files.write(&cx.permit()?, &target, patch.content().as_bytes(), 0o600).await?;
                 }
-                // The operator has undone the change since the last attempt.
+                // Remove any patch from an earlier attempt, because the operator has undone that
+                // edit since then.
                 None => files.remove_file(&cx.permit()?, &target).await?,
             }
         }

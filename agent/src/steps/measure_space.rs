@@ -56,7 +56,8 @@ impl MeasureSpace {
             Need { path: layout.state_dir.clone(), bytes: STATE },
         ];
         match manager {
-            // The packages come from a folder, and the agent has copied them already.
+            // No space for downloads is needed: the packages come from a local folder, and the
+            // agent has copied them already.
             PackageManager::Apt | PackageManager::Dnf | PackageManager::Zypper if directory.is_some() => {}
             PackageManager::Apt => {
                 needs.insert(0, Need { path: layout.at("/var/cache/apt/archives"), bytes: DOWNLOADS });

@@ -148,9 +148,9 @@ impl Redeploy {
         let boot = (BOOT.to_owned(), cx.host.boot_id().await?);
         let mut mark = Mark { version: self.version, seen: [lease, boot].into() };
         if !cx.is_running(UNIT).await? {
-            // If there is a mark of the same lease, the agent was interrupted after it started the
-            // command. If the machine has also rebooted since, the command did not replace the
-            // system.
+            // A mark from the same lease means that the agent was interrupted after it started the
+            // command that replaces the system. If the old system still has this mark after a
+            // reboot, the command has failed to replace it.
             let earlier =
                 Mark::read(cx).await?.filter(|earlier| earlier.seen.get(LEASE) == mark.seen.get(LEASE));
             match earlier {
@@ -164,7 +164,8 @@ impl Redeploy {
                 Some(_) if self.is_exported(cx, &replacement).await? => {}
                 _ => {
                     self.stop(cx).await?;
-                    // Restore sealed files first, so that the export contains the sealed state.
+                    // First undo any changes to protected files of the class `sealed`, so that the
+                    // export contains their original content.
                     repair::restore(cx).await?;
                     let export = export::export(cx, &replacement).await?;
                     cx.reporter.line(

@@ -30,8 +30,8 @@ impl StepRunner for RestoreSchedulability {
 
     async fn run(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         patiently(cx, || async { cx.host.kube.uncordon(&cx.permit()?).await }).await?;
-        // Pods of the next drained node should be able to use this node. Otherwise they would go to
-        // nodes that still have to be drained.
+        // Wait until the cordon's taint is gone, so that the pods of the next drained node can move
+        // to this node. Otherwise they would go to nodes that still have to be drained.
         if !cx.timed(TimeSpent::Wait, cx.host.kube.wait_until_open(OPEN_WITHIN)).await? {
             cx.reporter.line(
                 cx.step,

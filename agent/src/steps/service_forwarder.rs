@@ -61,14 +61,15 @@ async fn time_left(cx: &Context) -> HostResult<Duration> {
     let pods = API.map(|component| name_of(cx, component));
     let is_api =
         |container: &&RunningContainer| container.namespace == "kube-system" && pods.contains(&container.pod);
-    // A worker has no such container. The time 0 then means that nothing has restarted recently.
+    // A worker has no container of etcd or of the API server. The start time is then 0, which
+    // counts as no recent restart.
     let started = running.iter().filter(is_api).map(|container| container.created_at_ns).max();
     let started_ms = u64::try_from(started.unwrap_or_default() / 1_000_000).unwrap_or_default();
-    // If the clock was set back by an hour, the containers seem to start in an hour. The agent must
-    // not wait that long, so only the distance counts.
+    // Use the absolute difference between the two times. If the clock was set back by an hour, the
+    // containers' start time is an hour in the future, and the agent must not wait that long.
     let age = Duration::from_millis(cx.host.clock.unix_ms().abs_diff(started_ms));
     let left = RECONNECTS_WITHIN.saturating_sub(age);
-    // In a cluster with one node, evicted pods cannot run anywhere else.
+    // A cluster with one node needs no wait, because evicted pods cannot run anywhere else.
     let is_needed = !left.is_zero()
         && kubeadm_addons::is_absent(cx, &KUBE_PROXY).await?
         && patiently(cx, || cx.host.kube.nodes()).await?.len() > 1;

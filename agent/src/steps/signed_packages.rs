@@ -56,7 +56,8 @@ pub(crate) async fn after_preparation(
     let installed = host.packages.installed().await?;
     let mut names = missing(host, &KUBERNETES_PACKAGES, version).await?;
     names.retain(|name| installed.contains_key(*name));
-    // The downloaded kubeadm lists the images, even if this version is installed already.
+    // The agent runs the downloaded kubeadm to list the images. So check its package even if this
+    // version is installed already.
     if all.iter().any(|step| matches!(step, Step::PullImages { .. })) && !names.contains(&"kubeadm") {
         names.push("kubeadm");
     }

@@ -257,7 +257,7 @@ async fn about_to_end(cx: &Context, running: &[RunningContainer], expected: &[&s
     }
     let wanted = match cx.host.kube.pods_of_kubelet().await {
         Ok(pods) => pods,
-        // The kubelet or the API server through which the agent asks it may still be starting.
+        // The agent asks the kubelet through an API server. Either of them may still be starting.
         Err(error) => {
             return vec![format!("it is unknown which static pods the kubelet will keep ({error})")];
         }
@@ -266,7 +266,8 @@ async fn about_to_end(cx: &Context, running: &[RunningContainer], expected: &[&s
         let name = name_of(cx, component);
         wanted.iter().all(|pod| pod.name != name)
     });
-    // This includes other static pods, such as a load balancer for the API servers.
+    // Check all pods of the kubelet, not only those in `expected`. The node may have other static
+    // pods, such as a load balancer for the API servers.
     let ends = wanted.iter().filter(|pod| {
         running.iter().any(|container| {
             (&container.namespace, &container.pod) == (&pod.namespace, &pod.name)

@@ -66,10 +66,11 @@ impl UpgradeEtcd {
 impl StepRunner for UpgradeEtcd {
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         let (runs, kube) = (self.runs(cx).await?, &cx.host.kube);
-        // Wait for an answer only if nothing else is left to check.
+        // Retry the API request only if etcd already runs the planned release. Otherwise the step
+        // is not done, whatever the API server answers.
         let pin = if runs { patiently(cx, || kube.etcd_pin()).await } else { kube.etcd_pin().await };
-        // Without an answer it is unknown whether kubeadm-config is restored, so assume that it is
-        // not.
+        // If the API server does not answer, assume that kubeadm-config still contains the
+        // temporary etcd tag.
         let replaced = pin.map_or(true, |pin| pin.replaced_by.is_some());
         Ok(match (runs, replaced) {
             (true, false) => Observed::Done,
@@ -87,7 +88,8 @@ impl StepRunner for UpgradeEtcd {
 
     async fn run(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
         let command = Self::command();
-        // If kubeadm runs already, wait for it: maybe no API server answers now.
+        // If kubeadm runs already, skip these preparations. They need an API server, and none may
+        // answer while kubeadm runs.
         if !command.is_there(cx).await? {
             missing_manifests::put_back(cx, Some(&Backup::require(cx).await?)).await?;
             self.require_same_version(cx).await?;

@@ -98,7 +98,8 @@ pub(super) async fn end_each_time(cx: &Context, backup: &Backup) -> Result<(), S
         match before.useless(cx).await? {
             Some((Useless::Replaced, _)) => {
                 clock.sleep(NOTICED).await;
-                // The old API server may have stopped on its own by then.
+                // Check again, because the old API server may have stopped on its own during the
+                // pause.
                 if let Some((why, old)) = before.useless(cx).await? {
                     end(cx, why, &old).await?;
                 }
@@ -193,7 +194,7 @@ mod tests {
     /// The kubelet deletes the mirror pod of the old etcd through the API server. The agent must
     /// not stop the API server until the kubelet has sent this request.
     #[test]
-    fn kubelet_deletes_the_etcd_mirror_pod_within_one_check_interval() {
+    fn agent_allows_the_kubelet_one_check_interval_to_delete_the_old_etcd_mirror_pod() {
         let at = Duration::from_secs;
         assert_eq!(asked_by(at(100), at(108)), at(115));
         assert_eq!(asked_by(at(100), at(112)), at(127), "the kubelet may have checked at 110");
@@ -203,7 +204,7 @@ mod tests {
 
     // Invariant: NODE-3
     #[test]
-    fn api_server_may_be_stopped_early_while_kubeadm_replaces_etcd() {
+    fn agent_may_stop_the_api_server_once_kubeadm_has_stopped_etcd_to_replace_it() {
         let old = container("kube-apiserver", "kube-apiserver:v1.35.3");
         let etcd = container("etcd", "etcd:3.6.6-0");
         assert_eq!(found(true, None, &[old.clone(), etcd.clone()]), None);

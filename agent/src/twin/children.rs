@@ -294,7 +294,8 @@ fn script(world: &mut World, node: &str, argv: &Argv) -> Result<Vec<Op>, String>
 #[async_trait]
 impl Commands for NodeTwin {
     async fn read(&self, argv: &Argv, _: Duration) -> HostResult<String> {
-        // Manifests have no edits in this simulation.
+        // `kubeadm upgrade diff` finds no differences, because this simulation has no edited
+        // manifests.
         if argv.iter().map(String::as_str).take(3).eq(["kubeadm", "upgrade", "diff"]) {
             let refused = |output| HostError::Command {
                 argv: argv.clone(),

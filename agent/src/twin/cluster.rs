@@ -65,8 +65,8 @@ pub struct Budget {
     pub min_available: usize,
 }
 
-/// The tag of etcd's image in kubeadm-config (`etcd.local.imageTag`): the operator's tag, and the
-/// tag with which Liftlock has replaced it.
+/// The two values of `etcd.local.imageTag` in kubeadm-config: the tag that the operator has set,
+/// and the tag that Liftlock has set in its place.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Pin {
     /// The tag of etcd's image that the operator has set. Empty if kubeadm chooses the tag.
@@ -88,7 +88,7 @@ pub struct Cluster {
     pub budgets: BTreeMap<String, Budget>,
     /// The names of etcd's members. They are the names of the control planes.
     pub etcd_members: Vec<String>,
-    /// The release of etcd in kubeadm-config.
+    /// The tag of etcd's image that kubeadm-config sets.
     pub etcd_pin: Pin,
     /// The replicas of `CoreDNS`.
     pub dns: Option<Replicas>,

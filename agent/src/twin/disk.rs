@@ -157,7 +157,7 @@ impl Disk {
     }
 }
 
-/// The entries whose path starts with this text.
+/// Returns the entries whose path starts with `prefix`.
 fn within<'a, T>(
     entries: &'a BTreeMap<String, T>,
     prefix: &'a str,

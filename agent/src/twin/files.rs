@@ -26,8 +26,8 @@ impl NodeTwin {
         self.change(&format!("write {path}"), full, |world| {
             world.change(&self.name, |machine| {
                 machine.disk.put(path, file.content, file.mode);
-                // The file is written durably and renamed, so the earlier unsynced content no
-                // longer matters.
+                // This write replaces the file and syncs it to the disk, so the file no longer
+                // counts as unsynced.
                 machine.unsynced.remove(path.as_str());
             });
         })

@@ -154,7 +154,8 @@ pub(super) fn apply(world: &mut World, node: &str, unit: &str, action: &Action) 
                 object.cri_socket = None;
             }
         }
-        // The node lifecycle controller notices that the kubelet no longer reports.
+        // Mark the Node as not Ready. In a real cluster, the node lifecycle controller does this
+        // when the kubelet no longer reports.
         Action::StopContainers => {
             if let Some(object) = cluster.nodes.get_mut(node) {
                 object.ready = false;

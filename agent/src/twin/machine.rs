@@ -30,7 +30,8 @@ pub struct Package {
 }
 
 impl Package {
-    /// An installed package of Kubernetes, which is held.
+    /// Returns an installed Kubernetes package of this version. The package is held, as by
+    /// `apt-mark hold`.
     pub(super) fn held(version: KubernetesVersion) -> Self {
         Self { version: Release(version).package_version(), configured: true, held: true }
     }
@@ -45,7 +46,8 @@ pub struct Kubelet {
     pub started: Duration,
     /// The version that the kubelet's binary had when the process started.
     pub version: KubernetesVersion,
-    /// True after the kubelet has searched for containers that belong to none of its pods.
+    /// Whether the kubelet has already searched for unknown containers since its start. A container
+    /// is unknown if it belongs to none of the kubelet's pods.
     pub has_looked: bool,
 }
 
@@ -60,7 +62,7 @@ pub struct Container {
     pub(super) created: Duration,
     /// The minor version of the kubelet that started the container.
     pub(super) minor: u16,
-    /// The pod's mirror pod has the phase `Pending` until this time.
+    /// The time until which the mirror pod of this static pod has the phase `Pending`.
     pub(super) pending_until: Duration,
 }
 

@@ -491,7 +491,8 @@ impl World {
             }
             Event::StartContainer(node, component) => {
                 let Some(machine) = self.machines.get_mut(&node) else { return };
-                // The kubelet may have scheduled this start twice.
+                // The start of a container can be scheduled twice, so start it only if it does not
+                // run yet.
                 if !machine.containers.contains_key(&component)
                     && let Some(mut container) = machine.container(&component, now)
                 {
@@ -509,8 +510,8 @@ impl World {
                     return;
                 };
                 match self.cluster.nodes.get_mut(&node) {
-                    // The Node of a machine that joins does not exist yet. Its kubelet reports
-                    // again after it has created the Node.
+                    // The machine is still joining and has no Node yet, so ignore this report. The
+                    // kubelet reports again after it has created the Node.
                     None if up => {}
                     Some(object) if up => {
                         object.ready = true;
@@ -557,7 +558,7 @@ impl World {
 fn blank(name: &str, version: KubernetesVersion) -> Machine {
     let release = Release(version);
     let mut images: BTreeSet<String> = release.images(release.registry()).into_iter().collect();
-    // The container runtime has the image for its own sandboxes.
+    // Add the `pause` image that the container runtime uses for pod sandboxes.
     images.insert("registry.k8s.io/pause:3.10".to_owned());
     let mut machine = Machine { name: name.to_owned(), images, powered: true, ..Machine::default() };
     for package in ["kubeadm", "kubelet", "kubectl"] {

@@ -62,7 +62,8 @@ pub fn restore(
     rotation::set_next(exchange.folder(), backup.next_ca().as_ref())?;
     write_ca(exchange.folder(), &ca)?;
     if let Some(present) = present.filter(|_| occupied) {
-        // If an operator puts the earlier store back, the coordinator also installs the earlier CA.
+        // Save the replaced CA in the folder of the replaced store. If an operator puts this store
+        // back, the coordinator then installs the matching CA too.
         rotation::set_next(&store, present_next.as_ref())?;
         write_ca(&store, &present)?;
     }
@@ -150,7 +151,7 @@ mod tests {
     // Invariant: BACKUP-6
     /// The restore keeps the replaced state in another folder.
     #[test]
-    fn existing_state_is_replaced_only_on_request() {
+    fn restore_overwrites_existing_state_only_with_the_replace_option() {
         let (old, new) = (coordinator(7), coordinator(3));
         let before = started(new.path());
         let backup = backup_of(old.path());

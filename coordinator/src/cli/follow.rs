@@ -138,7 +138,7 @@ impl<'a> Following<'a> {
             let message = loop {
                 match timeout(LOOK_AGAIN, rollouts.message()).await {
                     Ok(message) => break message,
-                    // A rollout that is stuck sends no new state.
+                    // No new state has arrived for a while, so check whether the rollout is stuck.
                     Err(_) => self.display.look_again()?,
                 }
             };

@@ -66,8 +66,9 @@ fn parsed(arguments: &[OsString]) -> Result<Cli, Error> {
         if error.get(ContextKind::Usage).is_none() {
             return error;
         }
-        // The usage lists every option that is set, even by the environment. Parse again without
-        // the environment, so that it lists only options that the user typed.
+        // The usage line in clap's error also lists options that environment variables have set.
+        // Parse again without these variables, so that the line lists only options that the user
+        // typed.
         let without_environment = command.mut_args(|argument| argument.env(None::<&'static str>));
         parse(without_environment).err().unwrap_or(error)
     })
@@ -164,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn subcommand_from_another_tool_works_or_gets_a_hint() {
+    fn subcommand_name_known_from_other_tools_is_an_alias_or_causes_an_error_with_a_hint() {
         assert!(matches!(parsed(&["upgrade", "v1.31.2"]), Ok(Some(Verb::Operator(OperatorVerb::Apply(_))))));
         assert!(matches!(parsed(&["cancel"]), Ok(Some(Verb::Operator(OperatorVerb::Abort(_))))));
         assert!(matches!(parsed(&["undo", "w1"]), Ok(Some(Verb::Operator(OperatorVerb::Rollback(_))))));
@@ -185,7 +186,7 @@ mod tests {
 
     /// Options such as `--canary` cannot be combined with `--file`.
     #[test]
-    fn option_combined_with_a_document_is_refused_and_the_error_names_the_field_to_set() {
+    fn error_for_combining_a_policy_option_with_a_document_names_the_field_to_set_instead() {
         for (given, field) in [
             (&["--canary", "1"][..], "spec.workers.canary.nodes"),
             (&["--on-failure", "halt"], "spec.policy.onFailure"),

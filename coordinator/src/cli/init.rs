@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn configuration_file_from_the_package_counts_as_not_edited() {
+    fn default_configuration_file_from_the_package_does_not_count_as_edited() {
         assert!(!is_edited(include_str!("../../../deploy/config/coordinator.toml")));
         assert!(is_edited("# ours\n  listen = '0.0.0.0:1'\n"));
     }

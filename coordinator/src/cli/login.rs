@@ -39,7 +39,8 @@ pub(crate) async fn run(desk: &Desk, args: LoginArgs) -> Result<Exit, CliError> 
         )
     })?;
     let token: JoinToken = read_token(&args.token_file)?.parse()?;
-    // The token works only once, so make the folder before the token is used.
+    // Make the folder first. The token works only once, so a failure after its use would waste the
+    // token.
     files::make_folder(folder)?;
     let key_pem = next_key(&folder.join(NEXT_KEY))?;
     let identity = enroll(coordinator, &token, &args.name, &key_pem).await?;

@@ -143,7 +143,9 @@ impl Following<'_> {
         let view = self.source.commands().await?;
         let first = self.read.is_none();
         let newest = view.commands.last().map(|command| command.name.clone());
-        // All commands of a lease end with the lease, even if the agent did not record their end.
+        // A command without a recorded end counts as running only if it belongs to no lease. The
+        // commands of a lease always end with the lease, even if the agent did not record their
+        // end.
         let runs = |command: &CommandView| command.ended_at.is_none() && command.fencing_token.is_none();
         let is_at_work = view.fencing_token.is_some() || view.commands.last().is_some_and(runs);
         let more = is_at_work || self.is_unfinished().await?;

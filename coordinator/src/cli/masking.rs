@@ -15,7 +15,7 @@ pub(super) const WARNING: &str =
 /// Removes secrets from the texts of a rollout.
 pub(super) fn rollout(mut rollout: v1::Rollout) -> v1::Rollout {
     for node in &mut rollout.nodes {
-        // This line may be the output of a hook, and may contain a secret.
+        // Remove the node's last output line, because it may come from a hook and contain a secret.
         node.last_output.clear();
         node.failure = masked(&node.failure);
     }

@@ -61,7 +61,8 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<Exit, CliError> {
         return Ok(Exit::Done);
     }
     let state_dir = place.state_dir()?;
-    // Read the configuration first: after the restore, this process may have fewer rights.
+    // Read the configuration before the restore. The restore switches this process from root to the
+    // owner of the state folder, who may not be allowed to read the file.
     let present = files::read(place.config())?;
     let configuration = backup.configuration().filter(|saved| present.as_deref() != Some(*saved));
     let use_saved = configuration.map(|_| {
@@ -155,7 +156,7 @@ mod tests {
     use crate::testing::{assert_fails, assert_has};
 
     #[test]
-    fn configuration_is_written_only_from_a_complete_backup() {
+    fn restore_writes_the_configuration_file_only_if_the_backup_is_intact() {
         let folder = tempfile::tempdir().unwrap();
         let (file, config) = (folder.path().join("backup"), folder.path().join("coordinator.toml"));
         let ca = KeyAndCertificate { key_pem: String::new(), certificate_pem: String::new() };

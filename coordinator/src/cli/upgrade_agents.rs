@@ -193,8 +193,9 @@ async fn upgrade(
     let kind = Kind::UpgradeAgent(UpgradeAgent { version: version.to_owned() });
     let request = AskRequest { node: node.to_string(), asked: Some(Asked { kind: Some(kind) }) };
     match client.ask(request).await {
-        // Neither error means that the upgrade failed. The new package restarts the agent, so the
-        // agent cannot answer. And the agent continues its upgrade even if the coordinator stops.
+        // A timeout or a broken connection does not mean that the upgrade failed. The request times
+        // out if the new package restarts the agent before it answers. The connection breaks if the
+        // coordinator stops, but the agent then continues its upgrade.
         Err(status) if status.code() == Code::DeadlineExceeded || is_cut(&status) => {}
         answered => drop(answered?),
     }

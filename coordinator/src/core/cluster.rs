@@ -168,7 +168,7 @@ pub struct EtcdPin {
 pub struct Workload {
     /// The kind and name: `DaemonSet kube-proxy`
     pub name: String,
-    /// The workload's pods.
+    /// How many pods the workload wants, and how many are ready.
     pub pods: Replicas,
 }
 
@@ -192,7 +192,7 @@ pub struct StoredKind {
     pub objects: u32,
 }
 
-/// The pods of a workload.
+/// The numbers of wanted and ready pods of a workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Replicas {
     /// The number of pods that the workload asks for.

@@ -28,7 +28,8 @@ pub(super) fn listed_if_any(items: impl IntoIterator<Item = impl Display>) -> Op
     (!items.is_empty()).then(|| items.join(", "))
 }
 
-/// A message about one or several nodes. The text names only the first node.
+/// A message that applies to one or several nodes. The field `message` names only the first of
+/// these nodes.
 #[derive(Debug)]
 pub(super) struct Joined<T> {
     /// The nodes that share this message, in order; empty if the message is not about a particular
@@ -80,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_that_differ_only_in_the_node_are_joined() {
+    fn messages_that_differ_only_in_the_node_name_are_merged_into_one() {
         let about =
             |node: &str, why: &str| (Some(name(node)), format!("{node} is ill, see {node}: {why}"), 0);
         let cluster = || (None, "etcd is ill".to_owned(), 0);

@@ -183,8 +183,8 @@ mod tests {
         assert_eq!(known.news(&rollout(5, State::Ended { at_ms: 8 }), PATIENCE, 8), [Topic::End]);
     }
 
-    /// Two cases cause no notification: a rollout that ended long ago, and the start of the second
-    /// stop in an upgrade over several minor versions.
+    /// Checks two cases that cause no notification: a rollout ended long ago, or a rollout starts
+    /// the second stop of a path.
     #[test]
     fn no_notification_is_sent_for_a_rollout_that_ended_long_ago() {
         let ended = rollout(5, State::Ended { at_ms: 6 });

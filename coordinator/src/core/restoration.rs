@@ -134,8 +134,8 @@ pub enum Loss {
     Nothing,
     /// The restore loses this number of revisions, which were written after the snapshot.
     Revisions(u64),
-    /// The running etcd has a lower revision than the snapshot, so the snapshot comes from a
-    /// different history of the data.
+    /// The running etcd has a lower revision than the snapshot. So the snapshot is not an earlier
+    /// state of the data that etcd has now.
     AnotherHistory,
     /// etcd was already restored once after the snapshot was taken. That restore made etcd's
     /// revision number jump ahead, so the number of lost writes is unknown.
@@ -273,7 +273,8 @@ impl Situation {
         let peers = format!("--peer-urls={}", member.peer_urls);
         let add = Instruction::Run(helper.etcdctl(&["member", "add", node.as_str(), &peers]));
         stages.push(stage("add the member again", helper, vec![add]));
-        // The list includes unhealthy members, because etcd compares it with all existing members.
+        // Include unhealthy members in `--initial-cluster`, because etcd compares this list with
+        // all existing members.
         let others = others
             .iter()
             .flat_map(|known| known.peer_urls.iter().map(move |url| format!("{}={url}", known.name)));
@@ -281,7 +282,8 @@ impl Situation {
         let mut start = tell(&initial_cluster.join(","));
         start.push(back("etcd.yaml"));
         stages.push(stage("start etcd", member, start));
-        // Ask the new member itself: the others do not count it until it has started.
+        // Check the health on the new member itself. The other members leave it out of their checks
+        // until it has started.
         stages.push(wait_for_all(member));
         stages.push(rest(member));
         stages.retain(|stage| !stage.instructions.is_empty());
@@ -453,7 +455,7 @@ mod tests {
     /// During a restore, kubeadm ignores the same preflight errors as in the plan. It does not add
     /// kube-proxy to a cluster that had none.
     #[test]
-    fn etcd_restore_runs_kubeadm_with_the_options_of_the_upgrade() {
+    fn etcd_restore_passes_kubeadm_the_same_options_as_the_upgrade_did() {
         let mut situation = situation(1, &[]);
         situation.ignore_preflight_errors = owned(&["SystemVerification"]);
         let lines_at_1_30 = restored(&situation);
@@ -561,7 +563,7 @@ mod tests {
 
     /// If a node lacks etcd's tools, the restore installs them first.
     #[test]
-    fn each_node_uses_its_own_etcd_tools() {
+    fn etcd_restore_uses_the_etcd_tools_available_on_each_node_and_installs_missing_ones() {
         let mut situation = situation(3, &[3]);
         let restore = restored(&situation);
         position(&restore, "cp1: etcdctl snapshot restore");

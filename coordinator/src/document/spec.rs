@@ -85,8 +85,9 @@ impl Default for PolicySpec {
     }
 }
 
-// A document has no field `replacement`, because a machine is replaced only once. The other three
-// fields after `elsewhere` are in `workers`, `controlPlanes` and `hooks` of the document.
+// The four fields after `elsewhere` exist in `Policy` but not in `PolicySpec`. A document has three
+// of them in its sections `workers`, `controlPlanes` and `hooks`. It has no `replacement`, because
+// the replacement of a machine is a one-time action.
 same_fields! {
     PolicySpec = Policy {
         drain_timeout_seconds, delete_unmanaged_pods, delete_empty_dir_data, ignore_preflight_errors: list,

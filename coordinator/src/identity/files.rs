@@ -93,8 +93,9 @@ pub fn distrust(path: &Path) -> Result<Option<String>, FileError> {
         for part in place.filter(|part| !part.as_os_str().is_empty()) {
             let failed = |source| FileError { path: part.to_owned(), what: "found", source };
             let found = fs::symlink_metadata(part).map_err(failed)?;
-            // In a folder with the sticky bit, users cannot rename the files of others. A link has
-            // no mode of its own.
+            // A parent folder with the sticky bit is safe even if it is writable, because users
+            // cannot rename the files of others in it. The mode of a symbolic link has no effect,
+            // so it is ignored.
             let sticky = part != file && found.mode() & 0o1000 != 0;
             let writable = found.mode() & 0o022 != 0 && !sticky && !found.is_symlink();
             if writable || (found.uid() != 0 && found.uid() != own) {
@@ -166,8 +167,8 @@ pub fn write(path: &Path, content: &str) -> Result<(), FileError> {
 }
 
 /// Replaces a file atomically, with mode 0600. Use this function if a user has chosen the file's
-/// name, because it changes no other file. In contrast, [`write`] would remove the user's file
-/// `a.new` when it writes `a.yaml`.
+/// name. [`write`] is unsafe in that case: it writes `a.yaml` through the temporary file `a.new`,
+/// and would destroy a user's file with this name.
 pub fn write_named(path: &Path, content: &[u8]) -> Result<(), FileError> {
     replace(path, &hidden(path), content, |_| Ok(()))
 }
@@ -193,8 +194,8 @@ pub fn rewrite(path: &Path, content: &str) -> Result<(), FileError> {
 }
 
 /// Returns the path of a hidden temporary file in the same folder as `path`. [`write_named`] and
-/// [`rewrite`] write the new content to this file first, because a user may have chosen the name of
-/// `path`.
+/// [`rewrite`] write the new content to this file first. Its name is unusual, so that it does not
+/// collide with a user's own files.
 fn hidden(path: &Path) -> PathBuf {
     let mut name = OsString::from(".");
     name.push(path.file_name().unwrap_or_default());
@@ -220,7 +221,8 @@ fn replace(
         File::open(folder_of(path))?.sync_all()
     };
     written().map_err(|source| {
-        // An incomplete file is useless, and the disk may be full.
+        // Remove the incomplete temporary file. It is useless, and takes space on a disk that may
+        // be full.
         let _ = fs::remove_file(temporary);
         FileError { path: path.to_owned(), what: "written", source }
     })

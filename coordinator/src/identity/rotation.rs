@@ -42,7 +42,8 @@ pub fn finish(ca: &Path) -> Result<(), FileError> {
 pub fn set_next(ca: &Path, next: Option<&KeyAndCertificate>) -> Result<(), FileError> {
     let folder = next_folder(ca);
     let Some(next) = next else {
-        // The mark goes last: [`complete`] needs it until the next CA is gone.
+        // Remove the next CA first, and then the file that marks the rotation as finished. After a
+        // crash in between, [`complete`] needs this file to finish the removal.
         remove_ca(&folder)?;
         return files::remove(&finished_mark(ca));
     };

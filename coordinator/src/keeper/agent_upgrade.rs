@@ -29,7 +29,8 @@ impl Keeper {
         let mut state = self.lock();
         state.may_upgrade_agent(node)?;
         if !state.sessions.contains_key(node) {
-            // Return no error here: the question to this disconnected agent will fail and say why.
+            // The agent is disconnected, so store nothing. No error is needed here: the caller's
+            // request to upgrade the agent will fail and give the reason.
             return Ok(());
         }
         let version = clipped(version);

@@ -53,7 +53,8 @@ impl State {
         let waiting = rollout.nodes().filter(|(_, state)| !is_final && waits(state));
         let ahead = waiting.filter_map(|(planned, _)| self.ahead.get(&planned.name));
         let ahead = ahead.filter(|hold| self.held.as_ref() != Some(*hold)).filter_map(Hold::warning);
-        // Warnings about a lease stay, because their cause does not disappear by itself.
+        // Show every warning about a lease of this plan, even an old one, because the cause of such
+        // a warning does not disappear by itself.
         let of_leases = self.saved.warnings().filter(|record| record.token.is_some());
         let of_leases = of_leases.filter(|record| record.plan.as_ref() == Some(&rollout.plan.id));
         let paused = "the rollout is also paused, so a retry starts only after `liftlock resume`";

@@ -67,7 +67,8 @@ impl Keeper {
         let mut state = self.lock();
         let mut approved = state.to_sign(self.clock.unix_ms())?;
         if approved.signatures.is_empty() {
-            // The first signer cannot notice that their own clock is wrong.
+            // Refuse terms that are dated in the future. The first signer dates the terms with
+            // their own clock, and cannot notice that this clock is wrong.
             if terms.is_from_the_future(self.clock.unix_ms()) {
                 return Err(KeeperError::NotNow(
                     "the signature is refused, because your machine's clock is ahead of the coordinator's: correct the \

@@ -108,7 +108,8 @@ impl State {
         self.ask_control_planes(rollout, LOOK_AGAIN_MS, clock);
         let between = self.between.as_ref();
         let is_asked = between.is_some_and(|between| between.workers.contains_key(&planned.name));
-        // Only the worker's own agent can see that a file was repaired.
+        // If the worker waits because of its files, ask its agent again too. Only this agent can
+        // see that a file was repaired.
         let is_broken = matches!(hold, Hold::UnreadableFiles { .. }) && !planned.role.is_control_plane();
         if is_asked || is_broken {
             self.ask_worker(&planned.name, LOOK_AGAIN_MS);
@@ -226,7 +227,8 @@ impl State {
     }
 
     fn ask_control_planes(&mut self, rollout: &Rollout, pause_ms: u32, clock: &dyn Clock) -> Asked {
-        // Also ask control planes that are not in the plan because they already run its version.
+        // Ask all control planes, including those that the plan leaves out because they already run
+        // the target version.
         let reported = self.facts.iter().filter(|(_, reported)| reported.facts.control_plane);
         let planned = rollout.nodes().filter(|(planned, _)| planned.role.is_control_plane());
         let names = reported.map(|(name, _)| name).chain(planned.map(|(planned, _)| &planned.name));

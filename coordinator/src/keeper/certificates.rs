@@ -25,8 +25,9 @@ use crate::view::time::{clock, moment};
 /// after a node or the coordinator was switched off.
 const REPLACEABLE_FOR: i64 = 30 * 24 * 3600;
 
-/// The longest time until a new certificate becomes valid, in seconds. A certificate that would
-/// start later is not issued, because TLS would refuse it without giving a reason.
+/// The maximum time between the signing of a certificate and the start of its validity, in seconds.
+/// If the validity would start later, the coordinator issues no certificate, because TLS would
+/// refuse the certificate without giving a reason.
 const LONGEST_WAIT: i64 = 60;
 
 /// The certificates that a client gets.
@@ -96,7 +97,9 @@ impl Keeper {
         let node: NodeName = request.subject.parse().map_err(|_| refused())?;
         let (subject, key) = (Subject::agent(&node), CheckedRequest::parse(&request.csr_der)?);
         let newest = state.saved.enrolled.get(&node).and_then(|enrolled| enrolled.certificate.as_ref());
-        // After a restore, the store may not know the newest certificate.
+        // Also accept the expired certificate that the agent presents, if it is newer than the
+        // stored one. A store that was restored from a backup may lack the agent's newest
+        // certificate.
         let presented = Peer::of_pem(&request.expired_certificate_pem).ok().filter(|old| {
             (&old.subject, &old.key_sha256) == (&subject, &key.key_sha256)
                 && newest.is_none_or(|newest| newest.from_s < old.not_before_s)
@@ -110,7 +113,8 @@ impl Keeper {
         let is_needed =
             state.rollout().is_some_and(|rollout| !rollout.is_final() && rollout.node(&node).is_some());
         let is_too_old = now_s(self.clock.as_ref()) > from_s.saturating_add(REPLACEABLE_FOR);
-        // A spare machine has no Node either, but it has never left the cluster.
+        // A missing Node shows that a machine has left only if the machine was in the cluster
+        // before. A spare machine has no Node because it has not joined yet.
         let has_left = newest.is_none_or(|newest| newest.was_member) && state.has_left()(&node);
         if is_revoked || is_too_old || (has_left && !is_needed) {
             return Err(refused());
@@ -129,8 +133,9 @@ impl Keeper {
     ) -> Result<String> {
         let (key, scope) =
             (CheckedRequest::parse(csr_der)?, state.role(node).map(Scope::Node).unwrap_or_default());
-        // Only older agents keep their key. An agent that had a short-lived certificate never gets a
-        // long-lived one again.
+        // Agents of older Liftlock versions get a long-lived certificate. They can be recognised
+        // because only they renew a certificate with the same key. But an agent that has had a
+        // short-lived certificate never gets a long-lived one again.
         let is_old =
             |old: &Peer| old.key_sha256 == key.key_sha256 && old.not_after_s - old.not_before_s > AGENT_LIFE;
         let was_short = state.saved.enrolled.get(node).is_some_and(|enrolled| enrolled.certificate.is_some());
@@ -270,7 +275,9 @@ impl Keeper {
             .iter()
             .filter(|(node, enrolled)| !has_moved(enrolled) && !state.dismissed(node));
         let mut behind: BTreeSet<Subject> = agents.map(|(node, _)| Subject::agent(node)).collect();
-        // A certificate is issued before its token expires, so it ends within its lifetime after that.
+        // Checks whether the certificate that a user got for this token may still be valid. The
+        // certificate was issued before the token expired. So it expires at the latest one
+        // certificate lifetime after the token.
         let may_be_valid = |token: &&TokenRecord| {
             let life_s = if token.signed_by.is_some() { USER_LIFE } else { OLD_LIFE };
             let expired_s = i64::try_from(token.expires_at_ms / 1000).unwrap_or(i64::MAX);

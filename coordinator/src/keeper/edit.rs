@@ -65,8 +65,9 @@ impl Keeper {
             )));
         }
         if changed.is_empty() {
-            // A followed document that equals the active rollout must not count as done: the
-            // coordinator checks it again after the rollout has ended.
+            // Nothing changes, so a manual edit succeeds. But a document that the coordinator
+            // watches gets an error, so that it does not count as handled. The coordinator then
+            // checks the document again after the rollout has ended.
             if acted_on.is_none() {
                 return Ok(());
             }

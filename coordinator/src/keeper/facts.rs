@@ -61,8 +61,8 @@ impl Keeper {
         let asked = self.lock().ask_for_facts(refresh_packages);
         self.wait_for_facts(&asked, LIMIT).await;
         let silent = self.lock().unanswered(&asked);
-        // If a lease has ended in the meantime, these facts can be older than its last steps. So
-        // also wait for the facts that were requested at its end.
+        // If a lease has ended during the wait, the answers may not show the last steps of this
+        // lease. So also wait for the facts that the keeper requested when the lease ended.
         if silent.is_empty() {
             self.facts_after_leases(LIMIT).await;
         }
@@ -118,7 +118,8 @@ impl Keeper {
 
 impl State {
     pub(super) fn report_facts(&mut self, node: &NodeName, facts: v1::NodeFacts, at_ms: u64) {
-        // A number above `last_question` does not come from a request of this coordinator process.
+        // Ignore a request number above `last_question`, because this coordinator process has never
+        // sent such a request.
         let asked = Some(facts.answers).filter(|number| *number <= self.last_question);
         let answered = asked.unwrap_or_default().max(self.facts_answer(node));
         let facts = self.within_role(node, facts);

@@ -80,7 +80,8 @@ impl State {
             let expected = Expected::of(&rollout.plan.policy, self.saved.rollouts.values());
             let lease_ms = expected.lease_ms(planned.role);
             if let Some(hold) = Hold::by_windows(&rollout.conduct, clock.now(), lease_ms) {
-                // The answers of the control planes will be outdated when the window opens.
+                // Discard the facts that the control planes have sent, because they will be
+                // outdated when the window opens.
                 self.ask_anew();
                 return self.held_by(hold);
             }

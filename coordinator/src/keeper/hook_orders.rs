@@ -70,8 +70,8 @@ impl Keeper {
         let state = self.lock();
         let (rollout, present) = state.saved.newest().filter(|_| state.failure.is_none())?;
         let call = state.hook.clone()?;
-        // If the system time was set back, the last call can be in the future. Then there is no
-        // pause.
+        // Pause before a failed hook is called again. If the system time was set back, the time of
+        // the last call can be in the future; in that case, call the hook without a pause.
         let pause = call.last.as_ref().filter(|last| last.failure.is_some());
         let pauses = pause
             .and_then(|last| self.clock.unix_ms().checked_sub(last.at_ms))

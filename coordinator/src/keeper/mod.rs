@@ -111,9 +111,9 @@ struct State {
     /// The number of the last question to any agent.
     last_question: u64,
     facts: BTreeMap<NodeName, facts::Reported>,
-    /// The complete facts of nodes that claim to be control planes, from before
-    /// [`State::within_role`] removed the claim. The facts stay here until a known control plane
-    /// confirms the claim.
+    /// The unfiltered facts of nodes that claim to be control planes but are not confirmed yet.
+    /// [`State::within_role`] removes this claim from the facts that the keeper uses. The
+    /// unfiltered facts stay here until a known control plane confirms the claim.
     unconfirmed: BTreeMap<NodeName, v1::NodeFacts>,
     /// The last request for new facts that was sent because a lease had ended.
     after_leases: facts::Asked,
@@ -478,8 +478,8 @@ impl State {
     fn tell(&mut self, clock: &dyn Clock) -> Option<(NodeName, Purpose)> {
         let (number, rollout) = self.saved.newest()?;
         let rollout = rollout.clone();
-        // This selects only hooks that run after a node, a pool or the plan. `may_begin` selects
-        // the hooks that run before them, once nothing else blocks the next node.
+        // Select only a hook that is due after a node, a pool or the plan. The `before-…` hooks are
+        // selected by `may_begin`, as soon as nothing else blocks the next node.
         self.hook = rollout.hook_after();
         let (stranger, silent) = (self.holder_of_unknown_lease(), self.silent());
         self.follow_soak(&rollout, clock);

@@ -65,8 +65,9 @@ impl Keeper {
         if given_up || moved_on || against || soaks || waits {
             self.advance(&mut state);
         }
-        // Notify watchers of changes without an event: the remaining soak time gets shorter, and
-        // agents may not reconnect in time after a restart of the coordinator.
+        // Notify watchers in two cases in which the status changes without an event. During a soak
+        // time, the remaining time gets shorter. After a restart of the coordinator, an agent can
+        // miss the deadline to reconnect.
         let now_ms = state.soak_time_ms(self.clock.as_ref());
         let waits = state.rollout().and_then(|rollout| rollout.due(now_ms).err());
         let soaks = matches!(waits, Some(Wait::Soaking { .. } | Wait::LookingAtNewNodes { .. }));

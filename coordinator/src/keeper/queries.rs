@@ -64,8 +64,8 @@ impl Keeper {
         if let Some(why) = under_way {
             for (gate, verdict, found) in &mut gates {
                 // The rollout itself can close a gate, for example because an etcd member restarts.
-                // Only gates that are checked between nodes keep their result, and only if no node
-                // is at work.
+                // So show a closed gate as unknown. The exception is a gate that is checked again
+                // before each node: it is shown as closed if no node holds a lease.
                 let may_be_own_work = is_node_at_work || gate.when == When::Before;
                 if gate.name == ROLLOUT_ACTIVE.name {
                     (*verdict, *found) = (Verdict::Refused, vec![why.clone()]);
@@ -115,7 +115,8 @@ impl Keeper {
             }
             Some(facts)
         };
-        // An idle agent may send nothing for hours before it disconnects.
+        // Use the time of the agent's last message or of its disconnection, whichever is later. An
+        // idle agent may send nothing for hours before it disconnects.
         let last_seen_ms = |name: &NodeName| {
             let moments = [&state.last_seen_ms, &state.disconnected_at_ms];
             moments.into_iter().filter_map(|moments| moments.get(name)).max().copied()

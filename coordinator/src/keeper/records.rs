@@ -7,7 +7,7 @@ use super::{Keeper, Result};
 impl Keeper {
     /// All records of the store as they are at one moment. The values are JSON.
     pub fn records(&self) -> Result<BTreeMap<String, Vec<u8>>> {
-        // Without this lock, a change could be stored between the first and the last record.
+        // Hold the lock, so that no change is stored while the records are being read.
         let _state = self.lock();
         Ok(self.store.load()?)
     }

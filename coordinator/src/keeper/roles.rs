@@ -26,7 +26,8 @@ impl Keeper {
         };
         let role = match state.facts.get(node).map(|reported| &reported.facts) {
             Some(facts) if facts.control_plane => NodeRole::ControlPlane,
-            // The facts of an unconfirmed control plane have an error too.
+            // Count the node as a worker only if its facts have no errors. An unconfirmed control
+            // plane also looks like a worker here, but its facts always have an error.
             Some(facts) if !facts.not_joined && facts.errors.is_empty() => NodeRole::Worker,
             _ => return Ok(()),
         };

@@ -34,8 +34,8 @@ use crate::store::records::{Change, Enrolled};
 /// The default time that a lease lasts without renewal, in milliseconds.
 pub const LEASE_TTL_MS: u32 = 30_000;
 
-/// The most by which a fencing token that an agent reports may exceed the highest token that the
-/// coordinator knows. A larger difference means that the agent's data is damaged.
+/// The limit on how far an agent's fencing token may be above the highest token that the
+/// coordinator knows. If an agent reports a token beyond this limit, the agent's data is damaged.
 const LARGEST_LEAP: u64 = 1 << 32;
 
 /// The maximum length of a text from an agent, in bytes. Longer texts are cut off.
@@ -175,8 +175,8 @@ impl Keeper {
             Said::OutputLine(line) => {
                 state.last_output.insert(node.clone(), clipped(&line.line));
                 self.announce();
-                // Return before `advance`: nothing depends on this line, and a command can print a
-                // thousand lines a second.
+                // Return without calling `advance`. No decision depends on a command's output, and
+                // a command can print a thousand lines a second.
                 return Ok(true);
             }
             Said::LeaseEnd(end) => self.lease_ended(&mut state, node, &end),
@@ -276,12 +276,13 @@ impl Keeper {
     fn take_up_held(&self, state: &mut State, node: &NodeName, held: v1::HeldLease) {
         let token = FencingToken(held.fencing_token);
         let result = match held.ended {
-            // Do not record the end of this lease yet, because reports about its steps may be
-            // missing. The agent sends them now. It reports the end again when it gets the lease
-            // again.
+            // The agent has finished this lease, but do not record the end yet: the coordinator may
+            // lack some step reports, which the agent sends next. The coordinator then sends the
+            // lease again, and the agent answers by reporting the end once more.
             Some(_) if state.holds(node, token) => Ok(()),
             Some(end) => {
-                // The agent will also report the steps of this lease. They no longer matter.
+                // This is not the node's present lease, so ignore the step reports that the agent
+                // will send for it.
                 state.ignore_steps_of(node, token);
                 self.lease_ended(state, node, &end)
             }
@@ -350,7 +351,8 @@ impl Keeper {
             }
         };
         if !state.holds(node, token) {
-            // An agent can send many reports at once. One answer is enough.
+            // Tell the agent only once that it no longer holds this lease, even if it sends many
+            // reports for the lease.
             if state.sessions.get(node).is_some_and(|session| session.over != Some(token)) {
                 state.refuse(node, token);
             }
@@ -361,8 +363,9 @@ impl Keeper {
             return Ok(());
         }
         if kind == HistoryKind::StepAdopted {
-            // The agent reports 0 attempts, because the step did not run. But 0 would mean that no
-            // step has started, and would allow a rollback that is no longer possible.
+            // The step was already done, so the agent did not run it and reports 0 attempts. Record
+            // 1 attempt instead. With 0, the step would count as not started, and the coordinator
+            // could allow a rollback that is no longer possible.
             progress.attempt = 1;
         }
         let last = state.last_step_record(node, token);
@@ -415,7 +418,8 @@ impl Keeper {
         let failure = (!end.failure.is_empty()).then(|| clipped(&end.failure));
         if let Some(lease) = state.lease_of(node).filter(|lease| lease.token == token) {
             let (timings, at_ms) = (timings(end.timings.as_ref()), self.clock.unix_ms());
-            // If the lease could not run, its duration is 0.
+            // Compute when the lease really ended from its duration. If the agent could not run the
+            // lease, it reports the duration 0, and the present time counts as the end.
             let ended_ms = lease.granted_at_ms.saturating_add(timings.lease_ms);
             let age_ms = if timings.lease_ms == 0 { 0 } else { at_ms.saturating_sub(ended_ms) };
             let (kind, text) = match &failure {
@@ -465,8 +469,8 @@ impl State {
     /// Returns whether this node belongs to the present rollout and has not connected since this
     /// coordinator started. A node whose certificate was revoked does not count.
     pub(super) fn waits_to_hear(&self, node: &NodeName) -> bool {
-        // `planned` comes last: it searches thousands of nodes, and this function is called for
-        // each node.
+        // Call `planned` last, because it is slow: it searches thousands of nodes, and this
+        // function is called for each node.
         !self.heard.contains(node) && !self.dismissed(node) && self.planned(node).is_some()
     }
 
@@ -560,8 +564,8 @@ impl State {
     }
 
     pub(super) fn send_prepare(&mut self, number: u64, rollout: &Rollout, node: &NodeName) {
-        // `first_time` comes first, because it is fast: this function is called after every message
-        // of any agent, for every node that is not prepared.
+        // Check `first_time` first, because that check is fast. Speed matters here: after every
+        // message of any agent, this function is called for every node that is not prepared.
         if self.first_time(node, Notice::Prepare { rollout: number })
             && let Some((planned, _)) = rollout.node(node)
         {

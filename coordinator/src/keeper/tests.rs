@@ -143,7 +143,8 @@ impl Coordinator {
     fn connect_with(&self, node: &str, highest_token: u64, held: Option<v1::HeldLease>) -> Result<Agent> {
         let ended = held.as_ref().and_then(|held| held.ended.clone());
         let agent = self.open_session(node, highest_token, held)?;
-        // An agent sends the end of its lease again when it gets the lease again.
+        // Act like a real agent: if the coordinator sends it a lease that it has already finished,
+        // it reports the end of this lease again.
         if let Some(end) = ended {
             agent.says(self, Said::LeaseEnd(end))?;
         }
@@ -504,7 +505,7 @@ fn steps_are_recorded_in_order_after_a_coordinator_outage() {
 }
 
 #[test]
-fn already_completed_step_counts_as_progress() {
+fn step_that_the_agent_finds_already_done_counts_towards_the_progress_of_its_node() {
     let (coordinator, agents) = running();
     let Said::StepReport(report) = drain(1, 0, v1::StepState::Adopted) else { unreachable!() };
     for _ in 0..2 {
@@ -556,7 +557,8 @@ fn paused_rollout_shows_which_node_still_finishes_its_lease() {
 #[test]
 fn gates_do_not_mistake_the_changes_of_a_running_rollout_for_problems() {
     let (coordinator, agents) = running();
-    // kubeadm has written a manifest, and the drain has cordoned the other nodes.
+    // Report changes that a rollout can cause: a manifest that kubeadm has written, and cordoned
+    // nodes.
     agents[0].reports(&coordinator, |facts| {
         facts.drift = vec![v1::ManifestDrift {
             path: "kube-apiserver.yaml".to_owned(),
@@ -639,7 +641,7 @@ async fn planning_uses_facts_collected_after_the_last_lease_ended() {
 }
 
 #[test]
-fn refusal_of_a_plan_after_a_coordinator_restart_says_when_agents_should_reconnect() {
+fn restarted_coordinator_that_refuses_a_plan_says_how_soon_missing_agents_should_reconnect() {
     let coordinator = Coordinator::new();
     coordinator.enrolled("w1");
     let _agents = ["cp1", "cp2", "cp3"].map(|node| coordinator.connect(node));
@@ -893,7 +895,7 @@ fn unknown_fencing_token_is_recorded_only_once() {
     agents.insert(0, coordinator.connect_with("cp1", 40, None).unwrap());
     agents.push(coordinator.connect_with("w1", 41, None).unwrap());
     assert_eq!(coordinator.count("fence-raised"), 2);
-    // No node of this plan has started.
+    // The unknown fencing tokens must not make any node of the new plan count as started.
     assert_eq!(coordinator.rollout().phase(), v1::RolloutPhase::Preparing);
     prepare_all(&coordinator, &agents);
     assert_eq!(agents[0].grants()[0].fencing_token, 42);
@@ -1422,8 +1424,8 @@ async fn question_numbers_are_never_used_again_even_after_a_restart() {
         answer.await.unwrap();
     }
     assert!(numbers.is_sorted_by(|a, b| a < b), "{numbers:?}");
-    // After a restart, the numbers start at the present time, which is already higher than all of
-    // these numbers.
+    // A restarted coordinator uses the present time in milliseconds as its first question number.
+    // This time must be higher than all numbers that were used before.
     assert!(coordinator.clock.unix_ms() > numbers[2]);
 }
 
@@ -1480,7 +1482,8 @@ fn old_facts_do_not_count_as_the_answer_to_a_new_request() {
     assert_eq!(agents[0].grants().len(), 1);
     let before = coordinator.keeper.lock().last_question;
     agents[0].ends(&coordinator, 1, "");
-    // The second number is one that the coordinator has never used.
+    // The agents answer with two wrong request numbers: the number of an earlier request, and a
+    // number that the coordinator has never used.
     for answers in [before, u64::MAX] {
         for agent in &agents[..3] {
             agent.reports(&coordinator, |facts| facts.answers = answers);
@@ -1494,9 +1497,10 @@ fn old_facts_do_not_count_as_the_answer_to_a_new_request() {
 // Invariant: HOLD-1
 /// A control plane is silent if it does not answer the request for new facts.
 #[test]
-fn status_names_a_silent_control_plane_after_a_minute() {
+fn status_names_a_control_plane_that_has_not_sent_the_requested_facts_within_a_minute() {
     let (coordinator, mut agents) = gated();
-    // The clock advances by a second whenever it is read.
+    // The test's clock advances by a second whenever it is read, so 60 checks take at least a
+    // minute.
     let wait = || (0..60).for_each(|_| coordinator.keeper.look_again());
     assert_eq!(coordinator.reason(), "", "control planes have some time to answer");
     for agent in [&agents[0], &agents[2]] {

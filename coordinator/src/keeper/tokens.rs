@@ -138,8 +138,8 @@ impl Keeper {
             text.push_str("; the operator confirmed that the machine is off or isolated");
         }
         let record = about(&token, self.record(HistoryKind::TokenRevoked, text));
-        // A used token certifies its key again until it expires, so the subject's other used tokens
-        // must end too.
+        // If the token was used, also revoke the subject's other used tokens. Until a used token
+        // expires, a client can use it to get a new certificate for the same key.
         let ends = |(other_id, other): &(&String, &TokenRecord)| {
             *other_id == id || (used && other.subject == subject && other.used_for.is_some())
         };

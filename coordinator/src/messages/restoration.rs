@@ -9,7 +9,8 @@ use crate::core::restoration::{Member, Running, RunningMember, Situation, Tools}
 impl Situation {
     /// Adds the etcd member of a control plane, as the agent of this control plane describes it.
     pub fn add(&mut self, node: NodeName, etcd: v1::EtcdDescription) {
-        // Older agents do not report the URL and the folder.
+        // Use default values if an older agent does not report etcd's client URL or the folder of
+        // the certificates.
         let or = |said: String, usual: &str| if said.is_empty() { usual.to_owned() } else { said };
         self.members.push(Member {
             node,

@@ -137,7 +137,8 @@ impl Mail {
             Ok(accepted) => accepted.map_err(|error| failed(error.to_string()))?,
             Err(_) => return Err(failed(format!("it did not answer within {} s", LIMIT.as_secs()))),
         };
-        // The server has accepted the mail. An error must not make the coordinator send it again.
+        // Ignore an error of the final QUIT command. The server has already accepted the mail, and
+        // an error would make the coordinator send the mail again.
         let _ = timeout(GOODBYE, server.quit()).await;
         Ok(())
     }

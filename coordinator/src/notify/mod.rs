@@ -217,7 +217,7 @@ fn load(file: &Path) -> Result<Outbox, String> {
 }
 
 fn store(file: &Path, outbox: &Outbox) -> Result<(), FileError> {
-    // All parts of an outbox can be written as JSON.
+    // `unwrap_or_default` hides no error here, because every outbox can be serialized as JSON.
     files::write(file, &serde_json::to_string(outbox).unwrap_or_default())
 }
 

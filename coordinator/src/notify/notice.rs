@@ -81,7 +81,8 @@ impl Seen {
             (RolloutPhase::Halted, _) => State::Halted,
             (_, Some(Standstill { cause: Cause::Decision, .. })) => State::NeedsDecision,
             (_, Some(standstill)) if standstill.cause.is_wanted() => State::Runs,
-            // If the rollout only waits while a node works, it is not blocked.
+            // While a node holds a lease, waiting is normal. So the rollout counts as blocked only
+            // if no node holds a lease, or if the rollout is reported as stuck.
             (_, Some(standstill)) if standstill.stuck || !self.is_any_leased() => {
                 State::Blocked { since_ms: unix_ms(standstill.since.or(rollout.started_at)) }
             }

@@ -67,7 +67,8 @@ impl Webhook {
             let timestamp = now_ms / 1000;
             let signature = signature(&line_of(file)?, timestamp, request.body());
             request.headers_mut().insert(TIMESTAMP, HeaderValue::from(timestamp));
-            // Digits and letters always form a valid header.
+            // This conversion cannot fail, because all characters of a signature are valid in an
+            // HTTP header.
             if let Ok(signature) = HeaderValue::from_str(&signature) {
                 request.headers_mut().insert(SIGNATURE, signature);
             }

@@ -185,7 +185,7 @@ mod tests {
     /// The code may be typed in lower case, and with letters in place of similar digits (`o` for
     /// `0`).
     #[test]
-    fn mistyped_sign_in_code_is_corrected() {
+    fn sign_in_code_is_accepted_in_lower_case_and_with_letters_in_place_of_similar_digits() {
         assert_eq!(typed(" oil0-abcde\n"), "0110ABCDE");
         let access = Access::default();
         let code = access.invite(alice(), 0).unwrap();

@@ -31,7 +31,8 @@ pub(super) async fn read(keeper: &Keeper, node: &NodeName, step: &str) -> Result
         return Err(unexpected(node));
     };
     let mut view = LogsView::new(node, commands, !step.is_empty());
-    // This is more than the page shows, so the page can say that the start is missing.
+    // Read more output than the page shows. The page can then tell whether it has cut off the
+    // start.
     outputs::read(&mut view, 2 * SHOWN, |wanted| output_of(keeper, node, wanted)).await?;
     Ok(view)
 }
@@ -86,7 +87,7 @@ fn with_output(command: &CommandView, text: &str, medium: Medium) -> Markup {
             @if shown.len() < text.len() {
                 p { "This is only the end of the output. " code { "liftlock logs" } " shows everything." }
             }
-            // A long output can be scrolled, also with the keyboard.
+            // `tabindex` lets users scroll a long output with the keyboard.
             pre id={ "output-" (command.name) } tabindex="0" { (output(shown)) }
         }
     }

@@ -169,7 +169,7 @@ async fn unchanged_page_is_not_sent_again() {
     let alice = Browser::signed_in(Role::Operator).await;
     let seen = alice.get("/").await.headers()["etag"].clone();
     let again = alice.send(Request::get("/").header("if-none-match", &seen), "").await;
-    // The page also changes every minute.
+    // The `ETag` changes every minute, so it may have changed between these requests.
     let is_new = alice.get("/").await.headers()["etag"] != seen;
     assert!(again.status() == StatusCode::NOT_MODIFIED || is_new, "{}", again.status());
 }

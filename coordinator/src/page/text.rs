@@ -15,7 +15,7 @@ use crate::view::time::clock;
 pub(crate) fn prose(text: &str) -> Markup {
     let text = printable::but_for(text, &["\n"]);
     let parts: Vec<&str> = text.split('`').collect();
-    // A backquote without a second one does not start a command.
+    // If the last backquote is never closed, the text after it is not a command.
     let last = parts.len().saturating_sub(1);
     html! {
         @for (number, part) in parts.iter().enumerate() {

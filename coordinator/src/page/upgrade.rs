@@ -74,7 +74,7 @@ impl Upgrade {
         Self { rollout, events, outputs: BTreeMap::new(), now }
     }
 
-    /// The page with this upgrade.
+    /// Creates the web page that shows this upgrade.
     pub(crate) fn page(&self, title: String, medium: Medium) -> Page {
         Page { title, live: true, upgrades: self.runs(), content: self.markup(medium) }
     }

@@ -47,9 +47,9 @@ pub(super) struct Attempts {
 
 struct Failed {
     hash: String,
-    /// The reasons for which gates refused the upgrade just before the failed attempt. The
-    /// coordinator computed them from the facts that it already had. If the same computation later
-    /// gives a different result, the cluster has changed, and the coordinator tries again at once.
+    /// The gates' refusals just before the failed attempt, computed from the facts that the
+    /// coordinator already had. The coordinator computes the refusals again at each check. If they
+    /// differ from this list, the cluster has changed, and the coordinator tries again at once.
     known: Vec<Refusal>,
     why: NotBegun,
     at: Instant,

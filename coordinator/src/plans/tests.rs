@@ -100,14 +100,16 @@ async fn half_written_document_is_not_used() {
     let keeper = keeper(folder.path(), SystemClock);
     let (plans, file) = (folder.path().join("plans"), folder.path().join("plans/plan.yaml"));
     let mut follower = Follower::new(Arc::clone(&keeper), plans);
-    // The part that Git has written so far is valid, but differs from the complete document.
+    // Simulate a document that Git has only partly written. This part is valid, but differs from
+    // the complete document.
     write(&file, PLAN);
     assert_eq!(follower.look().await, Ok(()));
     write(&file, &format!("{PLAN}  policy: {{onFailure: roll-back-node}}\n"));
     assert_eq!(follower.look().await, Ok(()));
     let refused = follower.look().await.unwrap_err();
     assert!(refused.starts_with("plan.yaml is refused: no-control-plane: "), "{refused}");
-    // Nothing has changed since, so the nodes are not asked again.
+    // Nothing has changed since the refusal, so the coordinator repeats it without asking the
+    // agents for new facts.
     assert_eq!(follower.look().await, Err(refused));
     assert_eq!(keeper.acted_on(&Followed::File { name: "plan.yaml".to_owned() }), None);
 }

@@ -71,7 +71,8 @@ impl Service<http::Request<Body>> for AgentsServer {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        // A session checks the client's certificate before it reads a message.
+        // Only `Session` accepts large messages. It checks the client's certificate before it reads
+        // any message.
         let is_session = request.uri().path().ends_with("/Session");
         if is_session { self.session.call(request) } else { self.enrolment.call(request) }
     }

@@ -37,7 +37,8 @@ fn status(error: &KeeperError) -> Status {
         KeeperError::NotFound(_) => Code::NotFound,
         KeeperError::NotNow(_) | KeeperError::Transition(_) => Code::FailedPrecondition,
         KeeperError::Denied(_) => Code::PermissionDenied,
-        // This code tells an agent that the token was used, perhaps by the agent itself.
+        // `AlreadyExists` tells an agent that its join token has already been used, perhaps by this
+        // same agent.
         KeeperError::Token(TokenRefused::Used { .. }) => Code::AlreadyExists,
         KeeperError::Token(_) => Code::Unauthenticated,
         KeeperError::Invalid(_) | KeeperError::Identity(IdentityError::Request(_)) => Code::InvalidArgument,

@@ -79,7 +79,8 @@ impl Operators {
         Self { page, ..self }
     }
 
-    /// Returns the name of the caller, who must have the rights that the present rollout needs.
+    /// Returns the name of the caller. Fails unless the caller has the rights that are needed to
+    /// control the current rollout.
     async fn operator_of_rollout<T: Sync>(&self, request: &Request<T>) -> Result<String, Status> {
         operator(&self.keeper, request, [])?;
         let rights = with_keeper(&self.keeper, |keeper| Ok(keeper.rights_for_rollout())).await?;
@@ -119,7 +120,8 @@ impl OperatorService for Operators {
         let policy = Policy::try_from(policy.unwrap_or_default()).map_err(invalid)?;
         let conduct = read_conduct(conduct)?;
         let mut refusals = self.keeper.require_facts(refresh).await;
-        // A machine joins with the version that the cluster runs.
+        // A request to replace a machine needs no target version. By default, the new machine joins
+        // with the version that the cluster already runs.
         let target = match &policy.replacement {
             Some(_) if to_version.is_empty() => with_keeper(&self.keeper, Keeper::cluster_version).await?,
             _ => to_version.parse().map_err(invalid)?,
@@ -440,7 +442,8 @@ impl OperatorService for Operators {
             )
         })?;
         let operator = match kind {
-            // Only the coordinator asks this, for the holder of a lease.
+            // `Invite` asks for the credentials with which a machine joins the cluster. Only the
+            // coordinator may request them, on behalf of a machine that holds a lease.
             Kind::Invite(_) => {
                 return Err(Status::permission_denied(
                     "request refused: only the coordinator itself may ask for the \
@@ -560,9 +563,9 @@ struct Watched {
 }
 
 impl Watched {
-    /// Sends the rollout to the client if it has changed. If the rollout is complete and its path
-    /// has another stop, also sends the rollout of that stop. Returns `None` if there will be no
-    /// more changes.
+    /// Sends the rollout to the client if the rollout has changed. If the rollout is complete and
+    /// its path has another stop, also sends the rollout of that stop. Returns `None` if there will
+    /// be no more changes.
     async fn tell(
         &mut self,
         keeper: &Arc<Keeper>,
@@ -616,7 +619,7 @@ async fn answer_of_all(keeper: &Arc<Keeper>, refresh_packages: bool) -> Result<(
 fn newest_within(bytes: usize, mut events: Vec<v1::HistoryEvent>) -> Vec<v1::HistoryEvent> {
     let mut total = 0;
     let fits = |event: &&v1::HistoryEvent| {
-        // Each event also needs a tag and a length.
+        // Add 8 bytes for the field tag and the length that protobuf writes before each event.
         total += event.encoded_len() + 8;
         total <= bytes
     };
@@ -630,7 +633,8 @@ fn optional<T: FromStr<Err: std::error::Error>>(text: &str) -> Result<Option<T>,
 }
 
 fn read_conduct(message: Option<v1::Conduct>) -> Result<Conduct, Status> {
-    // The error can ask for a newer version of Liftlock, so name the machine that needs it.
+    // The error may say that a newer version of Liftlock is needed. Name the coordinator in the
+    // message, so that the operator knows which machine to update.
     Conduct::try_from(message.unwrap_or_default()).map_err(|error| {
         Status::invalid_argument(format!("the coordinator cannot use this request: {error}"))
     })

@@ -105,8 +105,8 @@ pub(super) async fn ask(keeper: Arc<Keeper>, prometheus: Option<Prometheus>) {
             let keeper = Arc::clone(&keeper);
             blocking(move || keeper.alerts_are(answer)).await;
         }
-        // Wait at most for `LOOK_AGAIN`, because the change may have happened before this wait
-        // started.
+        // Wait until the keeper reports a change. After `LOOK_AGAIN`, check again even if it has
+        // reported none.
         let _ = tokio::time::timeout(LOOK_AGAIN, changes.changed()).await;
     }
 }

@@ -116,7 +116,8 @@ mod tests {
         }
         fetch(&wanted, &client).await.unwrap();
         assert_eq!(wanted.read().unwrap().as_deref(), Some(TEXT));
-        // The server has no more answers, so this call succeeds only if it sends no request.
+        // The fake server would not answer another request. So this call succeeds only if it uses
+        // the stored catalogue.
         obtain(&wanted).await.unwrap();
     }
 }

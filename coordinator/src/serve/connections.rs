@@ -189,7 +189,8 @@ impl Open {
         for stranger in self.strangers.values() {
             *counts.entry(stranger.address.ip()).or_default() += 1;
         }
-        // Of equal elements, `max_by_key` returns the last one.
+        // If several connections tie, `max_by_key` returns the last one. Iterate from newest to
+        // oldest, so that it returns the oldest.
         let newest_first = self.strangers.iter().rev();
         let chosen = newest_first.max_by_key(|(_, stranger)| counts.get(&stranger.address.ip()));
         let number = chosen.map(|(&number, _)| number);
@@ -283,7 +284,8 @@ impl AsyncRead for Guest {
 
 impl AsyncWrite for Guest {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        // If a client reads nothing, the server may wait only for a write.
+        // Check on writes too. If a client stops reading, the server may be blocked in a write and
+        // never read again.
         self.check_open(cx)?;
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }

@@ -48,7 +48,8 @@ const LINES: usize = 10;
 /// process that the command left behind can keep the output open.
 const LAST_WORDS: Duration = Duration::from_secs(1);
 
-/// The hooks that `UpgradePlan` documents may use, and where their commands run.
+/// The hooks that `UpgradePlan` documents may use, and the setting for which process runs their
+/// commands.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Hooks {
     pub(super) targets: HookTargets,
@@ -154,7 +155,8 @@ impl Hooks {
     async fn call(&self, order: &HookOrder) -> Result<(), HookError> {
         match &order.call.hook.target {
             Target::Url(url) => {
-                // The configuration may have changed since the rollout started.
+                // Check the URL again, because the configuration of allowed URLs may have changed
+                // since the rollout started.
                 self.urls.check(url).map_err(HookError::Distrusted)?;
                 tell(&HookTarget { url: Some(url.clone()), ..HookTarget::default() }, order).await
             }
@@ -367,8 +369,8 @@ pub(super) async fn call(keeper: Arc<Keeper>, hooks: Hooks) {
                 }
             }
         }
-        // Wait at most for `LOOK_AGAIN`, because the change may have happened before this wait
-        // started.
+        // Wait until the keeper reports a change, but no longer than `LOOK_AGAIN`. The limit is
+        // needed because the retry of a failed hook becomes due without any change.
         let _ = timeout(LOOK_AGAIN, changes.changed()).await;
     }
 }

@@ -33,7 +33,7 @@ mod tests {
     use crate::identity::files;
 
     #[test]
-    fn configuration_file_determines_the_coordinator_url_and_the_operator_folder() {
+    fn coordinator_url_and_folder_of_operator_credentials_are_derived_from_the_configuration() {
         let folder = tempfile::tempdir().unwrap();
         let config = folder.path().join("coordinator.toml");
         let text = "listen = \"0.0.0.0:8443\"\nnames = [\"lift.example\"]\nstate-dir = \"/srv/liftlock\"\n";

@@ -65,8 +65,8 @@ fn started_for(call: &str) -> Result<Vec<(i32, OwnedFd)>, FileError> {
     for folder in files::entries(Path::new("/proc"))? {
         let name = folder.file_name().and_then(|name| name.to_str());
         let Some(id) = name.and_then(|name| name.parse().ok()) else { continue };
-        // Open the process before reading its environment. Otherwise the process could end in
-        // between, and a new process with the same number would be killed.
+        // Open a pidfd for the process before reading its environment. Otherwise the process could
+        // end after the read, and a new process with the same PID would be killed instead.
         let Some(Ok(process)) = Pid::from_raw(id).map(|pid| pidfd_open(pid, PidfdFlags::empty())) else {
             continue;
         };

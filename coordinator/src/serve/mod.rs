@@ -187,7 +187,8 @@ impl Coordinator {
     /// Opens the port and the store, and reads the certificates. Creates the store and the
     /// certificates if they do not exist yet.
     pub async fn open(options: ServeOptions) -> Result<Self, ServeError> {
-        // An error means that this process has already installed the same provider.
+        // Ignore the error: it only means that this process has already installed this crypto
+        // provider.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let settings = Settings::of(options)?;
         let failed = |source| ServeError::Listen { address: settings.listen, source };
@@ -294,8 +295,8 @@ fn open_state(settings: &Settings, bound: SocketAddr) -> Result<(Keeper, ServerT
     let store = SledStore::open(&state_dir.join("store"))?;
     install_ca(state_dir)?;
     let ca = state_dir.join("ca");
-    // If the store has records, the CA must exist, because the first start creates the CA before
-    // the first record.
+    // A store with records must already have a CA, so do not create a new one. The coordinator's
+    // first start creates the CA before it stores any record.
     if !store.load()?.is_empty() {
         Authority::require(&ca)?;
     }

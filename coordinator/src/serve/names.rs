@@ -32,13 +32,15 @@ pub(crate) fn own_name(text: &str) -> Result<String, String> {
             Ok(address.to_string())
         };
     }
-    // The last part of a DNS name is never a number, so this must be an address.
+    // A text of only digits and dots cannot be a DNS name, because a DNS name never ends with a
+    // number. So report the text as an invalid IP address.
     if !name.is_empty() && name.chars().all(|letter| letter.is_ascii_digit() || letter == '.') {
         return Err(format!(
             "\"{text}\" is not an IP address: write four numbers from 0 to 255, such as 10.0.0.5"
         ));
     }
-    // The names of Nodes follow the rules for DNS names.
+    // Node names have the same syntax as DNS names, so the parser of Node names can check a DNS
+    // name.
     if name.parse::<NodeName>().is_ok() {
         return Ok(name);
     }

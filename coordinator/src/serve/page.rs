@@ -279,7 +279,8 @@ async fn answer(
 ) {
     let pages = router(Arc::clone(&site));
     let answer = ServiceExt::<Request<Incoming>>::map_request(pages, move |request: Request<Incoming>| {
-        // Do this first, because an answer can take longer than the time limit for unknown clients.
+        // Mark the connection as signed in before answering. Otherwise the time limit for unknown
+        // clients could close the connection during a slow answer.
         if site.is_signed_in(request.headers()) {
             connections.signed_in(address);
         }

@@ -195,13 +195,15 @@ impl Settings {
             names.extend(host_name());
         }
         let state_dir = state_dir(options.state_dir.or(file.state_dir));
-        // A checksum in the configuration file is only for the catalogue in this file.
+        // If a flag sets the catalogue, ignore the checksum in the configuration file. That
+        // checksum belongs to the catalogue that the file names.
         let (catalogue, sha256) = match options.catalogue {
             Some(catalogue) => (Some(catalogue), options.catalogue_sha256),
             None => (file.catalogue, options.catalogue_sha256.or(file.catalogue_sha256)),
         };
         let catalogue = catalogue_source(catalogue.as_deref(), sha256, &state_dir)?;
-        // A flag overrides both sources in the file.
+        // If `--plans` or `--plans-kubeconfig` is given, ignore both of these settings in the
+        // configuration file.
         let plans = match (options.plans, options.plans_kubeconfig) {
             (None, None) => plans_source(file.plans, file.plans_kubeconfig)?,
             (folder, kubeconfig) => plans_source(folder, kubeconfig)?,

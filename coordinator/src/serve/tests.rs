@@ -195,7 +195,8 @@ async fn plan_for_5000_nodes_can_be_made_and_applied() {
     assert_eq!(applied.nodes.len(), NODES);
     let told = client.get(v1::GetRequest::default()).await.unwrap().into_inner();
     assert_eq!(told.nodes.len(), NODES);
-    // The limit for messages from agents is lower. A report that also contains the labels must fit.
+    // Messages from agents have a lower size limit than messages from operators. Check that a
+    // control plane's facts fit into this limit, with 256 KiB added for the labels of the nodes.
     let report = facts(0, &cluster()).encoded_len() + 256 * 1024;
     assert!(report < agents::MAX_MESSAGE / 2);
 

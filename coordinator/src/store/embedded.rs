@@ -75,7 +75,8 @@ struct Data(File);
 
 impl Drop for Data {
     fn drop(&mut self) {
-        // If this fails, the store closes without waiting for sled.
+        // Wait for sled's lock by locking a duplicate of the file handle. If the handle cannot be
+        // duplicated, the store closes without waiting.
         if let Ok(file) = self.0.try_clone() {
             drop(Flock::lock(file, FlockArg::LockExclusive));
         }
@@ -142,8 +143,8 @@ impl SledStore {
         Ok(pieces::steps(pieces::of(batch, |key, from| self.left_over(key, from))?))
     }
 
-    /// A record is stored in [`pieces`]. Returns the keys of its non-empty pieces, starting with
-    /// piece number `from`.
+    /// Returns the keys of the non-empty [`pieces`] of the record `key`, starting with piece number
+    /// `from`.
     fn left_over(&self, key: &str, from: usize) -> Result<Vec<Vec<u8>>, StoreError> {
         let pieces = self.sled.db.range(pieces::keys_from(key, from));
         let full = pieces.filter(|piece| piece.as_ref().map_or(true, |(_, value)| !value.is_empty()));
@@ -244,7 +245,8 @@ fn begin_anew(folder: &Path) -> io::Result<bool> {
         return Ok(false);
     }
     for entry in found.iter().filter(|entry| !unfinished(entry)) {
-        // The only folder is for blobs, and it is empty before the first commit.
+        // The only subfolder that can exist is sled's `blobs`. It is empty before the first commit,
+        // so `remove_dir` is enough.
         let remove = if entry.file_type()?.is_dir() { fs::remove_dir } else { fs::remove_file };
         remove(entry.path())?;
     }
@@ -299,8 +301,8 @@ fn explain(folder: &Path, error: sled::Error) -> StoreError {
     let path = folder.to_owned();
     match error {
         sled::Error::Io(source) => {
-            // sled leaves out the number of the system's error, so make the text from the kind of
-            // the error.
+            // sled can wrap an I/O error and drop its OS error code. In that case, build a plain
+            // error from the `ErrorKind`.
             let wrapped = source.raw_os_error().is_none() && source.kind() != io::ErrorKind::Other;
             let source = if wrapped { source.kind().into() } else { source };
             StoreError::Io { path, what: "read or written", source }
@@ -494,7 +496,8 @@ mod tests {
     fn commit_survives_a_crash_before_the_commit_count_is_updated() {
         let folder = filled(3);
         Witness::open(&folder.path().join("witness")).unwrap().write(2).unwrap();
-        // The slot of commit 3 is still there. Clear it, as if it had never been written.
+        // The witness file keeps the last two commit counts, so it still contains the count 3.
+        // Overwrite that count with zeros, as if it had never been written.
         let file = OpenOptions::new().write(true).open(folder.path().join("witness")).unwrap();
         file.write_all_at(&[0; 16], 4096).unwrap();
         assert_eq!(SledStore::open(folder.path()).unwrap().load().unwrap()["fence"], b"3");

@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn store_is_unchanged_if_its_replacement_is_not_finished() {
+    fn store_keeps_its_content_if_replacing_it_is_interrupted() {
         let folder = tempfile::tempdir().unwrap();
         let (store, other) = (folder.path().join("store"), folder.path().join("other"));
         put(&store, "old");

@@ -3,10 +3,10 @@
 //! All records are in memory. Without a limit, the coordinator of a large cluster would need more
 //! memory with every upgrade.
 //!
-//! The store never forgets a lease. It keeps the numbers of all granted leases ([`Granted`]). It
-//! also keeps all `fence-raised` records, which the coordinator writes when an agent reports an
-//! unknown lease. So pruning cannot make a lease unknown: an unknown lease means that the store was
-//! restored from an older copy.
+//! If an agent reports a lease that the store does not know, the coordinator concludes that the
+//! store was restored from an older copy. So pruning must never make the store forget a lease. The
+//! store keeps the numbers of all granted leases ([`Granted`]). It also keeps all `fence-raised`
+//! records, which the coordinator writes when an agent reports an unknown lease.
 //!
 //! The store also keeps its records of the `UpgradePlan` objects that have started a rollout.
 //! Otherwise an old object could start a second rollout.

@@ -38,9 +38,10 @@ use crate::identity::token::TokenRecord;
 /// The version of the store's format. Increase it whenever older versions of Liftlock would misread
 /// a changed record.
 ///
-/// Format 1 stored the reason for skipping each worker in the rollout's main record. A dozen
-/// reasons made that record too large to store, so later formats keep the reasons elsewhere. Since
-/// format 3, the store prunes old records, so these records can be missing.
+/// - In format 1, the rollout's main record also holds the reasons why workers were skipped. A
+///   dozen reasons make that record too large to store.
+/// - From format 2 on, these reasons are stored outside the main record.
+/// - From format 3 on, old records can be missing, because the store prunes them.
 pub const FORMAT: u32 = 3;
 
 /// The number of a plan's nodes that are written in one batch.
@@ -188,7 +189,8 @@ struct NodeRecord {
     /// The reason why the rollout has skipped the node; `None` if the node was not skipped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     quarantined: Option<String>,
-    /// The files that kubeadm overwrites, as they were when the rollout started.
+    /// The node's files that kubeadm overwrites during an upgrade, in their state at the start of
+    /// the rollout.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     files: RewrittenFiles,
 }
@@ -465,7 +467,8 @@ fn put_rollout(
     if before.map(Head::of).as_ref() != Some(&head) {
         batch.put(head_key(number), &head)?;
     }
-    // Compare the files of thousands of nodes only if some of them have changed.
+    // If both states share the same `known_files`, no node's files have changed. This shortcut
+    // avoids comparing the files of thousands of nodes.
     let before_files = before.map(|before| &before.known_files);
     let same_files = before_files.is_some_and(|files| Arc::ptr_eq(files, &after.known_files));
     for (index, planned) in after.plan.nodes.iter().enumerate() {

@@ -132,8 +132,9 @@ fn reached(rollout: &RolloutView) -> bool {
     goes_on && !rollout.onward.is_empty()
 }
 
-/// Describes the rollout's new phase. For a halted rollout, the text gives the reason only if every
-/// node is upgraded. Otherwise the line about the failed node gives the reason.
+/// Describes the rollout's new phase. If a failed node has halted the rollout, the text omits the
+/// reason, because the line about that node gives it. If the rollout halts after every node is
+/// upgraded, the text includes the reason.
 fn phase(now: &RolloutView) -> Change {
     let state = format!("the rollout is {}", now.phase.name().replace('-', " "));
     let text = match (now.phase, &now.reason) {

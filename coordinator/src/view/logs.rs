@@ -48,7 +48,7 @@ pub struct CommandView {
     pub result: Option<String>,
     /// Whether the command ended with an error.
     pub failed: bool,
-    /// The command's output; null if only the command itself is listed.
+    /// The command's output; null if the output was not requested for this command.
     pub output: Option<String>,
     /// How long the command ran, in seconds; null while it runs.
     #[serde(rename = "duration_s")]
@@ -131,8 +131,8 @@ impl View for CommandView {
 impl View for LogsView {
     fn table(&self, paint: Paint) -> String {
         if self.commands.is_empty() {
-            // Steps may have run anyway: the agent runs a command even if it cannot store the
-            // output.
+            // Missing output does not prove that no step ran: the agent runs a command even if it
+            // cannot store the output.
             return format!(
                 "No output is stored on {0}. `liftlock history {0}` shows whether steps have run there.\n",
                 self.node

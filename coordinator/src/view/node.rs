@@ -61,8 +61,8 @@ impl RolloutNodeDetails {
         text
     }
 
-    /// Makes a table of the events of the node's last lease. The table leaves out each
-    /// `step-started` event, unless it is the newest event that reports the start or end of a step.
+    /// Makes a table of the events of the node's last lease. A `step-started` event is listed only
+    /// if no later event reports the start or the end of a step.
     fn steps(&self) -> Table {
         let is_of_step =
             |event: &HistoryEventView| event.kind.starts_with("step-") && event.kind != "step-remarked";
@@ -90,7 +90,8 @@ impl RolloutView {
         if node.failure.is_some() || !is_rolled_back {
             return node.failure.clone();
         }
-        // The rollback has a lease of its own. The lease before it shows whether the node failed.
+        // A rollback runs under a separate lease. Skip that lease, because the previous lease shows
+        // whether the node failed.
         let rollback = node.fencing_token.filter(|_| node.phase != NodePhase::ToRollBack);
         let last_end = events.iter().rfind(|event| {
             event.node.as_ref() == Some(&node.name)

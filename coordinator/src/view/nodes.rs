@@ -86,8 +86,8 @@ impl NodesView {
 
 impl From<v1::ListNodesResponse> for NodesView {
     fn from(message: v1::ListNodesResponse) -> Self {
-        // Every cluster has a Node. So if there is none, no control plane has reported them yet, for
-        // example because the coordinator has just started.
+        // Every cluster has at least one Node. So an answer without any Node means that no control
+        // plane has reported the Nodes yet, for example because the coordinator has just started.
         let cluster_is_known = message.nodes.iter().any(|node| node.cluster_node.is_some());
         let nodes = message.nodes.into_iter();
         Self(nodes.map(|node| NodeView { cluster_is_known, ..node.into() }).collect())

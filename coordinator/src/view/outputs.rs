@@ -30,7 +30,8 @@ where
             }
             output.push_str(&text);
             offset = next;
-            // An older agent ignores `last` and sends the whole output.
+            // Shorten the output here too, because an older agent ignores `last` and sends the
+            // whole output.
             if last > 0 && output.len() > 2 * last {
                 let from = output.len() - last_lines(output, last).len();
                 output.drain(..from);

@@ -572,8 +572,8 @@ impl PlanView {
         match (&self.way_back, &self.point_of_no_return) {
             (way_back, Some(end)) => {
                 let line = format!("Point of no return: {} on {}.", end.step, end.node);
-                // Only `Cause::ApiMinor` still allows a rollback after this step, until the last
-                // node is upgraded.
+                // With `Cause::ApiMinor`, single nodes can still be rolled back after the point of
+                // no return, until the last node is upgraded. Other causes do not allow this.
                 let until = match way_back {
                     PointOfNoReturn::At { cause: Cause::ApiMinor, .. } => {
                         " After the last node is upgraded, nothing can be rolled back."

@@ -96,7 +96,8 @@ impl Preview {
             use NodePhase::{Leased, Pending, Prepared, ToRetry};
             matches!(phase, Pending | Prepared | ToRetry | Leased)
         });
-        // Only workers that could not be drained are left.
+        // No node is left to upgrade. Only workers that could not be drained remain, so describe
+        // their rollback.
         if next.is_empty() {
             return self.rollback(paint);
         }
@@ -298,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn preview_of_a_resumed_rollback_starts_with_the_leased_node() {
+    fn preview_of_a_resumed_rollback_lists_the_node_that_holds_the_lease_first() {
         use NodePhase::{Leased, Prepared, Raised, ToRollBack};
         let one = preview(RolloutPhase::RollingBack, [Raised, Leased, Prepared]).continuation(Paint::OFF);
         assert!(one.starts_with("Rolls back 1 node, v1.31.2 → v1.30.4\n   1  w1, worker\n"), "{one}");
@@ -349,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn plan_that_completes_an_earlier_upgrade_cannot_be_rolled_back() {
+    fn preview_refuses_a_rollback_if_an_earlier_rollout_upgraded_the_first_control_plane() {
         let mut preview = preview(RolloutPhase::RollingBack, [NodePhase::ToRollBack; 3]);
         assert_eq!(preview.rollback_refusal(), None);
         preview.plan.nodes.remove(0);

@@ -83,8 +83,8 @@ pub struct FindingView {
     pub differences: Vec<String>,
     /// Whether the agent would restore the path if a lease ended now.
     pub curable: bool,
-    /// Why the agent could not restore the path if a lease ended now. Null if the agent could
-    /// restore the path, or would keep the change on purpose.
+    /// The reason why the agent would be unable to restore the path if a lease ended now. Null if
+    /// the agent can restore the path, or if it keeps the change on purpose.
     pub why_not: Option<String>,
 }
 

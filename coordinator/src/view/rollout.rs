@@ -316,7 +316,8 @@ impl RolloutView {
     /// the next stop starts automatically.
     pub fn is_at_rest(&self) -> bool {
         match self.phase {
-            // A worker that still holds a lease will finish.
+            // Even in a halted rollout, a worker that holds a lease continues until its work is
+            // done.
             RolloutPhase::Halted => self.nodes.iter().all(|node| node.phase != NodePhase::Leased),
             RolloutPhase::Aborted | RolloutPhase::RolledBack => true,
             RolloutPhase::Raised => self.onward.is_empty(),
@@ -388,7 +389,7 @@ impl RolloutView {
     /// settings that an operator has changed.
     pub fn can_retry(&self, node: &RolloutNodeView) -> bool {
         use NodePhase::{Failed, Quarantined, RolledBack};
-        // A rollback that has failed at another node has not ended.
+        // If the rollback of another node has failed, the rollback as a whole has not ended.
         let has_rollback_ended = || !self.nodes.iter().any(|other| other.phase == Failed);
         let has_failed = self.phase != RolloutPhase::RollingBack
             && (matches!(node.phase, Failed | Quarantined)
@@ -420,8 +421,8 @@ impl RolloutView {
                     self.to_version
                 )
             }
-            // "At least", because a node whose upgrade or rollback is incomplete may run the new
-            // version too.
+            // The message says "At least" because more nodes may run the new version: those whose
+            // upgrade or rollback is incomplete.
             RolloutPhase::Aborted if self.raised() > 0 => format!(
                 "At least {} of {} nodes run {}. `liftlock plan {}` shows how to upgrade the others.",
                 self.raised(),
@@ -623,7 +624,8 @@ impl RolloutView {
             let then: Vec<&str> = then.collect();
             let _ = writeln!(text, "Next stops: {}", then.join(" → "));
         }
-        // If a node has failed, its failure is printed below the table instead of the reason.
+        // If a failed node has halted the rollout, omit the rollout's reason here. The node's
+        // failure is printed below the table.
         let below = self.phase == RolloutPhase::Halted && !self.is_raised();
         let is_first = |reason: &str| standstill.as_ref().is_some_and(|first| first.why.starts_with(reason));
         if let Some(reason) = self.reason.as_ref().filter(|reason| !below && !is_first(reason)) {

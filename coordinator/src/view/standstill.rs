@@ -333,7 +333,7 @@ mod tests {
     /// A rollback counts as on hold only if the coordinator reports what it waits for
     /// (`waits_for`).
     #[test]
-    fn running_automatic_rollback_is_not_shown_as_on_hold() {
+    fn automatic_rollback_is_shown_as_on_hold_only_if_it_waits_for_something() {
         let rollout = |waits_for: &str| v1::Rollout {
             phase: v1::RolloutPhase::RollingBack.into(),
             reason: "w2: step drain: a budget allows none".to_owned(),
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn full_coordinator_disk_is_reported_instead_of_a_failed_node() {
+    fn status_blames_the_coordinators_full_disk_and_not_the_node_for_a_halted_rollout() {
         let why = "the store /var/lib/liftlock/store cannot be written: No space left on device; make room";
         let halted = v1::Rollout {
             phase: v1::RolloutPhase::Halted.into(),

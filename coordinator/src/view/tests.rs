@@ -303,7 +303,7 @@ fn path() -> PlanAnswerView {
 }
 
 #[test]
-fn plan_of_a_path_lists_commands_after_the_summary_of_all_stops() {
+fn output_for_a_path_shows_the_summary_of_all_stops_and_then_the_commands() {
     assert_snapshot!(PlanAnswerView { with_commands: true, ..path() }.table(Paint::OFF));
     assert_snapshot!(path().table(Paint::OFF));
 }
@@ -441,7 +441,7 @@ fn on_the_way(phase: v1::RolloutPhase, reason: &str) -> v1::Rollout {
 }
 
 #[test]
-fn rollout_on_a_path_shows_current_and_next_stops() {
+fn status_of_a_path_shows_the_current_stop_and_the_next_stops() {
     let reason = "before v1.21.1: w1 has not said yet what it is like now";
     let waiting = RolloutView::from(on_the_way(v1::RolloutPhase::BetweenStops, reason));
     assert!(!waiting.is_at_rest());
@@ -602,7 +602,7 @@ fn rollout_json_contains_lease_times() {
 
 /// The overhead is the time that Liftlock itself needs.
 #[test]
-fn rollout_view_shows_the_overhead_of_each_finished_lease() {
+fn rollout_view_shows_how_much_of_each_finished_lease_was_liftlocks_own_overhead() {
     let view = RolloutView::from(running());
     let time = view.nodes.first().unwrap().time;
     assert_eq!((time.lease_s, time.overhead_s), (Some(61.2), Some(0.45)));
@@ -870,7 +870,7 @@ fn versions() -> v1::ListVersionsResponse {
 }
 
 #[test]
-fn version_table_shows_for_each_version_its_nodes_and_whether_it_is_approved() {
+fn version_table_shows_which_nodes_run_each_version_and_whether_the_version_is_approved() {
     assert_snapshot!(VersionsView::from(versions()).table(Paint::OFF));
     let first = v1::ListVersionsResponse { versions: versions().versions.split_off(1), ..versions() };
     assert_snapshot!(render(&VersionsView::from(first), Format::Json, Paint::OFF).unwrap());
@@ -886,7 +886,7 @@ fn version_table_shows_for_each_version_its_nodes_and_whether_it_is_approved() {
 }
 
 #[test]
-fn history_is_a_list_oldest_first() {
+fn history_lists_events_from_the_oldest_to_the_newest() {
     let event = |sequence, kind: &str, text: &str| v1::HistoryEvent {
         sequence,
         at_ms: NOON + sequence * 1_500,

@@ -42,7 +42,7 @@ fn at_spaces<'a>(width: usize) -> Options<'a> {
 
 fn with_whole_commands(line: &str) -> String {
     let parts: Vec<&str> = line.split('`').collect();
-    // A backquote without a second one does not start a command.
+    // If the last backquote is never closed, the text after it is not a command.
     let last = parts.len().saturating_sub(1);
     let whole = parts.iter().enumerate().map(|(number, part)| {
         if number % 2 == 1 && number < last { part.replace(' ', NO_BREAK) } else { (*part).to_owned() }

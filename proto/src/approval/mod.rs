@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn rollback_needs_the_signatures_of_the_upgrade_but_accepts_expired_ones() {
+    fn rollback_with_its_own_signature_also_needs_the_upgrade_signatures_which_may_be_expired() {
         let upgrade = [signed("alice", Purpose::Raise, 10), signed("bob", Purpose::Raise, 10)];
         let rollback = [signed("carol", Purpose::RollBack, 100)];
         let both = [upgrade.as_slice(), &rollback].concat();

@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signature_covers_the_root_the_purpose_the_expiry_and_the_namespace() {
+    fn signature_is_invalid_if_its_merkle_root_purpose_expiry_or_namespace_differs() {
         let (key, root) = (PrivateKey::from(Ed25519Keypair::from_seed(&[7; 32])), [1; 32]);
         let sign = |namespace| {
             let text = statement(&root, Purpose::Raise, 5);

@@ -15,8 +15,8 @@ pub struct Apt;
 
 impl PackageCommands for Apt {
     fn refresh(&self) -> Argv {
-        // This option does the same as `--error-on=any`, which apt before 2.1 would refuse. Old
-        // versions of apt ignore an unknown `--option`.
+        // `Error-Mode=any` does the same as the flag `--error-on=any`. apt before 2.1 would refuse
+        // that flag, but it ignores an unknown setting in `--option`.
         argv(&["apt-get", "update", "--quiet", "--option=APT::Update::Error-Mode=any"])
     }
 
@@ -138,7 +138,8 @@ pub fn apt_with_sources(mut argv: Argv, sources: &AptSources<'_>) -> Argv {
         "--option=Dir::Cache::pkgcache=".to_owned(),
         "--option=Dir::Cache::srcpkgcache=".to_owned(),
         "--option=APT::Get::List-Cleanup=0".to_owned(),
-        // Only root can read the folder, so apt must not change to its sandbox user.
+        // Keep apt running as root, because apt's sandbox user cannot read the folder that this
+        // command uses.
         "--option=APT::Sandbox::User=root".to_owned(),
     ]);
     argv

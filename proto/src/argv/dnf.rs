@@ -48,7 +48,8 @@ impl RpmCommands for Dnf {
     }
 
     fn query(&self, packages: &[&str]) -> Argv {
-        // The only escape that dnf 5 knows is `\n`.
+        // The format contains a literal tab character, because dnf 5 understands no escape sequence
+        // except `\n`.
         let format = "--queryformat=%{name}\t%{version}-%{release}\\n";
         let query = argv(&["dnf", "repoquery", "--quiet", "--cacheonly", NO_EXCLUDES, format]);
         [query, argv(packages)].concat()

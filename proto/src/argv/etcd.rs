@@ -17,8 +17,8 @@ pub fn etcd_rehearse(program: &str, snapshot: &str, data_dir: &str) -> Argv {
 /// The folder to which an operator moves the static pod manifests during a restore of etcd.
 pub const RESTORE_ASIDE: &str = "/etc/kubernetes/liftlock-restore";
 
-/// `ctr … images list`: prints the image's name if the image is in containerd's namespace for the
-/// kubelet.
+/// `ctr … images list`: prints the image's name if the image exists in `k8s.io`, the containerd
+/// namespace that the kubelet uses.
 pub fn ctr_image(image: &str) -> Argv {
     argv(&["ctr", "--namespace", "k8s.io", "images", "list", "--quiet", &format!("name=={image}")])
 }

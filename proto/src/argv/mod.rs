@@ -50,8 +50,8 @@ pub fn kubectl_version() -> Argv {
     argv(&["kubectl", "version", "--client", "--output=json"])
 }
 
-/// `ctr images import`: imports an archive into containerd's namespace for the kubelet. CRI cannot
-/// import images.
+/// `ctr images import`: imports an archive of images into the containerd namespace that the kubelet
+/// uses. The agent needs `ctr` for this, because CRI cannot import images.
 pub fn ctr_import(archive: &str) -> Argv {
     argv(&["ctr", "--namespace", "k8s.io", "images", "import", archive])
 }

@@ -66,7 +66,8 @@ impl RpmCommands for Zypper {
         let mut argv = install();
         argv.insert(1, NO_REPOSITORIES.to_owned());
         argv.extend(again.then(|| "--force".to_owned()));
-        // The agent has already compared the files with the checksums in their folder.
+        // Unsigned packages are allowed here, because the agent has already verified the package
+        // files against the checksums in their folder.
         argv.push("--allow-unsigned-rpm".to_owned());
         argv.extend(files.iter().cloned());
         argv

@@ -74,7 +74,8 @@ where
             Ok((stream, _)) => {
                 let metrics = metrics.clone();
                 tokio::spawn(async move {
-                    // An error concerns only this client.
+                    // Ignore errors and timeouts, because they affect only this client's
+                    // connection.
                     let _ = timeout(LIMIT, answer(stream, metrics)).await;
                     drop(place);
                 });

@@ -94,7 +94,8 @@ impl Coordinator {
                 }
             };
         }
-        // Most calls are refused. The series continues nevertheless.
+        // The coordinator refuses most of these calls. Ignore the result, so that the remaining
+        // messages are processed too.
         _ = call! {
             3 list_gates 4 apply 5 get_proposal 6 approve 7 get 8 watch 9 edit 10 pause 11 resume 12 abort
             13 retry 14 rollback 15 preview 16 list_nodes 17 list_versions 18 create_token 19 create_tokens
@@ -111,7 +112,8 @@ impl Coordinator {
     }
 
     fn enroll(&self, request: &v1::EnrollRequest) -> Option<()> {
-        // The keeper parses this only if the request has the secret of a token.
+        // Parse the certificate request here, so that the fuzzer reaches the parser. The keeper
+        // would parse it only if the request had the secret of a join token.
         _ = CheckedRequest::parse(&request.csr_der);
         self.keeper.enroll(request).ok().map(drop)
     }
@@ -148,7 +150,9 @@ impl Coordinator {
             while let Some(Ok(order)) = orders.recv().await {
                 let Last { facts, answer } = last.borrow().clone();
                 let said = match order {
-                    // A request with a pause follows invalid facts. An answer would start an endless loop.
+                    // Answer only requests for facts that have no delay. After invalid facts, the
+                    // coordinator asks again with a delay. Repeating the same facts then would
+                    // cause an endless loop.
                     Order::FactsRequest(asked) if asked.pause_ms == 0 => {
                         Said::Facts(Box::new(v1::NodeFacts { answers: asked.number, ..*facts }))
                     }
@@ -166,8 +170,8 @@ fn next<M: Message + Default>(bytes: &mut &[u8]) -> Option<M> {
     M::decode_length_delimited(bytes).ok()
 }
 
-/// Lets an operator connect to a port of this process. Only a real TLS handshake can create a
-/// [`Connection`] with a certificate.
+/// Makes a TLS connection with an operator's certificate to a port of this process. A real
+/// handshake is the only way to create a [`Connection`] that has a certificate.
 async fn connect_operator(authority: &Authority, folder: &std::path::Path) -> Option<Connection> {
     let chain = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).ok().map(|only| vec![only]);
     let key = |pem: &str| PrivateKeyDer::from_pem_slice(pem.as_bytes()).ok();

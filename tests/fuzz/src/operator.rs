@@ -88,7 +88,8 @@ fn reply(kind: Kind) -> Option<String> {
         Kind::Commands(commands) => text(&LogsView::new(&node, commands, true)),
         Kind::Checkup(checkup) => checks(checkup.checks),
         Kind::Etcd(etcd) => restore(node, etcd),
-        // `to_coordinator` reads the first three. The others have only plain values.
+        // These answers get only debug formatting. The fuzz target `to_coordinator` covers
+        // workloads, add-ons and invitations. The other kinds contain only plain values.
         other @ (Kind::Workloads(_)
         | Kind::Addons(_)
         | Kind::Invitation(_)

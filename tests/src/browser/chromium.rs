@@ -113,7 +113,8 @@ impl Chromium {
     pub async fn until(&self, expression: &str) -> Result<()> {
         let end = tokio::time::Instant::now() + LIMIT;
         loop {
-            // While the browser loads another page, there is no value.
+            // An error here is not final: the expression cannot be evaluated while the browser
+            // loads another page.
             let value = self.value(expression).await;
             if matches!(value, Ok(Value::Bool(true))) {
                 return Ok(());

@@ -72,7 +72,8 @@ impl Releases {
 
 /// Starts the cluster, prints how to use it, and ends it after a signal.
 pub(super) async fn hold(narrator: &Narrator, releases: Releases, tempo: Tempo) -> Result<ExitCode> {
-    // Signals are handled only after the build. Until then Ctrl-C ends cargo, too.
+    // Build the programs before the signal handlers are installed, so that Ctrl-C during the build
+    // ends both this program and cargo.
     let binaries = Binaries::find()?;
     PORTS.into_iter().try_for_each(must_be_free)?;
     narrator.line("Starting 3 control planes, 2 workers, their agents and a coordinator");

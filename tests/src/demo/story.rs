@@ -32,7 +32,8 @@ struct Killed {
 }
 
 pub(super) async fn tell(narrator: &Narrator, tempo: Tempo) -> Result<Report> {
-    // The build is not part of the demo's time.
+    // Build the programs before the timer starts, so that the demo's reported duration excludes the
+    // build.
     narrator.line("Building the programs, if they are not built yet");
     Binaries::find()?;
     let start = Instant::now();
@@ -140,8 +141,9 @@ async fn follow(narrator: &Narrator, fleet: &mut Fleet, fault: &Fault) -> Result
                     _ => last = Some(rollout),
                 }
             }
-            // The fault is checked at each tick. If the check were a condition of this branch, it
-            // would happen only after an event of the other branch.
+            // At each tick, check in the body whether a program has reached the fault. The `if`
+            // guard cannot make this check, because `select!` would evaluate the guard again only
+            // after a message from the coordinator.
             _ = looks.tick(), if told.killed.is_none() => {
                 if !fault.was_reached() {
                     continue;

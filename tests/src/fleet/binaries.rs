@@ -45,7 +45,8 @@ impl Binaries {
         if own.file_name() == Some(PLAYGROUND) {
             return Self::installed(own);
         }
-        // `own` is target/debug/deps/end_to_end-0123456789abcdef or target/debug/demo.
+        // Find the build folder, such as target/debug. `own` is the path of the running program,
+        // such as target/debug/deps/end_to_end-0123456789abcdef or target/debug/demo.
         let folder = own.ancestors().skip(1).find(|folder| folder.file_name() != Some("deps"));
         let folder = folder.context("the path of this program has no folder")?;
         if let Some(given) = env::var_os(FOLDER_VARIABLE) {

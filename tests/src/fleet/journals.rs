@@ -25,7 +25,8 @@ pub fn journals(state_dir: &Utf8Path) -> Result<Vec<LeaseJournal>> {
                 continue;
             }
             match journal::records(&LocalDisk, &path) {
-                // The agent has just closed and renamed the journal.
+                // The file is gone because the agent has just closed and renamed this journal. List
+                // the folder again.
                 Err(_) if !path.exists() => continue 'again,
                 read => found.push(LeaseJournal { header: read.with_context(|| path.to_string())?.0 }),
             }

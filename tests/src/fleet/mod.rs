@@ -59,7 +59,8 @@ const PLANS_ACCOUNT: &str = "system:serviceaccount:kube-system:liftlock-plans";
 /// processes end when the fleet is dropped.
 #[derive(Debug)]
 pub struct Fleet {
-    // The fields are dropped in this order: Liftlock, the cluster, the folder.
+    // The order of the fields matters, because they are dropped in this order: first Liftlock's
+    // processes, then the cluster, and last the folder with their files.
     agents: BTreeMap<String, Process>,
     network_halves: BTreeMap<String, NetworkHalf>,
     coordinator: Option<Process>,
@@ -338,7 +339,8 @@ impl Fleet {
             "[redeploy]\ncommand = [\"{REPLACE}\"]\nstore = \"{STORE}\"\nkeeps = [\"{PERSISTENT}\"]\n"
         );
         let signing = keys::signing_table(self.terms.signatures)?;
-        // Settings without a table come first.
+        // Keep the top-level settings first. In TOML, a setting after a `[table]` header belongs to
+        // that table.
         let tables = [
             (self.terms.metrics, metrics),
             (self.terms.offline, format!("[packages]\ndirectory = \"{OFFLINE}\"\n")),
@@ -538,7 +540,8 @@ impl Drop for Fleet {
         self.agents.clear();
         self.network_halves.clear();
         self.coordinator = None;
-        // A running kubeadm would write into the folder while it is removed.
+        // Stop the commands on every node. Otherwise a running kubeadm could write into the fleet's
+        // folder while the folder is being removed.
         for machine in self.cluster.machines() {
             machine.systemd.cut_power();
         }

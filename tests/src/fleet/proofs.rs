@@ -119,8 +119,8 @@ pub fn backups_are_whole(fleet: &Fleet) -> Result<String> {
     let (mut files, mut snapshots) = (0, 0);
     for machine in fleet.cluster.machines() {
         let node = &machine.facts.name;
-        // Ignore backups that a rollback has closed. The next upgrade makes a new backup beside
-        // them.
+        // Ignore backups that a rollback has marked as `closed`. An upgrade after the rollback does
+        // not reuse them, but makes a new backup.
         let mut backups = backups_of(fleet, node)?;
         backups.retain(|backup| !backup.join("closed").exists());
         let [backup] = backups.as_slice() else {

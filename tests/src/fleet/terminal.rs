@@ -33,7 +33,8 @@ impl OnTerminal {
     ) -> Result<Self> {
         let size = Winsize { ws_row: 24, ws_col: 80, ws_xpixel: 0, ws_ypixel: 0 };
         let OpenptyResult { master, slave } = openpty(&size, None)?;
-        // Without `setsid --ctty` the program would ask the terminal of the test run for its size.
+        // `setsid --ctty` makes the new terminal the program's controlling terminal. Otherwise the
+        // program would use the size of the terminal in which the tests run.
         let child = Command::new("setsid")
             .args(["--ctty", program.as_str()])
             .args(arguments)
@@ -78,7 +79,7 @@ impl OnTerminal {
     pub async fn ended(mut self, limit: Duration) -> Result<(Option<i32>, String)> {
         let ended = timeout(limit, self.program.wait()).await;
         let status = ended.with_context(|| format!("the program did not end:\n{}", self.text()))??;
-        // The reader ends when it has read everything.
+        // Wait until the reader thread has read all of the program's output.
         let _ = self.reader.join();
         Ok((status.code(), locked(&self.screen).screen().contents()))
     }

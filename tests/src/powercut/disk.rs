@@ -136,8 +136,8 @@ impl Recording {
         if states.len() <= limit {
             return states;
         }
-        // Divide the states into shares of equal size, and choose a random state of each share,
-        // because the first states of all shares could have the same mixture.
+        // Divide the states into `limit` groups of equal size, and take one random state from each
+        // group. Always taking a group's first state could select the same `Mixture` every time.
         let mut dice = Dice::new(7);
         let shares = (0..limit).map(|at| at * states.len() / limit..(at + 1) * states.len() / limit);
         shares.filter_map(|share| dice.one(states.get(share)?).cloned()).collect()
@@ -198,7 +198,8 @@ impl Recording {
                 }
                 Call::Write { offset, bytes, .. } => {
                     let mut offset = *offset;
-                    // Blocks start at multiples of their size, not where the write starts.
+                    // The first block of a write may be shorter than the others, because disk
+                    // blocks start at multiples of `BLOCK` and a write can start anywhere.
                     let head = BLOCK - usize::try_from(offset % BLOCK as u64).unwrap_or_default();
                     let (head, rest) = bytes.split_at(head.min(bytes.len()));
                     for block in std::iter::once(head).chain(rest.chunks(BLOCK)) {
@@ -248,7 +249,8 @@ fn entries(made: &[Call], mixture: Mixture, contents: &BTreeMap<u64, Vec<u8>>, d
         let folder = call.name()?.parent()?;
         Some((call, synced_at.get(folder).is_some_and(|synced| at < *synced)))
     });
-    // Of the names that were not synced, the oldest ones survive.
+    // The number of unsynced changes of file names that survive the power cut. The oldest changes
+    // survive first.
     let mut left = match mixture {
         Mixture::Nothing | Mixture::BytesOnly => 0,
         Mixture::Some(_) => dice.within(0..changes.clone().filter(|(_, synced)| !synced).count() as u64 + 1),

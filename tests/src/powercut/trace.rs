@@ -51,7 +51,8 @@ pub fn record(command: &mut Command, folder: &Path) -> Result<Recording> {
             }
             WaitStatus::Signaled(thread, signal, _) if thread == process => bail!("the child got {signal}"),
             WaitStatus::Exited(..) | WaitStatus::Signaled(..) => continue,
-            // The first stop of a thread reports that it exists.
+            // The first SIGSTOP of a thread announces a new thread. Set the ptrace options for this
+            // thread.
             WaitStatus::Stopped(thread, Signal::SIGSTOP) if known.insert(thread) => {
                 let options = Options::PTRACE_O_TRACECLONE
                     | Options::PTRACE_O_TRACESYSGOOD

@@ -54,8 +54,8 @@ struct NodeLaws {
     /// The time at which each lease of the agent expires, as far as the agent knows.
     held_until: BTreeMap<u64, Duration>,
     /// The last plan for which the node was backed up. Later leases of the same plan reuse this
-    /// backup, so they do not break `Law::BackupFirst` if they repair the node before the backup
-    /// step is complete.
+    /// backup. So they may repair the node before their own backup step is complete, without
+    /// breaking `Law::BackupFirst`.
     backed_up: Option<String>,
     /// True while the node imports the data that was saved before its system was replaced.
     imports: bool,
@@ -440,7 +440,8 @@ impl State {
         let runs = |member: &str| {
             world.machine(member).is_some_and(|machine| machine.containers.contains_key("etcd"))
         };
-        // After a power cut, a stopped member is not the fault of the replacement.
+        // Skip the check of etcd's members after a power cut, because the power cut may have
+        // stopped a member. That would not be an error in the node's replacement.
         if !self.struck.contains_key("power-cut")
             && let Some(seen) = membership_is_broken(members, runs)
         {
@@ -498,7 +499,8 @@ impl NodeLaws {
 
 impl Watch for Laws {
     fn before(&self, world: &World, node: &str, change: &str) -> Option<Fault> {
-        // Downloads disturb nothing and need no lease. The same is true of Liftlock's taint.
+        // Skip the checks for downloads and for changes of Liftlock's taint. They disrupt nothing
+        // and need no lease.
         if change.starts_with("pull ") || change.starts_with("mark ") {
             return None;
         }
@@ -521,13 +523,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lost_etcd_quorum_and_duplicate_etcd_members_break_an_invariant() {
+    fn simulation_reports_a_lost_etcd_quorum_or_a_duplicate_etcd_member_as_a_violation() {
         let members = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
         let runs = |running: &'static [&str]| move |member: &str| running.contains(&member);
         let broken = |of: &[&str], running| membership_is_broken(&members(of), runs(running));
         assert_eq!(broken(&["cp1", "cp2", "cp3"], &["cp1", "cp3"]), None);
         assert_eq!(broken(&["cp1", "cp2", "cp3", "n1"], &["cp1", "cp2", "cp3"]), None);
-        // One of three members is dead, and a fourth member was added.
+        // Only two of the four members run, so there is no quorum: cp2 is dead, and the new member
+        // n1 has not started.
         assert!(broken(&["cp1", "cp2", "cp3", "n1"], &["cp1", "cp3"]).is_some());
         assert!(broken(&["cp1", "cp2"], &["cp1"]).is_some());
         assert!(broken(&["cp1", "n1", "n1"], &["cp1", "n1"]).is_some());

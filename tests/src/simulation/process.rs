@@ -79,7 +79,8 @@ impl Process {
         let (stop, stopped) = watch::channel(false);
         let main = async move {
             before.await;
-            // systemd restarts the agent, whatever ends it.
+            // Ignore the agent's errors. The simulation restarts an agent after any exit, as
+            // systemd does.
             if let Ok(agent) = Agent::open(place, store, enrolled).await {
                 let _ = agent.run(stopped).await;
             }

@@ -223,7 +223,8 @@ impl<'a> Simulation<'a> {
             }
             stand_in_pools(&mut world, schedule);
             schedule.around.lay(&mut world);
-            // Drains take so long that leases must be renewed during them.
+            // Give the pods random grace periods, so that some drains take long enough to need a
+            // renewal of the lease.
             let mut dice = Dice::apart(schedule.seed, 4);
             for pod in world.cluster.pods.values_mut() {
                 pod.grace = dice.time(500..40_000);
@@ -299,8 +300,8 @@ impl<'a> Simulation<'a> {
                 }
             }
             if self.now > self.began + PATIENCE {
-                // After a power cut that broke the only control plane early, there may be no
-                // rollout that could end.
+                // The rollout may never have started, for example if an early power cut broke the
+                // only control plane.
                 if self.keeper.is_some() && self.rollout().is_none() {
                     if self.schedule.must_be_applied() {
                         let seen = format!("no plan was applied in {PATIENCE:?}: {}", self.operator.refused);
@@ -467,7 +468,7 @@ impl<'a> Simulation<'a> {
             preparations: Arc::new(steps::preparation),
             tasks: Arc::new(started.clone()),
             line: Arc::new(line),
-            // The shortest retention: everything that may be removed is removed.
+            // Keep only one backup, so that the agent removes as many backups as it is allowed to.
             retention: Retention { keep: Some(1), ..Retention::default() },
         };
         let store = IdentityStore::new(Arc::new(node.disk.clone()), "/var/lib/liftlock/identity".into());
@@ -482,8 +483,8 @@ impl<'a> Simulation<'a> {
             renew_at_ms: u64::MAX,
             ends_at_ms: u64::MAX,
         };
-        // The unit of a new system runs the import before the agent's unit starts, and repeats it
-        // until it succeeds.
+        // If the node's system was replaced, import the saved data before the agent starts, and
+        // retry until the import succeeds. On a real node, a systemd unit does this.
         let (laws, name) = (self.laws.clone(), name.to_owned());
         let before = async move {
             let Some(replacement) = resources.redeploy else { return };
@@ -542,7 +543,8 @@ impl<'a> Simulation<'a> {
     fn outside(&mut self) -> bool {
         let Some(keeper) = &self.keeper else { return false };
         let moved = self.outside.go_on(keeper, self.now);
-        // If the call of a hook could not be recorded, the store may be full.
+        // Check whether a restart of the coordinator is needed. Its store may have become full when
+        // it tried to record the call of a hook.
         self.coordinator_lives_on();
         if moved {
             self.watch_grants();
@@ -734,7 +736,8 @@ impl<'a> Simulation<'a> {
             Misfortune::Order { verb, .. } => {
                 self.order(&verb);
             }
-            // These faults occur at a change or a commit.
+            // These faults have no fixed time. They are triggered elsewhere, by a change on a node
+            // or by a commit to the store.
             Misfortune::ChangeFails { .. } | Misfortune::ChildDies { .. } | Misfortune::StoreFull { .. } => {}
         }
     }
@@ -826,9 +829,11 @@ impl<'a> Simulation<'a> {
         }
         self.operator.looks_at = self.now + Duration::from_secs(3);
         let Some(keeper) = &self.keeper else { return false };
-        // The coordinator's own timer does this about as often.
+        // Let the keeper check whether a waiting rollout can continue. In the real coordinator, a
+        // timer makes this call at about the same interval.
         keeper.look_again();
-        // If the coordinator ended after it had stored the rollout, the operator got no answer.
+        // If a rollout exists, the plan was applied. The operator may not know this, because the
+        // coordinator can crash after it has stored the rollout and before it answers.
         self.operator.applied |= keeper.rollout(None).is_ok();
         self.operator.ever_applied |= self.operator.applied;
         if !self.operator.applied && self.sabotage == Some(Sabotage::PlansAreLost) {
@@ -845,8 +850,10 @@ impl<'a> Simulation<'a> {
                     let why: Vec<&str> = refusals.iter().map(|refusal| refusal.message.as_str()).collect();
                     self.operator.refused = why.join("; ");
                     self.laws.tell(|| format!("no plan is made: {}", self.operator.refused));
-                    // `liftlock plan` always asks for new facts. Here, those of the agents' start are
-                    // enough, unless they are from an outage and keep refusing the plan.
+                    // The facts may date from an outage, and would then cause every plan to be
+                    // refused. So request new facts if there is still no plan after 30 minutes.
+                    // Until then, the facts from the agents' start are used, although the real
+                    // `liftlock plan` always requests new ones.
                     if self.now > self.began + Duration::from_mins(30) {
                         keeper.request_facts();
                     }
@@ -905,7 +912,7 @@ impl<'a> Simulation<'a> {
         self.laws.tell(|| format!("the rollout has ended: {outcome:?}"));
         self.operator.rest.get_or_insert(outcome);
         self.operator.ended_at = Some(self.now);
-        // Later faults do not belong to this rollout.
+        // The rollout has ended, so cancel the faults that have not occurred yet.
         self.timed.clear();
         self.laws.lock().misfortunes.clear();
         true
@@ -933,7 +940,8 @@ impl<'a> Simulation<'a> {
             matches!(node.phase(), Failed | RolledBack | Quarantined)
         });
         let verb = match stuck {
-            // Every node is upgraded, but the next stop's plan differs from the applied one.
+            // Every node has reached this stop. The rollout has halted because the plan for the
+            // next stop differs from the plan that the operator applied.
             None if rollout.nodes.iter().all(|node| node.phase() == v1::NodePhase::Raised) => Verb::Abort,
             Some(node) if self.operator.retries < 3 && self.dice.percent(60) => {
                 self.operator.retries += 1;
@@ -947,8 +955,9 @@ impl<'a> Simulation<'a> {
                 self.operator.retries += 1;
                 Verb::Retry(node.name.clone())
             }
-            // If no journal says what to undo and the node may be changed, its agent refuses the
-            // rollback. The agent's message then recommends an abort.
+            // An agent refuses a rollback if its node may have been changed but no journal says
+            // what to undo. Its error message recommends an abort, and the simulated operator
+            // follows this advice.
             _ if rollout.reason.contains("`liftlock abort`") => Verb::Abort,
             _ => {
                 let seen = format!("neither a retry nor a rollback ends the rollout: {}", rollout.reason);
@@ -990,8 +999,8 @@ impl<'a> Simulation<'a> {
                 self.laws.broken(Law::EndIsTrue, seen);
             }
         }
-        // While the API is unavailable, no agent can remove the taint. In that case it is removed
-        // later.
+        // No node may still have Liftlock's taint. This check is skipped while the API is
+        // unavailable, because the agents can remove the taint only after the outage.
         let marked = self.still_marked();
         if !marked.is_empty() {
             let seen =
@@ -1023,7 +1032,8 @@ impl<'a> Simulation<'a> {
             }
             let mut why =
                 if self.twin.world().api_is_up() { self.why_not_as_it_was(&name) } else { Vec::new() };
-            // The changes that the control planes made to the whole cluster stay.
+            // Ignore differences in cluster-wide objects. The upgrade of the control planes has
+            // changed them, and the rollback of a skipped worker does not restore them.
             why.retain(|why| {
                 !["coredns:", "kube-proxy:", "kubeadm-config:"].iter().any(|of_all| why.starts_with(of_all))
             });
@@ -1057,8 +1067,8 @@ impl<'a> Simulation<'a> {
                 why.push(format!("the members of etcd are {:?}", world.cluster.etcd_members));
             }
         } else if name == old {
-            // Its kubelet may try to start again and again. Without this file it cannot connect to
-            // the cluster.
+            // The old node has left the cluster if its kubelet.conf is gone. The kubelet may keep
+            // restarting, but it cannot connect to the cluster without this file.
             let kubeconfig = "/etc/kubernetes/kubelet.conf";
             if world.machine(name).is_some_and(|machine| machine.disk.exists(kubeconfig.into())) {
                 why.push("its machine is still in the cluster".to_owned());

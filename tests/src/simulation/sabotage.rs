@@ -113,7 +113,8 @@ impl StepRunner for FaultyStep {
 
     fn policy(&self) -> StepPolicy {
         match self.fault {
-            // The check does not wait for an unavailable API.
+            // Allow many attempts, because this faulty step's `check` fails at once if the API is
+            // unavailable.
             StepFault::Uncordons => StepPolicy { attempts: 20, ..StepPolicy::default() },
             _ => self.runner.policy(),
         }

@@ -291,8 +291,9 @@ impl Schedule {
             1 | 2 => OnFailure::RollBackCluster,
             _ => OnFailure::Halt,
         };
-        // This choice has its own random sequence. So it does not change the schedules with one
-        // worker, whose seeds may be known from earlier runs.
+        // Use a separate random sequence to decide whether workers are upgraded in parallel. So
+        // this decision does not affect schedules with one worker, and their seeds from earlier
+        // runs stay reproducible.
         let side_by_side = workers > 1 && Dice::apart(seed, 5).percent(60);
         let mut schedule = Self {
             seed,
@@ -329,8 +330,8 @@ impl Schedule {
     pub fn needs_nobody(&self) -> bool {
         let children =
             self.misfortunes.iter().filter(|one| matches!(one, Misfortune::ChildDies { .. })).count();
-        // After a power cut during the replacement of a system, it is unknown whether the command
-        // has changed anything.
+        // If the power fails during the replacement of a system, nobody knows whether the
+        // replacement command has changed anything. So an operator must decide.
         let power = |one: &Misfortune| matches!(one, Misfortune::Ends { what, .. } if what.cuts_power());
         let unclear = self.around.redeploy && self.misfortunes.iter().any(power);
         !self.wanted.asks()

@@ -168,8 +168,8 @@ impl State {
 
     fn leases(&self) -> BTreeMap<usize, u64> {
         let states = self.nodes().filter_map(|(index, value)| {
-            // This is faster than parsing all records: only the record of a leased node starts like
-            // this.
+            // Only the record of a node with a lease starts with this prefix. Checking the prefix
+            // is faster than parsing every record.
             if !value.starts_with(br#"{"phase":"leased""#) {
                 return None;
             }

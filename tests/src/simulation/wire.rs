@@ -188,8 +188,8 @@ impl Wire {
     pub(super) fn part(&self, node: &str, way: Way, until: Duration) {
         let mut state = lock(&self.state);
         state.partitions.push(Partition { node: node.to_owned(), way, until });
-        // A connection ends if one side gets nothing for too long. Each side may notice the end
-        // later.
+        // If the outage lasts longer than `KEEP_ALIVE`, the node's connections time out. The agent
+        // and the coordinator each notice the timeout after a random delay.
         let give_up = state.now + KEEP_ALIVE;
         if until > give_up {
             for number in state.of(node) {

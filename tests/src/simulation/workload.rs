@@ -214,7 +214,8 @@ fn pools(raise: Schedule, dice: &mut Dice) -> Schedule {
     let failure_budget = u32::try_from(dice.within(0..3)).unwrap_or_default();
     let windows = dice.percent(20);
     let wanted = Wanted::Pools(Pools { pools, workers: standings, failure_budget, blocked, windows });
-    // A rollback by policy cannot be combined with a failure budget.
+    // A plan with a failure budget cannot roll back automatically, so its `on_failure` must be
+    // `Halt`.
     let on_failure = if failure_budget > 0 { OnFailure::Halt } else { raise.on_failure };
     let cordoned = raise.cordoned.filter(|node| node.starts_with("cp"));
     Schedule { control_planes: 1, workers, wanted, on_failure, cordoned, max_unavailable: 1, ..raise }
@@ -330,7 +331,7 @@ impl Pools {
         }
     }
 
-    /// The labels of a worker, by its position.
+    /// Returns the labels of the worker at the index `worker`.
     pub(super) fn labels(&self, worker: usize) -> BTreeMap<String, String> {
         let pool = self.workers.get(worker).and_then(|standing| self.pools.get(standing.pool));
         let label = pool.filter(|pool| pool.name != OTHERS).map(|pool| pool.name.clone());

@@ -354,7 +354,8 @@ impl Cluster {
         });
     }
 
-    /// The nodes that carry Liftlock's taint for nodes that are not upgraded yet.
+    /// The names of the nodes that have Liftlock's taint. This taint marks a node as not upgraded
+    /// yet.
     pub fn not_raised(&self) -> Vec<String> {
         let nodes = self.objects.list("nodes", None);
         let marked = nodes.iter().filter(|node| is_marked(node));
@@ -470,8 +471,8 @@ async fn turns(state: Arc<Mutex<State>>, objects: Objects) {
         if !noticed && settled == Some(seen) {
             continue;
         }
-        // If a kubelet fails, the next turn tries again. For example, an address may still be in
-        // use, or a certificate may be half-written.
+        // If a kubelet's `sync` fails, the next iteration of this loop tries again. It can fail
+        // because an address is still in use, or because a certificate is only half-written.
         let done = kubelets.values_mut().map(|kubelet| kubelet.sync(api)).filter(Result::is_err).count() == 0;
         if api {
             controllers.sync(&objects);

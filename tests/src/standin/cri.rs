@@ -79,7 +79,8 @@ impl Runtime {
         Ok(image_id(image))
     }
 
-    /// The runtime's services. Runtimes of older clusters have CRI v1alpha2 instead of v1.
+    /// Returns the runtime's gRPC services. They use CRI v1 if `v1` is true, and otherwise CRI
+    /// v1alpha2, as on older clusters.
     pub fn router(&self, v1: bool) -> Router {
         if v1 { v1::router(self.clone()) } else { v1alpha2::router(self.clone()) }
     }

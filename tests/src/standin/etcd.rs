@@ -162,7 +162,8 @@ impl Ensemble {
             (state.corrupt_database, state.corrupt_snapshots)
         };
         if corrupt_database {
-            // This byte belongs to the page number in the page of the buckets.
+            // Damage the database page that lists bbolt's buckets: flip a byte of the page number
+            // that is stored in this page.
             flip(&mut bytes, 3 * PAGE);
         }
         let mut bytes = bolt::snapshot(bytes);

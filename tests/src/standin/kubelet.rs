@@ -54,9 +54,10 @@ pub struct Kubelet {
     noticed: Option<Noticed>,
     /// The minor version of the kubelet that has started the running static pods.
     minor: Option<u16>,
-    /// The kubelet's start count, and the time at which the kubelet will stop the containers of its
-    /// predecessor. Set only after the kubelet's minor version has changed. If the kubelet restarts
-    /// again, the start count no longer matches, and a new time is chosen.
+    /// Set only after the kubelet's minor version has changed. The first value is the number of
+    /// times that the kubelet has started. The second is the time at which it will stop the
+    /// containers of the previous kubelet. After another restart the number no longer matches, so a
+    /// new time is chosen.
     looks_at: Option<(u32, Instant)>,
 }
 
@@ -171,7 +172,8 @@ impl Kubelet {
     pub fn sync(&mut self, api: bool) -> Result<()> {
         let now = Instant::now();
         if self.systemd.kubelet().running.is_none() && !self.has_joined() {
-            // `kubeadm reset` removes the containers too.
+            // The node is not in the cluster, for example after `kubeadm reset`. That command also
+            // removes the node's containers.
             self.static_pods.clear();
             self.api_pods.clear();
             self.lose();
@@ -187,8 +189,8 @@ impl Kubelet {
                 self.report(now);
             }
         }
-        // etcd and the API server do not wait for each other: an old API server ends even while
-        // etcd's address is still in use.
+        // Update both etcd and the API server before returning an error. An old API server must
+        // stop even if etcd cannot start because its address is still in use.
         let (etcd, api) = (self.run_etcd(), self.run_api());
         self.runtime.set_containers(self.containers());
         etcd.and(api)
@@ -419,7 +421,8 @@ impl Kubelet {
         }
         let key = Key::new("nodes", "", &self.facts.name);
         if self.shared.objects.get(&key).is_none() {
-            // A kubelet registers its Node when it starts. kubeadm marks control planes later.
+            // A kubelet registers its Node when it starts. At first the Node is not marked as a
+            // control plane, because kubeadm adds that role later.
             let facts = NodeFacts { control_plane: false, ..self.facts.clone() };
             put_node(&self.shared.objects, &facts, Release(version));
         }

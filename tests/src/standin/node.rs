@@ -345,8 +345,9 @@ impl NodeTree {
         // kubeconfig, so that it stays inside this node's folder.
         let current = "../../var/lib/kubelet/pki/kubelet-client-current.pem";
         let user = format!("client-certificate: {current}\n    client-key: {current}");
-        // A control plane's kubelet uses its own node's API server, as with kubeadm's
-        // ControlPlaneKubeletLocalMode. The load balancer could send it to an older API server.
+        // The kubelet of a control plane connects to the API server on its own node, as with
+        // kubeadm's feature gate ControlPlaneKubeletLocalMode. Through the load balancer, the
+        // kubelet could reach an API server that is older than the kubelet.
         let server = if facts.control_plane { facts.address } else { facts.load_balancer };
         write_secret(&self.at(KUBELET_CONF), &kubeconfig(server, &authority, "default-auth", &user))
     }

@@ -259,7 +259,7 @@ pub fn is_as_seen(object: &Value, seen: Option<&str>) -> bool {
     seen.is_none_or(|seen| text(object, "/metadata/resourceVersion") == Some(seen))
 }
 
-/// A string inside an object.
+/// The string at the JSON pointer `pointer` in `object`.
 pub fn text<'a>(object: &'a Value, pointer: &str) -> Option<&'a str> {
     object.pointer(pointer).and_then(Value::as_str)
 }

@@ -93,7 +93,8 @@ impl Repository {
         for version in versions.iter().rev() {
             for name in KUBERNETES_PACKAGES {
                 packages.push((name.to_owned(), version.clone()));
-                // The two fields that `dpkg-deb` needs.
+                // The fake package file contains only the two fields that the stand-in `dpkg-deb`
+                // needs.
                 let archive = format!("Package: {name}\nVersion: {version}\n");
                 fs::write(folder.join(archive_name(name, version)), archive)?;
             }

@@ -53,8 +53,8 @@ pub fn repo_file(minor: u16) -> String {
     )
 }
 
-/// Moves the installed packages from dpkg to rpm, and installs dnf with the repository of one minor
-/// version.
+/// Converts the node to dnf. Moves its installed packages from dpkg's database to rpm's, and
+/// configures the repository of the minor version `minor`.
 pub fn install_by_dnf(node: &NodeTree, minor: u16) -> Result<()> {
     install_by(node, minor, "dnf", REPO_FILE)
 }

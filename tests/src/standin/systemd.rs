@@ -352,7 +352,8 @@ impl Systemd {
 
 fn kubelet_state(kubelet: &KubeletService) -> UnitState {
     let running = kubelet.running.is_some();
-    // The number is higher than the ID of any real process. No program sends a signal to it.
+    // The stand-in kubelet has no process, so invent a process ID that is higher than any real one.
+    // No program sends a signal to this ID.
     let pid = if running { 0x4000_0000 + kubelet.starts } else { 0 };
     UnitState {
         load: "loaded".to_owned(),

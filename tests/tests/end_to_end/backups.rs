@@ -122,11 +122,12 @@ async fn old_backups_are_pruned_only_after_a_successful_upgrade() {
     run(&fleet, &["retry", "w2"]).await;
     ends(&fleet, RolloutPhase::Raised).await;
     see("the removal of old backups and journals", || !old[0].exists() && !oldest.exists()).await;
-    // The removed backups were older than half a year.
+    // The agent has removed backups that were older than half a year. The newest backup must still
+    // be listed.
     let list = listed(&fleet, "w1").await;
     assert_eq!(list["backups"].as_array().unwrap().last().unwrap()["name"], newest.file_name().unwrap());
-    // The journal of the kept backup's plan stays although it is old, and so do the newest
-    // journals.
+    // The 16 newest journals must remain. One old journal must remain too, because it belongs to
+    // the same plan as the backup that was kept.
     let left = journals.read_dir_utf8().unwrap().map(|entry| entry.unwrap().file_name().to_owned());
     let left: Vec<String> = left.collect();
     let of = |plan: &str| left.iter().filter(|name| name.starts_with(plan)).count();
@@ -157,7 +158,8 @@ async fn etcd_restore_is_refused_until_the_data_loss_is_accepted() {
     ]);
     assert!(!snapshot.with_file_name("rehearsal").exists());
 
-    // An operator who has started the restore can print the commands again.
+    // Simulate an operator who has started the restore and moved etcd's manifest away. Liftlock
+    // must still be able to print the restore commands.
     let kubernetes = snapshot.ancestors().nth(3).unwrap();
     let aside = kubernetes.join("liftlock-restore");
     fs::create_dir(&aside).unwrap();

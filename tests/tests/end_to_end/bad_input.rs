@@ -206,12 +206,13 @@ async fn agents_and_operators_cannot_use_each_others_grpc_service() {
 async fn certificate_issued_by_another_coordinator_is_refused() {
     let mut fleet = Fleet::start(&Shape::new(1, 1)).await.unwrap();
     let other = Fleet::without_agents(&Shape::new(1, 0)).await.unwrap();
-    // An operator of the other coordinator calls this one.
+    // An operator with a certificate from the coordinator `other` calls the coordinator of `fleet`.
     let foreign =
         fleet.cli_as(&other.operator_identity(), &["nodes", "--coordinator", &fleet.url()]).await.unwrap();
     assert!(foreign.code != 0 && foreign.stderr.contains("certificate"), "{}", foreign.stderr);
 
-    // An agent trusts this coordinator, but its certificate comes from the other one's CA.
+    // Connect as an agent that trusts the CA of `fleet`, but presents a certificate from the CA of
+    // `other`.
     let ca_pem = identity_of(&fleet, "w1").ca_pem;
     let identity = Identity { ca_pem, ..identity_in(&other.operator_identity()) };
     if let Ok(channel) = channel(&fleet, &identity).await {
@@ -254,7 +255,8 @@ async fn damaged_journal_halts_the_upgrade() {
     assert_eq!(fs::read(&journal).unwrap(), bad, "the damaged journal was changed");
     assert_eq!(node(&rollout, "w1").phase(), NodePhase::Prepared, "no other node is upgraded");
 
-    // The operator follows the error: the file is moved away, and the node gets a new lease.
+    // The operator follows the advice in the error message: moves the damaged journal away, and
+    // retries the node under a new lease.
     fs::rename(&journal, fleet.folder().join("evidence")).unwrap();
     restart_agent(&mut fleet, "cp1").await;
     run(&fleet, &["retry", "cp1"]).await;
@@ -266,7 +268,7 @@ async fn damaged_journal_halts_the_upgrade() {
 async fn plan_is_refused_if_a_disk_has_no_room_for_a_backup() {
     let fleet = small_fleet().await;
     let tree = tree(&fleet, "cp1");
-    // With this sparse file, etcd is so large that no disk has room for its copies.
+    // A huge sparse file makes etcd's data look so large that no disk has room for a backup of it.
     let wal = tree.at("/var/lib/etcd/member/wal/0.tmp");
     fs::File::create(&wal).unwrap().set_len(1 << 43).unwrap();
     fails(&fleet, 3, &PLAN).await.must_contain(&["disk-space", "cp1", "MiB are free"]);

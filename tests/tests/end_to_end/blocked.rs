@@ -62,7 +62,8 @@ async fn worker_with_a_blocked_drain_is_skipped_if_the_plan_says_so() {
 #[tokio::test]
 async fn pod_with_two_disruption_budgets_blocks_the_drain_of_its_node() {
     let fleet = protected_on_w1().await;
-    // Each budget alone would allow the eviction, but the API evicts no pod that has two.
+    // Each disruption budget alone would allow the eviction. But the API server refuses to evict a
+    // pod that two budgets select.
     fleet.cluster.add_budget("shop", 0);
     let of_all = json!({
         "apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {},
@@ -77,7 +78,7 @@ async fn pod_with_two_disruption_budgets_blocks_the_drain_of_its_node() {
 
 /// The setting and the annotation both say what happens if the node's drain is blocked.
 #[tokio::test]
-async fn node_setting_in_the_plan_overrides_the_annotation_on_the_node() {
+async fn plan_overrides_a_node_annotation_that_says_how_to_handle_a_blocked_drain() {
     let fleet = protected_on_w1().await;
     fleet.cluster.objects.update(&Key::new("nodes", "", "w1"), |node| {
         node["metadata"]["annotations"][ON_BLOCKED] = json!("force");
@@ -122,7 +123,8 @@ async fn forced_drain_deletes_pods_despite_their_disruption_budget() {
     let fleet = protected_on_w1().await;
     apply(&fleet, with(OnBlocked::Force)).await;
     raised(&fleet, TO).await;
-    // The pod that replaces the deleted one runs on w2, where the budget protects it too.
+    // The deleted pod is recreated on w2, where the budget protects it again. So the drains of both
+    // w1 and w2 must report a deleted pod.
     let remarks = events(&fleet, "step-remarked").await;
     assert_eq!(remarks.iter().map(|remark| remark.node.as_str()).collect::<Vec<_>>(), ["w1", "w2"]);
     for remark in remarks {

@@ -74,7 +74,8 @@ async fn bundle_has_no_secrets_from_configurations_logs_or_manifests() {
     fs::write(&scheduler, manifest.replace(command, &format!("{command}    - --pin=opensesame\n"))).unwrap();
     let token = fleet.token(&["--viewer", "vera"]).await.unwrap();
 
-    // The coordinator's hook fails first. Without it, the hook on cp1 fails.
+    // Two hooks fail, one after the other. The coordinator's hook `beforePlan` fails first. The
+    // test then removes that hook, and the hook `beforeNode` fails on cp1.
     let hooks = format!(
         "  hooks:\n    beforeNode: [{{name: note, on: node}}]\n    afterNode: [{{url: \"{url}\"}}]\n"
     );

@@ -72,7 +72,8 @@ async fn restore_of_an_invalid_backup_does_not_change_the_coordinator() {
     }
     fs::remove_file(&file).unwrap();
     fails(&fleet, 1, &restore).await.must_contain(&["there is no file"]);
-    // The coordinator still knows its agents.
+    // The failed restores must not have damaged the coordinator's state: its agents can still
+    // connect.
     fleet.start_coordinator().await.unwrap();
     let nodes = fleet.nodes();
     fleet.operator().await.unwrap().wait_for_facts(&nodes, LIMIT).await.unwrap();

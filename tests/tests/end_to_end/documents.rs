@@ -50,13 +50,14 @@ async fn liftlock_diff_compares_a_document_with_the_running_upgrade_or_the_clust
     fault.disarm().unwrap();
     raised(&fleet, TO).await;
     run_with(&fleet, &diff, &document).await;
-    // An error has its own exit code.
+    // `liftlock diff` exits with 7 after an error, so that a script can tell an error from a
+    // difference (exit code 1).
     fails(&fleet, 7, &["diff", "-f", "/no/such/plan.yaml"]).await;
 }
 
 // Invariant: PLAN-1
 #[tokio::test]
-async fn output_of_liftlock_get_reproduces_the_original_plans() {
+async fn document_printed_by_liftlock_get_produces_the_same_plans_as_the_original_document() {
     let fleet = Fleet::start(&two_stops(1, 2)).await.unwrap();
     // Until the window opens, the nodes are prepared, but none is upgraded.
     let document =
@@ -64,7 +65,8 @@ async fn output_of_liftlock_get_reproduces_the_original_plans() {
     let planned = plans_of(&fleet, &document).await;
     assert_eq!(planned.len(), 2, "there is a stop on the way: {planned:?}");
 
-    // The preparation changes nothing that a plan depends on.
+    // Applying the document prepares the nodes. This changes nothing that a plan depends on, so the
+    // plans must stay the same.
     apply_document(&fleet, &document).await;
     until_reason(&fleet, "waits for the window").await;
     let yaml = run(&fleet, &["get", "-o", "yaml"]).await;

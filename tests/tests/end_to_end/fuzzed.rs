@@ -26,7 +26,8 @@ use crate::{TO, below, policy, small_fleet, tree, upgrade_until};
 /// input in the fuzzer's corpus.
 #[track_caller]
 fn accepts(name: &str, target: fn(&[u8]) -> Option<()>, input: &[u8]) {
-    // A target starts a runtime of its own, so it needs a thread without one.
+    // A fuzz target starts its own Tokio runtime. So run it in a new thread, outside of the test's
+    // runtime.
     let result = thread::scope(|scope| scope.spawn(|| target(input)).join().unwrap());
     assert_eq!(result, Some(()), "{name}, with the first byte {}", input[0]);
     if let Ok(corpus) = env::var("LIFTLOCK_FUZZ_CORPUS") {

@@ -121,9 +121,10 @@ async fn gates_command_reports_the_same_refusals_as_the_plan_command() {
 
 /// Both `liftlock gates` and `liftlock plan` must report the gate.
 #[tokio::test]
-async fn running_upgrade_closes_the_gate_for_a_second_upgrade() {
+async fn second_upgrade_is_refused_by_a_gate_while_a_rollout_is_active() {
     let fleet = small_fleet().await;
-    // Until the window opens, nothing changes.
+    // The maintenance window opens in two hours, so this rollout stays active but upgrades no node
+    // during the test.
     apply_document(&fleet, &document(&window(2))).await;
     until_reason(&fleet, "waits for the window").await;
     let gates = fleet.cli(&["gates", "v1.31.2"]).await.unwrap();
@@ -199,7 +200,8 @@ async fn target_version_that_a_node_cannot_run_is_refused_before_any_change() {
     });
     refused_by("swap", &["w1", "/dev/sda2"]).await;
     fs::write(&swaps, none).unwrap();
-    // No node has this feature gate yet, but kubeadm is going to write it to all of them.
+    // Put a removed feature gate into the `ConfigMap` kubelet-config. No node has this feature gate
+    // yet, but kubeadm would write it to every node during the upgrade.
     let rename_gate = |from: &str, to: &str| {
         fleet.cluster.objects.update(&given, |map| {
             map["data"]["kubelet"] = map["data"]["kubelet"].as_str().unwrap().replace(from, to).into();
@@ -245,8 +247,8 @@ async fn plan_is_refused_if_a_container_runtime_is_too_old() {
 async fn etcd_alarm_during_a_rollout_blocks_the_next_node() {
     let fleet = small_fleet().await;
     apply(&fleet, policy()).await;
-    // Wait, because an alarm that is raised earlier would fail the gate in cp1's own lease and end
-    // this lease.
+    // Wait until cp1 has passed the gate check at the start of its lease. An earlier etcd alarm
+    // would fail that check and end cp1's lease.
     until(&fleet, "cp1 to pass its own gate", |rollout| node(rollout, "cp1").step_number > 1).await;
     fleet.cluster.etcd.raise_nospace("cp1");
     let held = until_reason(&fleet, "etcd-alarm").await;

@@ -35,7 +35,8 @@ pub(crate) fn window(opens_in_hours: i64) -> String {
 #[tokio::test]
 async fn rollout_still_waits_for_its_maintenance_window_after_a_coordinator_restart() {
     let mut fleet = small_fleet().await;
-    // The window opens at a whole minute that leaves time to prepare the nodes.
+    // The window opens in 80 seconds, rounded down to a whole minute. This leaves enough time to
+    // prepare the nodes first.
     let opens = Timestamp::now() + SignedDuration::from_secs(80);
     let closes = time(opens + SignedDuration::from_hours(6));
     let window = format!("{EVERY_DAY}, from: \"{}\", to: \"{closes}\", timeZone: UTC", time(opens));

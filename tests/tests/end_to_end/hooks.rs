@@ -126,7 +126,8 @@ async fn restarted_coordinator_stops_a_leftover_hook_process() {
     called(&fleet, 1).await;
     fleet.kill_coordinator().unwrap();
     let first = calls(&fleet)[0].clone();
-    // A process that has ended, but that its parent has not waited for, has no command line.
+    // Check the command line to see whether the hook still runs. A zombie process still has a
+    // folder in /proc, but its command line is empty.
     let runs = || fs::read(format!("/proc/{first}/cmdline")).is_ok_and(|command| !command.is_empty());
     assert!(runs(), "the hook outlives the coordinator");
     fleet.start_coordinator().await.unwrap();

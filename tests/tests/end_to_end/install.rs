@@ -102,10 +102,11 @@ async fn join_command_works_only_on_its_intended_node() {
     paste(&fleet, "cp1", first).await.success().unwrap();
     let calls = read(&fleet.folder().join("join/cp1/calls"));
     assert_eq!(calls, "enable liftlock-agent.service\nrestart liftlock-agent.service\n");
-    // The token was used, but the node has its certificate already.
+    // The same join command must succeed a second time. Its token is used up, but the node needs no
+    // token because it already has a certificate.
     paste(&fleet, "cp1", first).await.success().unwrap();
     assert_eq!(read(&fleet.folder().join("join/cp1/calls")), calls.repeat(2));
-    // The node has a certificate, so the agent gets no other token.
+    // The node already has a certificate, so `start_agent` creates no new join token for it.
     fleet.start_agent("cp1").await.unwrap();
     fleet.operator().await.unwrap().wait_for_facts(&["cp1".to_owned()], LIMIT).await.unwrap();
 
@@ -133,13 +134,14 @@ async fn error_for_an_invalid_list_of_nodes_says_what_to_do() {
 
 /// An upgrade of the package must not enable the service.
 #[tokio::test]
-async fn deb_package_enables_the_agent_service_only_on_installation() {
+async fn deb_package_enables_the_agent_service_when_it_is_installed_but_not_when_it_is_upgraded() {
     let own = scratch::folder().unwrap();
     let own = Utf8Path::from_path(own.path()).unwrap();
     let (programs, calls) = fake_systemctl(own);
     let path = format!("{programs}:/usr/bin:/bin");
     let scripts = Utf8Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/debian/agent");
-    // dpkg gives these arguments to preinst and postinst, in this order.
+    // In each case, `before` holds the arguments that dpkg passes to preinst, and `after` holds
+    // those for postinst.
     for (case, before, after, enables) in [
         ("new", &["install"][..], &["configure", ""], true),
         ("upgraded", &["upgrade", "0.1.0-1", "0.2.0-1"], &["configure", "0.1.0-1"], false),

@@ -116,7 +116,8 @@ async fn next_node_waits_while_the_lease_holder_is_disconnected() {
         (node(&rollout, "w1").phase(), node(&rollout, "w2").phase()),
         (NodePhase::Leased, NodePhase::Prepared)
     );
-    // The lease expires without a message from its node. Still no other node gets a lease.
+    // Wait until w1's lease has expired. w1 has not reported the end of its work, so no other node
+    // may get a lease.
     tokio::time::sleep(Duration::from_secs(5)).await;
     let rollout = fleet.operator().await.unwrap().rollout().await.unwrap();
     assert_eq!(
@@ -237,8 +238,8 @@ async fn blocked_drain_continues_when_the_disruption_budget_allows_evictions() {
     apply(&fleet, policy()).await;
     until(&fleet, "w1's drain", |rollout| is_at(rollout, "w1", "drain")).await;
     fleet.cluster.wait_for("the cordon", LIMIT, |cluster| cluster.is_cordoned("w1")).await.unwrap();
-    // The agent is killed during the drain too. The next agent must not mistake Liftlock's own
-    // cordon for an operator's.
+    // Also restart the agent during the drain. The restarted agent must not conclude that an
+    // operator has cordoned the node, because the cordon is Liftlock's own.
     restart_agent(&mut fleet, "w1").await;
     until_connected(&fleet, "w1", true).await;
     fleet.cluster.add_budget("shop", 1);

@@ -51,7 +51,8 @@ fn marks_fitted(fleet: &Fleet, order: &[&str]) {
 }
 
 // Invariant: DRAIN-5
-/// Liftlock steers the pods with its own taint. It must keep the taints that an operator has set.
+/// Liftlock puts its own taint on the nodes that are not upgraded yet, so that evicted pods avoid
+/// them. It must keep the taints that an operator has set.
 #[tokio::test]
 async fn evicted_pods_move_to_upgraded_nodes() {
     let fleet = Fleet::start(&Shape::new(1, 3)).await.unwrap();
@@ -59,7 +60,8 @@ async fn evicted_pods_move_to_upgraded_nodes() {
     let other = json!({"key": "shop", "effect": "PreferNoSchedule"});
     fleet.cluster.taint("w3", &valued);
     fleet.cluster.taint("w2", &other);
-    // Without the taints, the scheduler would choose w1 last, because w1 has the most pods.
+    // Give w1 the most pods, so that the scheduler would normally choose w1 last. If evicted pods
+    // still move to w1, the taints are the cause.
     for number in 0..12 {
         fleet.cluster.add_daemon_pod(&format!("ballast-{number}"), "w1");
     }

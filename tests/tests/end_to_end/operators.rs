@@ -73,7 +73,7 @@ async fn retry_after_a_failed_step_skips_completed_steps() {
 // Invariant: LEASE-5
 /// The required option of `liftlock token revoke` is `--fenced`.
 #[tokio::test]
-async fn revoking_the_certificate_of_a_leased_node_requires_an_extra_option() {
+async fn revoking_the_certificate_of_a_node_that_holds_a_lease_requires_the_option_fenced() {
     let fleet = small_fleet().await;
     let fault = pause_at(&fleet, "cp1", &Point::KubeadmStarted);
     run(&fleet, &[&APPLY[..], &["--on-failure", "roll-back-cluster"]].concat()).await;
@@ -110,7 +110,8 @@ async fn viewer_can_only_read_and_operator_can_also_start_upgrades() {
         fleet.cli_as(&folder(name), &login).await.unwrap().success().unwrap();
     }
     let viewer = folder("vera");
-    // A viewer cannot make the nodes run `apt-get update`.
+    // A viewer cannot make the nodes run `apt-get update`. So the viewer's plan is refused until an
+    // operator has refreshed the package lists.
     let outdated = fleet.cli_as(&viewer, &PLAN).await.unwrap();
     outdated.stderr.must_contain(&["version-not-offered", "ask an operator to run `liftlock versions`"]);
     run(&fleet, &["versions"]).await;

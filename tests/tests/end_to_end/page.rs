@@ -117,7 +117,8 @@ async fn web_page_works_on_a_phone_and_with_the_keyboard() {
     chromium.choose("time-cp1").await.unwrap();
     chromium.until("document.getElementById('steps-cp1').open").await.unwrap();
 
-    // The page shows changes without a reload, and open parts stay open.
+    // The page must update without a reload, and expanded sections must stay expanded. Set a
+    // variable that a reload would erase.
     chromium.value("window.sameDocument = true").await.unwrap();
     run(&fleet, &["pause"]).await;
     chromium.until("document.getElementById('state').textContent === 'On hold'").await.unwrap();

@@ -45,7 +45,8 @@ async fn path_continues_after_a_coordinator_crash_between_its_stops() {
     assert_eq!((first.stop, first.onward[0].to_version.as_str()), (1, "v1.31.2"));
     let plan_id = first.plan.unwrap().id;
 
-    // If an agent is not connected when the stop is reached, the path waits there.
+    // Kill an agent just before the first stop is complete. The upgrade must not continue to the
+    // next stop while this agent is disconnected.
     until(&fleet, "the last node's lease", |rollout| is_at(rollout, "w2", "drain")).await;
     fleet.kill_agent("cp2").unwrap();
     let between = until(&fleet, "the stop", |rollout| rollout.phase() == RolloutPhase::BetweenStops).await;

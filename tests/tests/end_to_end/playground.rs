@@ -29,7 +29,7 @@ fn children(pid: u32) -> Vec<Utf8PathBuf> {
 }
 
 #[tokio::test]
-async fn commands_printed_by_the_demo_work_and_sigterm_leaves_nothing_behind() {
+async fn demo_prints_commands_that_work_and_cleans_up_after_sigterm() {
     let own = scratch::folder().unwrap();
     let own = Utf8Path::from_path(own.path()).unwrap();
     let (screen, temporary) = (own.join("screen"), own.join("tmp"));
@@ -56,7 +56,8 @@ async fn commands_printed_by_the_demo_work_and_sigterm_leaves_nothing_behind() {
 
     let fails = text.lines().find(|line| line.starts_with("  touch ")).unwrap_or_else(|| panic!("{text}"));
     shell(&format!("{fails}\n{}", fails.replace("touch", "rm"))).await;
-    // The coordinator answers again before any agent is restarted. Each agent has two processes.
+    // Kill the coordinator first, because the demo restarts agents only after the coordinator
+    // answers again. `count` is the expected number of processes: each of the six agents has two.
     for (program, count) in [("liftlock", 1), ("liftlock-agent", 12)] {
         let runs = |process: &Utf8PathBuf| {
             std::fs::read_to_string(process.join("comm")).is_ok_and(|name| name.trim() == program)

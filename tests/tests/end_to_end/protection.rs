@@ -36,7 +36,7 @@ async fn in_the_middle(fleet: &Fleet) -> Fault {
 /// Three protected files change during the lease. The agent restores the CNI configuration. It
 /// leaves the other two files as they are, because the upgrade cannot have changed them.
 #[tokio::test]
-async fn agent_restores_a_protected_file_that_the_upgrade_may_have_changed() {
+async fn agent_restores_a_changed_protected_file_only_if_the_upgrade_could_have_changed_it() {
     let fleet = small_fleet().await;
     let fault = in_the_middle(&fleet).await;
     let tree = tree(&fleet, "w1");

@@ -153,10 +153,12 @@ async fn failed_host_replacement_halts_the_rollout() {
     );
 
     fault.disarm().unwrap();
-    // This file is too large for a copy when its path is sealed.
+    // This file is so large that the agent makes no copy of it when it records the state of the
+    // protected paths.
     put(&worker, DATA, &"one\n".repeat(5 << 20));
     run(&fleet, &["retry", "cp1"]).await;
-    // No file of the worker's agent may grow beyond this size, so its export fails.
+    // Limit the size of the files that w1's agent may write, so that the agent fails to save the
+    // node's data for the new system.
     fleet.limit_file_size("w1", 1 << 20).unwrap();
     start_new_system(&mut fleet, "cp1").await;
     let rollout = ends(&fleet, RolloutPhase::Halted).await;

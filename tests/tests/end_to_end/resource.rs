@@ -103,8 +103,8 @@ async fn upgradeplan_is_applied_once_and_its_conditions_show_the_progress() {
 
     let fault = begin(&fleet).await;
     until(&fleet, "autumn", "Progressing", "True", "Running").await;
-    // Another object with the same target waits for the end of the rollout. So does the object of
-    // the rollout itself after an edit.
+    // A second object with the same target version must wait until the running rollout ends. The
+    // object `autumn`, which started this rollout, must wait too if its policy is edited.
     deliver(&fleet, "same", "v1.31.2", CONSENT);
     let why = until(&fleet, "same", "Accepted", "Unknown", "Waiting").await;
     assert!(why.starts_with("the rollout of plan p-"), "{why}");
@@ -153,7 +153,8 @@ async fn maintenance_window_added_to_a_running_upgradeplan_takes_effect_at_once(
     let shut = format!(
         "policy: {CONSENT}\n  windows: [{{days: [{day}], from: \"02:00\", to: \"06:00\", timeZone: UTC}}]"
     );
-    // The rollout belongs to the object `autumn`, so the object `same` cannot change its windows.
+    // The object `autumn` has started the rollout. So the object `same` must not change the
+    // rollout's maintenance windows.
     deliver_with(&fleet, "same", "v1.31.2", &shut);
     until(&fleet, "same", "Accepted", "Unknown", "Waiting").await;
     assert!(events(&fleet, "edited").await.is_empty());
@@ -218,7 +219,8 @@ async fn failure_to_write_the_status_of_an_upgradeplan_is_reported_only_once() {
     assert_eq!(log.matches(words).count(), 1, "{log}");
     assert_eq!(appliers(&fleet).await, ["upgradeplan:autumn"]);
 
-    // Without the permission to list objects, the coordinator follows none, and says so.
+    // Remove the coordinator's permission to list `UpgradePlan` objects. It then cannot watch them,
+    // and `liftlock status` must report this.
     fleet.cluster.objects.remove(&role);
     until_status(&fleet, "the API server answered: upgradeplans.liftlock.dev is forbidden: ", true).await;
     // A kubeconfig that others may read is refused.

@@ -89,7 +89,7 @@ async fn cluster_is_rolled_back_from_the_last_node_to_the_first() {
     declined.stderr.must_contain(&shown);
     declined.stderr.must_contain(&["Roll back every changed node? [y/N]", "nothing was changed"]);
     ends(&fleet, RolloutPhase::Halted).await;
-    // Scripts have no terminal, and are not asked.
+    // Without a terminal, as in a script, `liftlock rollback` does not ask for confirmation.
     let ordered = fleet.cli(&["rollback", "--cluster"]).await.unwrap().success().unwrap();
     ordered.stderr.must_contain(&shown);
     assert!(!ordered.stderr.contains("[y/N]"), "{}", ordered.stderr);

@@ -80,7 +80,7 @@ async fn n1_returns(fleet: &Fleet) {
 }
 
 #[tokio::test]
-async fn replaced_worker_rejoins_to_replace_the_next_worker() {
+async fn machine_of_a_replaced_worker_joins_again_as_the_replacement_for_the_next_worker() {
     let fleet = fleet(2, 1).await;
     let wanted = ["v1.31.2", "--accept", "api-outage", "--strategy", "surge", "--drain-timeout", "1m"];
     run(&fleet, &[&["plan"], &wanted[..]].concat()).await.must_contain(&[

@@ -94,11 +94,13 @@ async fn agents_are_upgraded_one_after_the_other() {
 #[tokio::test]
 async fn upgrade_of_agents_stops_if_an_upgraded_agent_does_not_reconnect() {
     let mut fleet = outdated_fleet().await;
-    // Nothing restarts the agent.
+    // The test does not restart cp1's agent after its package is upgraded, so the command must time
+    // out.
     let stopped = fleet.cli(&["upgrade-agents", "--yes", "--timeout", "2s"]).await.unwrap();
     assert_eq!(stopped.code, 1, "{stopped:?}");
     stopped.stdout.must_contain(&["cp1: the agent did not connect", "`journalctl -u liftlock-agent` on cp1"]);
-    // cron starts the command again.
+    // Run the command a second time, as a cron job would. It must refuse to continue, because cp1's
+    // agent has not reconnected.
     let lost = "the agent on cp1 has not connected with version 0.2.0-1 since its upgrade";
     fails(&fleet, 3, &["upgrade-agents", "--yes"]).await.must_contain(&[lost]);
     assert_eq!(versions(&fleet)[1..], [OLD, OLD]);

@@ -77,7 +77,8 @@ impl Place {
             },
             node: node.parse().unwrap(),
             layout: Layout { root: tree.root(), state_dir: tree.agent_state() },
-            // The tests also start programs of this machine.
+            // Besides the stand-in programs, the tests run real programs from the machine that runs
+            // the tests.
             path: vec![tree.programs(), "/usr/bin".into(), "/bin".into()],
             runtime_endpoint: Some(format!("unix://{}", tree.runtime_socket())),
             etcd_endpoint: Some(format!("https://{}:2379", machine.facts.address)),
@@ -205,7 +206,7 @@ async fn restarted_agent_waits_for_a_running_command_and_does_not_start_it_again
 // Invariant: CRASH-5
 /// A leftover command is a command that still runs after its agent was killed.
 #[tokio::test]
-async fn node_is_idle_only_after_leftover_commands_have_ended() {
+async fn node_counts_as_idle_only_after_the_commands_of_a_killed_agent_have_ended() {
     let place = Place::new(1, 0).await;
     let (host, folder) = (place.host("cp1"), place.scratch("cp1"));
     let abandoned = begin(&host, &child(&folder, 0), &Said::default()).await;
@@ -217,7 +218,8 @@ async fn node_is_idle_only_after_leftover_commands_have_ended() {
         host.commands.until_idle(&|_| ()).await.unwrap();
         systemd.running_units()
     };
-    // The first future runs until it waits, and only then the command may continue.
+    // `join!` polls `idle` first. So `idle` is already waiting when the file `go` lets the command
+    // finish.
     let (running, ()) = tokio::join!(idle, async { fs::write(folder.join("go"), "").unwrap() });
     assert_eq!(running, [""; 0]);
 }
@@ -244,7 +246,7 @@ async fn restarted_agent_reads_the_result_of_an_ended_command() {
 }
 
 #[tokio::test]
-async fn restarted_agent_removes_only_the_logs_of_vanished_systemd_units() {
+async fn restarted_agent_removes_a_commands_log_only_if_its_systemd_unit_no_longer_exists() {
     let place = Place::new(1, 0).await;
     let (host, tree) = (place.host("cp1"), place.tree("cp1"));
     let folder = place.scratch("cp1");
@@ -416,7 +418,8 @@ async fn package_hold_is_restored_after_an_interrupted_installation() {
     let said = Said::default();
     let held = packages.held().await.unwrap();
     packages.refresh(&said).await.unwrap();
-    // Simulates an agent that died between the installation and the hold: apt-mark cannot be run.
+    // Hide apt-mark, so that the package is installed but not put on hold again. This simulates an
+    // agent that died between these two actions.
     let (program, hidden) = (tree.programs().join("apt-mark"), tree.programs().join("apt-mark.hidden"));
     fs::rename(&program, &hidden).unwrap();
     assert!(packages.install(&permit(), &["kubeadm"], TARGET, &held, &said).await.is_err());
@@ -550,7 +553,8 @@ async fn agent_does_not_read_the_members_of_an_external_etcd() {
         })
         .collect::<Vec<_>>()
         .join("\n");
-    // The kubelet must not start this manifest: only the agent reads it.
+    // Keep the kubelet from starting an API server with the edited manifest. The edit is meant only
+    // for the agent to read.
     let host = place.host("cp1");
     place.cluster.set_broken("cp1", "kube-apiserver", true);
     fs::write(&manifest, external).unwrap();

@@ -161,7 +161,7 @@ fn seal_shop(node: &NodeTree) {
 
 /// An edit is unrelated if the upgrade cannot have caused it.
 #[tokio::test]
-async fn unrelated_edit_of_a_protected_file_is_kept() {
+async fn edit_of_a_protected_file_is_kept_if_the_upgrade_cannot_have_caused_it() {
     let node = Sealed::new(|tree| put(&tree.at("/root/notes"), b"before", 0o600)).await;
     fs::write(node.at("/root/notes"), "after").unwrap();
     fs::write(node.at("/root/new"), "").unwrap();

@@ -275,7 +275,7 @@ fn lease_runs_each_step_exactly_once() {
 }
 
 #[test]
-fn steps_that_are_complete_already_do_not_run() {
+fn step_is_skipped_if_its_work_is_already_done() {
     let bench = Bench::new(Behaviour::default());
     bench.effects.lock().unwrap().extend(["restart-kubelet/1".to_owned(), "restart-kubelet/2".to_owned()]);
     assert_eq!(bench.ended(header(7)).failure, None);
@@ -285,9 +285,9 @@ fn steps_that_are_complete_already_do_not_run() {
 // Invariant: CRASH-2
 #[test]
 fn lease_recovers_from_a_crash_during_any_journal_write() {
-    // Each step appends two records. The appends are counted from 0. Before an append with an even
-    // number the step has no effect yet. Before an append with an odd number it has both effects.
-    // The last append records the end of the lease.
+    // Crash at each append to the journal in turn, counted from 0. Each step appends one record
+    // before it runs (even `at`), and one after it has made its two changes (odd `at`). The last
+    // append records the end of the lease.
     for at in 0..=2 * STEPS.len() {
         for fault in FAULTS {
             let bench = Bench::new(Behaviour::default());
@@ -330,7 +330,7 @@ fn step_is_retried_as_often_as_its_policy_allows() {
 
 /// If the step's command is killed a second time, the engine pauses before the next attempt.
 #[test]
-fn step_is_retried_at_once_after_one_kill_and_with_a_pause_after_two() {
+fn killed_step_is_retried_at_once_the_first_time_and_after_a_pause_the_second_time() {
     for (killed, pauses) in [(1, 0), (2, 1)] {
         let bench = Bench::new(Behaviour { killed: all(killed), attempts: all(3), ..Behaviour::default() });
         let end = bench.ended(header(7));
@@ -386,7 +386,8 @@ fn second_lease_uses_the_node_state_that_the_first_lease_captured() {
     let bench = Bench::new(Behaviour { fail: all(1), ..Behaviour::default() });
     assert!(bench.ended(header(7)).failure.is_some());
     bench.journals().close(&header(7).plan, FencingToken(7)).unwrap();
-    // The fake step asserts that it gets the state of a node without any effect.
+    // During this second lease, each fake step asserts that its captured state shows the unchanged
+    // node, and not the half-changed node that the first lease left.
     assert_eq!(bench.ended(header(8)).failure, None);
     assert_eq!(bench.effects(), 6);
 }

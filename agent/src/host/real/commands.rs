@@ -106,7 +106,8 @@ impl Commands for RealCommands {
     }
 
     async fn upload_certificates(&self, _: &Idle, version: KubernetesVersion) -> HostResult<SecretString> {
-        // Without a version kubeadm looks up the newest release on the internet.
+        // Give kubeadm a configuration with the Kubernetes version. Otherwise kubeadm would look up
+        // the newest release on the internet.
         let api = kubeadm_api_version(version);
         let configuration = format!(
             "apiVersion: {api}\nkind: InitConfiguration\n---\napiVersion: {api}\nkind: ClusterConfiguration\n\

@@ -81,7 +81,8 @@ pub(super) fn outside(path: &Utf8Path, folder: &Utf8Path) -> HostError {
 impl Files for RealFiles {
     #[expect(clippy::disallowed_methods, reason = "this is host::Files")]
     async fn read(&self, path: &Utf8Path) -> HostResult<Option<Vec<u8>>> {
-        // A simulated node uses the kernel of this machine, so `/proc/sys` is not below its root.
+        // Allow `/proc/sys` even though it is outside the root folder of a simulated node. Such a
+        // node uses the kernel of the real machine.
         let path = if path.starts_with("/proc/sys") { path.to_owned() } else { self.admit(path)? };
         on_a_thread(move || found(std::fs::read(&path)).map_err(failed("cannot read", &path))).await
     }
@@ -116,8 +117,8 @@ impl Files for RealFiles {
                 Ok(followed.unwrap_or_else(|| path.to_owned()))
             };
             let followed = follow(&path)?;
-            // If the layout's root contains a symbolic link, the result still starts with the root
-            // as it is configured, not with the link's target.
+            // The path of the node's root folder may itself contain a symbolic link. Leave that
+            // link unresolved, so that the result still starts with the configured root folder.
             Ok(followed.strip_prefix(follow(&root)?).map(|below| root.join(below)).unwrap_or(followed))
         });
         self.admit(&followed.await?)
@@ -392,7 +393,7 @@ fn restore(from: &Utf8Path, to: &Utf8Path) -> HostResult<()> {
         });
     }
     let mut part = Part::new(to, 0o600)?;
-    // The copy replaces the empty temporary file.
+    // Copy the backup over the empty temporary file that `Part::new` has just created.
     tree::copy_entry(source, Spot { folder: part.folder.as_fd(), name: &part.name, path: to })?;
     part.rename()
 }

@@ -41,7 +41,7 @@ impl ChunkSink for Sink {
 async fn written_file_has_the_requested_content_and_mode() {
     let place = NodeFolder::new();
     let path = place.put("etc/file", "old", 0o644);
-    // A crash in the middle of an earlier attempt leaves this file.
+    // Simulate the temporary file that a crash during an earlier write would leave behind.
     place.put("etc/.file.liftlock-part", "half", 0o600);
     place.files.write(&permit(), &path, b"new", 0o640).await.unwrap();
     assert_eq!(place.files.read(&path).await.unwrap().as_deref(), Some(&b"new"[..]));
@@ -190,7 +190,7 @@ async fn restored_file_has_the_mode_and_type_of_its_backup() {
 
 // Invariant: BACKUP-2
 #[tokio::test]
-async fn streamed_file_appears_only_when_finished() {
+async fn file_written_in_chunks_appears_at_its_path_only_when_it_is_complete() {
     let place = NodeFolder::new();
     let path = place.at("snapshot.db");
     let mut file = place.files.create(&permit(), &path).await.unwrap();

@@ -205,8 +205,9 @@ impl Kept {
             self.at += length as u64;
             for piece in buffer.get(..length).unwrap_or_default().split_inclusive(|byte| *byte == b'\n') {
                 if self.cut {
-                    // Leave out the end of this line. It may contain a part of a secret, which
-                    // would not be recognized.
+                    // The reader has skipped into the middle of a line, so drop the rest of this
+                    // line. The rest may start with part of a secret, and an incomplete secret
+                    // would not be recognized and masked.
                     self.left_out += piece.len();
                     self.cut = !piece.ends_with(b"\n");
                     continue;

@@ -45,7 +45,7 @@ mod tests {
 
     #[test]
     fn terminal_codes_are_removed_completely() {
-        // kubeadm's system check prints this.
+        // The input is a coloured line as kubeadm's system check prints it.
         assert_eq!(
             line(b"\x1b[0;37mCGROUPS_BLKIO\x1b[0m: \x1b[0;32menabled\x1b[0m\n"),
             "CGROUPS_BLKIO: enabled"

@@ -75,8 +75,8 @@ pub(super) fn link(top: &Utf8Path, place: &Place, of: &Name) -> HostResult<()> {
         tree::remove(&folder, PART)?;
         fs::linkat(&first_folder, first_name.as_slice(), &folder, PART, AtFlags::empty())?;
         in_place(&folder, &name)?;
-        // If both names already belong to the same file, the rename does nothing and leaves the
-        // temporary name.
+        // Remove the temporary link if it still exists. The rename does not remove it if the target
+        // was already a hard link to the same file.
         tree::remove(&folder, PART)
     };
     link().map_err(failed("cannot link", &place.display()))
@@ -190,7 +190,8 @@ fn fill(file: &mut File, content: &Content, sparse: bool) -> std::io::Result<()>
                 hasher.update(&buffer);
                 write(file, &buffer, sparse)?;
             }
-            // EBADMSG: the part differs from what was stored.
+            // If the digest differs from the recorded one, the stored copy is damaged. Report this
+            // as `EBADMSG`.
             if Hash::from(hasher.finalize()) != *blake3 {
                 return Err(Errno::BADMSG.into());
             }

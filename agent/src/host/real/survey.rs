@@ -24,9 +24,10 @@ use super::tree;
 use crate::host::trees::{Depth, Entry, Kind, Listing, Moment, Name, Place, Survey, Tree};
 use crate::host::{HostError, HostResult};
 
-/// The largest number of threads that scan a folder. The limit leaves cores for the pods of a large
-/// node. Below the limit, a scan uses one thread for each core, because more threads are slower.
-/// With a cold cache and two cores, two threads took 3.2 s and 16 threads took 4.8 s.
+/// The largest number of threads that scan a folder. On a large node, this limit leaves cores free
+/// for the pods. On a smaller node, a scan uses one thread for each core, because more threads are
+/// slower. For example, on two cores with a cold cache, two threads took 3.2 s and 16 threads took
+/// 4.8 s.
 const MOST_THREADS: usize = 16;
 
 /// How many files a thread takes at once. Small batches let several threads read one large folder.
@@ -58,7 +59,8 @@ pub(super) fn survey(top: &Utf8Path, survey: &Survey) -> HostResult<Tree> {
     let status = found(fs::statat(&above, name, AtFlags::SYMLINK_NOFOLLOW));
     let Some(status) = status.map_err(failed("cannot stat", &survey.path))? else { return Ok(nothing) };
     let mount = match beneath::open(&above, name.as_bytes(), OFlags::PATH, Mounts::Crossed) {
-        // A link cannot be opened with `O_PATH` here. It has the same mount as its folder.
+        // `ELOOP` means that the path is a symbolic link, which could not be opened. A link is on
+        // the same mount as its parent folder, so use the mount of that folder.
         Err(Errno::LOOP) => mount::of(&above)?,
         opened => mount::of(&opened.map_err(failed("cannot open", &survey.path))?)?,
     };
@@ -243,7 +245,8 @@ impl<'a> Walk<'a> {
                 FileType::Directory => {
                     let (above, name, path) = (Arc::clone(&folder), name.into(), path.clone());
                     yielded.jobs.push(Job::Folder { above, name, path, status: Box::new(status) });
-                    // The known entry is used until the job for this folder replaces it.
+                    // Keep the subfolder's entry from the previous survey for now. The job that was
+                    // just queued for this subfolder replaces the entry later.
                     same.extend(known);
                 }
                 FileType::RegularFile => match known.filter(|(_, known)| self.unchanged(known, &status)) {
@@ -261,7 +264,8 @@ impl<'a> Walk<'a> {
                 }
             }
         }
-        // A name may be listed twice if a file is renamed at the same time.
+        // Remove duplicates. The kernel may list a name twice if a file is renamed while the folder
+        // is being listed.
         same.sort_unstable_by_key(|(name, _)| std::ptr::from_ref::<Name>(name));
         same.dedup_by_key(|(name, _)| std::ptr::from_ref::<Name>(name));
         let listing = match known {
@@ -371,7 +375,8 @@ fn merged(found: Vec<Found>) -> BTreeMap<Name, Arc<Listing>> {
                 let listing = folders.entry(folder).or_default();
                 for (name, entry) in entries {
                     if listing.get(&name) != entry.as_ref() {
-                        // `make_mut` copies a listing that the earlier survey shares.
+                        // The previous survey may share this listing. `make_mut` then copies the
+                        // listing, so the previous survey stays unchanged.
                         match (Arc::make_mut(listing), entry) {
                             (listing, Some(entry)) => listing.insert(name, entry),
                             (listing, None) => listing.remove(&name),

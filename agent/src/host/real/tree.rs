@@ -439,8 +439,8 @@ mod tests {
         assert!(to.exists());
     }
 
-    /// Removing a folder also deletes what an earlier, interrupted removal of this folder left
-    /// behind.
+    /// The test also checks that the removal deletes the remains of an earlier, interrupted removal
+    /// of the same folder.
     // Invariant: PROTECT-2
     #[test]
     fn removing_a_folder_does_not_follow_symbolic_links() {
@@ -462,7 +462,7 @@ mod tests {
     // Invariant: PROTECT-2
     #[test]
     fn mount_point_is_listed_but_its_content_is_not() {
-        // /proc is mounted on every machine.
+        // The test uses /proc, because it is a mount point on every machine.
         let mut mounts = 0;
         let look = &mut |entry: &Entry<'_>| {
             mounts += usize::from(entry.mounted);

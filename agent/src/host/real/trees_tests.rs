@@ -154,12 +154,12 @@ async fn protected_path_is_refused_if_a_parent_is_a_symlink() {
 
 // Invariant: PROTECT-4
 #[tokio::test]
-async fn second_survey_rereads_only_files_that_may_have_changed() {
+async fn second_scan_of_a_folder_rereads_only_files_that_may_have_changed() {
     let bench = Bench::new();
     let path = bench.put("d/file", "content");
     let was = bench.look(None).await;
-    // An unchanged file is not read again: the survey returns the false digest of the earlier
-    // survey.
+    // Put a false digest into the result of the first survey. If the second survey returns this
+    // false digest, it has not read the unchanged file again.
     let mut claimed = was.clone();
     claimed.began = Moment(i64::MAX, 0);
     let other = blake3::hash(b"other").into();
@@ -248,7 +248,8 @@ async fn file_is_restored_with_all_its_metadata() {
     file.set_len(1 << 20).unwrap();
     set_xattr(&path, "user.note", b"ours").unwrap();
     set_xattr(&path, "system.posix_acl_access", &acl()).unwrap();
-    // cap_net_raw+ep, if the user may set it.
+    // These bytes encode the file capability `cap_net_raw+ep`. The test checks the capability only
+    // if the current user is allowed to set it.
     let capability = [1, 0, 0, 2, 0, 0x20, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
     let is_capable = set_xattr(&path, "security.capability", &capability).is_ok();
     file.set_modified(std::time::UNIX_EPOCH + Duration::new(1_000_000_000, 7)).unwrap();
@@ -353,7 +354,8 @@ async fn restore_during_swaps(swaps: u64) {
         move || {
             while !shared.1.load(Ordering::Relaxed) {
                 let swap = shared.0.fetch_add(1, Ordering::Relaxed);
-                // A rename leaves the bait if both names belong to the same file.
+                // Remove the link `bait` from the previous round. The rename below leaves `bait` in
+                // place if `bait` and `part` are hard links to the same file.
                 let _ = fs::remove_file(&bait);
                 let made = if swap.is_multiple_of(2) {
                     symlink(&secret, &bait)
@@ -366,7 +368,8 @@ async fn restore_during_swaps(swaps: u64) {
             }
         }
     });
-    // The test counts only if a swap has hit the moment after the creation of a file.
+    // Repeat until the race has happened at least once: the other thread must replace the temporary
+    // file just after a restore has created it.
     let mut hits = 0;
     while hits == 0 || shared.0.load(Ordering::Relaxed) < swaps {
         for path in ["d/pipe", "d/link"] {
@@ -390,6 +393,6 @@ async fn restore_follows_no_link_even_if_its_temporary_file_is_replaced_by_a_lin
 
 #[tokio::test]
 #[ignore = "takes minutes"]
-async fn restore_follows_no_link_while_its_temporary_file_is_swapped_ten_million_times() {
+async fn restore_follows_no_link_if_a_link_replaces_its_temporary_file_ten_million_times() {
     restore_during_swaps(10_000_000).await;
 }

@@ -40,9 +40,9 @@ const LOOK: Duration = Duration::from_millis(250);
 pub(super) struct UnitLog {
     path: Utf8PathBuf,
     file: File,
-    /// An inotify descriptor that reports writes to the log. `None` if the user root has reached
-    /// the kernel's limit for inotify. The kubelet, the runtime and pods may use up this limit
-    /// (`fs.inotify.max_user_instances` is 128 by default).
+    /// An inotify descriptor that reports writes to the log. `None` if no descriptor could be
+    /// created because root has reached the kernel's limit (`fs.inotify.max_user_instances`, 128 by
+    /// default). The kubelet, the container runtime and pods also count against this limit.
     events: Option<Readable>,
     /// The position up to which the log was read.
     at: u64,
@@ -62,8 +62,9 @@ impl UnitLog {
             inotify::add_watch(&events, path.as_str(), WatchFlags::MODIFY)?;
             Readable::new(events)
         };
-        // The watch starts before the first read. If the unit writes between the two, the agent may
-        // wake up once too often, but it misses nothing.
+        // Start the inotify watch before the first read of the log, so that no write is missed. A
+        // write between the start of the watch and the first read causes at most one needless
+        // wake-up.
         let events = watch()
             .inspect_err(
                 |error| tracing::warn!(%path, %error, "cannot watch the log of a command with inotify; the agent polls the log every {LOOK:?} instead"),

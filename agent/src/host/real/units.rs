@@ -32,8 +32,8 @@ const STOP_SECONDS: u64 = 30;
 /// pauses between the requests grow. systemd does not answer for a moment when it re-executes
 /// itself during an upgrade of its package.
 const ANSWERS_MISSED: u32 = 10;
-/// The first pause between two requests to systemd. It is short, because systemd records the end of
-/// a process shortly after the process has exited. Later pauses grow up to [`LONGEST_PAUSE`].
+/// The first pause when the agent polls systemd. The pause is short, because systemd needs only a
+/// moment to notice that a process has exited. Later pauses grow up to [`LONGEST_PAUSE`].
 const FIRST_PAUSE: Duration = Duration::from_millis(1);
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 
@@ -414,9 +414,9 @@ impl Units {
         let Ok(process) = pidfd_open(pid_, PidfdFlags::NONBLOCK) else {
             return Ok(true);
         };
-        // The kernel may have given the id to another process before the descriptor was opened. It
-        // can do so only after systemd has reaped the process. So if systemd still reports this id
-        // as the main process, the descriptor belongs to the right process.
+        // Make sure that the pidfd belongs to the unit's process. If systemd had already reaped
+        // that process, the kernel may have reused its PID. So ask systemd again: if it still
+        // reports this PID as the unit's main process, the PID was not reused.
         let shown = self.show(unit).await?;
         if !shown.running() || shown.main_pid != pid {
             return Ok(false);
@@ -591,8 +591,9 @@ mod tests {
         let late = recorded!("systemd/show-late");
         for (text, end) in [
             (recorded!("systemd/show-ok"), End::Well),
-            // systemd does not know this unit. Only `LoadState` and `ActiveState` show that: the
-            // other properties look like success.
+            // This is systemd's output for an unknown unit. Only `LoadState` and `ActiveState` show
+            // that the unit is unknown. The other properties have the same values as for a
+            // successful unit.
             (recorded!("systemd/show-unknown"), End::Forgotten),
             (recorded!("systemd/show-stopped"), End::Forgotten),
             (recorded!("systemd/show-killed-after-reset"), End::Forgotten),

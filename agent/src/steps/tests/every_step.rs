@@ -89,7 +89,8 @@ fn completed_steps_do_not_run_again() {
         leased.carry_all();
         let changes = leased.changes();
         for step in leased.steps.clone() {
-            // `restore-schedulability` has uncordoned the node, so the drain would run again.
+            // Skip the drain. It would run again, because `restore-schedulability` has uncordoned
+            // the node.
             if step.name() != "drain" {
                 assert_eq!(leased.carry(&step), End::Done, "{kind}: {}", step.name());
             }
@@ -277,7 +278,8 @@ pub(super) fn run_without_lease(kind: &str, leased: &Leased) {
             let cx = lost.context(&step);
             let undone = lost.twin.drive(lost.runner(&step).undo(&cx, pre)).done().unwrap();
             let refused = matches!(undone, Err(StepFailure::Host(HostError::LeaseLost(_))));
-            // A reset is never undone, with or without a lease.
+            // The undo of `kubeadm-reset` may fail with another error, because a reset can never be
+            // undone.
             let allowed = refused || undone.is_ok() || step.name() == "kubeadm-reset";
             assert!(allowed, "undo of {when}: {undone:?}");
             assert_eq!(lost.changes(), changes, "undo of {when}");

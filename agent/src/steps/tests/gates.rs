@@ -18,7 +18,7 @@ fn first_of(control_planes: usize) -> Leased {
 /// An etcd with one or two members is small: it loses its quorum while one member restarts.
 // Invariant: ETCD-1
 #[test]
-fn quorum_gate_opens_for_a_small_etcd_only_if_an_outage_is_accepted() {
+fn quorum_gate_opens_for_one_or_two_etcd_members_only_if_an_api_outage_is_accepted() {
     for (members, needed) in [(1, true), (2, true), (3, false), (5, false)] {
         let mut leased = first_of(members);
         match leased.carry(&Step::EtcdQuorumGate { allow_api_outage: false }) {
@@ -122,7 +122,7 @@ fn control_plane_fails_verification_if_its_api_server_keeps_the_old_image() {
     assert!(why.contains("kube-apiserver still runs registry.k8s.io/kube-apiserver:v1.30.4"), "{why}");
 }
 
-/// The drain does not wait for the old API server to stop.
+/// The drain does not wait for the old API server to stop, but a later step of the lease does.
 #[test]
 fn lease_does_not_end_until_the_old_api_server_has_stopped() {
     let mut leased = first_of(3);

@@ -58,7 +58,7 @@ fn hook_gets_the_node_and_versions_in_a_clean_environment() {
 // Invariant: HOOK-1
 /// If only the agent crashes, the hook's process continues and is not started again.
 #[test]
-fn interrupted_hook_is_restarted_only_after_a_power_cut() {
+fn hook_is_started_again_after_a_power_cut_but_not_after_an_agent_crash() {
     for (fault, meanwhile, calls) in [
         (Fault::AgentDies, Meanwhile::StillRunning, 1),
         (Fault::AgentDies, Meanwhile::Ended, 1),
@@ -66,8 +66,8 @@ fn interrupted_hook_is_restarted_only_after_a_power_cut() {
     ] {
         let mut leased = worker(&[OUT]);
         let step = leased.step("run-hooks-before");
-        // The first change is the start of the command. The second is the change that the command
-        // itself makes.
+        // Inject the fault at the second change to the node, which the hook's command makes. The
+        // first change is the start of this command.
         leased.twin.inject(leased.node, 2, fault);
         assert_eq!(leased.carry(&step), End::Died, "{fault:?}");
         leased.restart(meanwhile);

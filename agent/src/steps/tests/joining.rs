@@ -104,7 +104,7 @@ fn new_machine_can_replace_an_old_node() {
 }
 
 #[test]
-fn joined_machine_passes_verification_only_after_its_node_exists() {
+fn joined_machine_passes_verification_only_after_its_node_object_exists() {
     let mut new = lease(&with_machine(), "n1", joining(Role::Worker));
     new.carry_until("verify-node");
     let node = new.twin.world().cluster.nodes.remove("n1").unwrap();
@@ -248,7 +248,7 @@ fn joining_worker_stores_the_ca_in_the_configured_folder() {
         let control_plane = lease(&twin, node, Vec::new());
         control_plane.name_certificates(folder);
         let ca = control_plane.read("/etc/kubernetes/pki/ca.crt").unwrap();
-        // The machine has joined this cluster before, so it still has the CA.
+        // Put the CA on `n1` too, as if this machine had joined the cluster before.
         for machine in [node, "n1"] {
             twin.world().change(machine, |machine| machine.disk.put(format!("{folder}/ca.crt"), &ca, 0o644));
         }

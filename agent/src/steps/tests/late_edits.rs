@@ -45,7 +45,7 @@ fn upgrade_keeps_a_manifest_edit_made_after_the_backup() {
 }
 
 #[test]
-fn manifest_edit_survives_an_agent_crash_during_kubeadm() {
+fn manifest_edit_is_kept_if_the_agent_crashes_while_kubeadm_runs() {
     let mut leased = before_kubeadm();
     leased.edit_manifest("kube-scheduler", COMMAND, &format!("{COMMAND}    - --profiling=false\n"));
     leased.steps = vec![leased.step("kubeadm-upgrade-apply")];
@@ -53,7 +53,7 @@ fn manifest_edit_survives_an_agent_crash_during_kubeadm() {
 }
 
 #[test]
-fn reverted_manifest_edit_needs_no_kubeadm_patch() {
+fn no_kubeadm_patch_is_made_for_a_manifest_edit_that_was_reverted() {
     let leased = before_kubeadm();
     let patches = || {
         let cx = leased.context(&leased.step("kubeadm-upgrade-apply"));

@@ -51,7 +51,7 @@ fn error_for_a_full_disk_states_the_needed_space_and_the_free_space() {
     leased.prepare(&step).unwrap();
     leased.mount("/var", 300 * MIB);
     let why = refused(&leased, &step);
-    // 256 for packages, 256 for etcd and 32 for the agent's state.
+    // The 544 MiB are 256 MiB for packages, 256 MiB for etcd and 32 MiB for the agent's state.
     says(&why, &["544 MiB are needed", "300 MiB are free", "/var/lib/etcd", "/var/cache/apt/archives"]);
     // A worker needs no space for etcd.
     leased.prepare(&Step::MeasureSpace { role: Role::Worker }).unwrap();
@@ -90,8 +90,8 @@ fn disk_space_estimate_includes_etcd_data_in_any_folder() {
         leased.mount("/etc", 0);
         leased.mount("/srv", 0);
         let why = refused(&leased, &step);
-        // 32 for manifests and other small files, 64 for copies of protected files, 64 for etcd's
-        // log in the trial restore.
+        // The 160 MiB are 32 MiB for manifests and other small files, 64 MiB for copies of
+        // protected files, and 64 MiB for etcd's log in the trial restore.
         let backups = format!("{} MiB for /etc/kubernetes/tmp", 160 + 8 * copies);
         says(&why, &[&backups, "256 MiB for /srv/etcd"]);
     }
@@ -104,7 +104,8 @@ fn external_etcd_on_the_same_machine_needs_no_space_for_backups() {
     leased.meddle(|machine| machine.disk.put("/var/lib/etcd/member/snap/db", vec![0; 8 << 20], 0o600));
     leased.mount("/etc", 0);
     let why = refused(&leased, &Step::MeasureSpace { role: Role::ControlPlane });
-    // 32 for manifests and other small files, and 64 for copies of protected files.
+    // The 96 MiB are 32 MiB for manifests and other small files, and 64 MiB for copies of protected
+    // files.
     says(&why, &["96 MiB for /etc/kubernetes/tmp"]);
 }
 
@@ -146,8 +147,8 @@ fn oversized_image_archive_is_refused() {
 fn images_are_pulled_only_if_they_fit_on_the_disk() {
     let leased = control_plane();
     let room = |free| leased.mount("/var/lib/containerd", free);
-    // Six images of 32 MiB each, as large as their earlier versions, plus three times that size
-    // unpacked.
+    // The pull needs 768 MiB. Each of the six images is assumed to have 32 MiB, like its earlier
+    // version, and needs another 96 MiB when it is unpacked.
     room(767 * MIB);
     let why = refused(&leased, &pull(Role::ControlPlane));
     says(&why, &["kube-apiserver:v1.31.2", "768 MiB for /var/lib/containerd", "767 MiB are free"]);
@@ -172,7 +173,7 @@ fn full_disk_is_reported_before_and_during_the_package_download() {
     leased.mount("/var", 255 * MIB);
     let before = refused(&leased, &fetch);
     says(&before, &["256 MiB for /var/cache/apt/archives", "255 MiB are free", "nothing was installed"]);
-    // Another program fills the disk meanwhile.
+    // There is enough space at first, but another program fills the disk during the download.
     leased.mount("/var", 256 * MIB);
     let left = Space { free: 3 * MIB, total: 1 << 30, device: 3 };
     leased.meddle(|machine| machine.left_by_download = Some(left));

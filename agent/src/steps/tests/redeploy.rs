@@ -141,7 +141,8 @@ fn interrupted_redeploy_either_continues_or_tells_the_operator_to_retry() {
             }
         }
         assert!(strikes > 100 && imports > 30, "{kind}: {strikes} faults, {imports} during the import");
-        // Only a power cut during the command needs a retry.
+        // `liftlock retry` is needed only if the power fails while the command that replaces the
+        // system runs.
         assert!(asked <= 2, "{kind}: it asked for {asked} retries");
     }
 }
@@ -241,7 +242,7 @@ fn redeploy_is_refused_without_disk_space_for_the_exported_files() {
 
 /// The agent's configuration lists the paths that must survive the replacement of the system.
 #[test]
-fn no_files_are_restored_if_a_path_did_not_survive_the_redeploy() {
+fn no_files_are_restored_if_the_redeploy_lost_a_path_that_it_had_to_keep() {
     let mut leased = worker();
     configure(&leased, |replacement| replacement.keeps.push("/srv/shop/settings".into()));
     leased.carry_until("redeploy");
@@ -322,14 +323,15 @@ fn exported_files_are_restored_only_onto_a_fresh_system() {
         assert!(matches!(with(fence, journal), Imported::Nothing(_)), "{fence:?}, {journal}");
         assert_eq!(leased.read(CNI).as_deref(), Some("changed since"));
     }
-    // An interrupted import leaves this state, so it must be repeated.
+    // An interrupted import leaves the lease's open journal but no fencing token. In this state the
+    // import must run again.
     assert!(matches!(with(None, "p-0123456789ab-7.journal"), Imported::Back { .. }));
 }
 
 // Invariant: HOST-3
 /// Foreign files are files that another node has exported.
 #[test]
-fn damaged_or_foreign_files_are_not_restored_after_a_redeploy() {
+fn redeploy_does_not_restore_files_that_are_damaged_or_belong_to_another_node() {
     let leased = bare();
     let (host, node) = (leased.twin.host("w1"), "w1".parse().unwrap());
     let elsewhere = leased.twin.drive(import(&host, &node, "/mnt/elsewhere".into(), None)).done().unwrap();

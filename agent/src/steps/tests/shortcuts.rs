@@ -24,7 +24,8 @@ fn mirror_pod_is_deleted_after_kubeadm_has_replaced_its_manifest() {
     let mut as_before = leased.fork();
     let captured = json!({"endUselessApiServer": true, "deleteOutdatedMirrorPods": true});
     leased.captured.insert("kubeadm-upgrade-apply".to_owned(), captured);
-    // A setting that is missing in the journal, as in earlier releases, counts as false.
+    // A journal of an earlier Liftlock release does not contain `deleteOutdatedMirrorPods`. The
+    // missing setting counts as false.
     let captured = json!({"endUselessApiServer": true});
     as_before.captured.insert("kubeadm-upgrade-apply".to_owned(), captured);
     let ((leased, short), (as_before, long)) = (upgrade(leased), upgrade(as_before));
@@ -39,7 +40,7 @@ fn mirror_pod_is_deleted_after_kubeadm_has_replaced_its_manifest() {
 }
 
 #[test]
-fn mirror_pod_is_deleted_only_if_the_kubelet_is_watching_its_pods() {
+fn agent_deletes_no_mirror_pod_while_the_kubelet_is_not_watching_the_api_for_pods() {
     let leased = Leased::new(&Twin::new(shape(1, 1)), "cp1", Role::FirstControlPlane);
     let much_later = leased.twin.world().now() + Duration::from_mins(10);
     leased.meddle(|machine| machine.watches_pods_from = much_later);

@@ -62,7 +62,8 @@ pub fn render(component: &str, image: &str, node: &Node, members: &[Node], confi
 
 /// The flags that the configuration sets for a component.
 fn extra_args(component: &str, configuration: &str) -> Vec<(String, String)> {
-    // This function runs very often, so it parses only a configuration that sets flags.
+    // This function runs very often. To save time, skip the parsing if the configuration sets no
+    // flags.
     if !configuration.contains("extraArgs") {
         return Vec::new();
     }
@@ -134,7 +135,8 @@ pub fn pod_uid(manifest: &[u8], minor: u16) -> String {
     hash.to_hex().chars().take(32).collect()
 }
 
-/// `ClusterConfiguration` in kubeadm-config. `etcd` is the field `local` or `external`.
+/// Returns the YAML of the `ClusterConfiguration` in kubeadm-config. The argument `etcd` is the
+/// YAML below the key `etcd`, which is either a `local` or an `external` section.
 pub fn cluster_configuration(release: Release, etcd: &str) -> String {
     format!(
         "apiVersion: kubeadm.k8s.io/v1beta3\ncertificatesDir: /etc/kubernetes/pki\nclusterName: kubernetes\n\

@@ -50,7 +50,7 @@ pub(super) async fn add(
     let mut connected = Vec::new();
     for mut entry in entries {
         if let Some(redeploy) = entry.facts.as_mut().and_then(|facts| facts.redeploy.as_mut()) {
-            // The arguments can contain a secret.
+            // Remove the arguments of the redeploy command, because they can contain a secret.
             redeploy.command.truncate(1);
         }
         let name = format!("nodes/{}/facts.txt", entry.name);

@@ -36,7 +36,8 @@ struct AgentSettings {
 pub(super) async fn check() -> Vec<CheckView> {
     let mut checks = Vec::new();
     for service in SERVICES {
-        // A machine without systemd has no services.
+        // On a machine without systemd, this command fails. The service then counts as not
+        // installed.
         let shown = output(&systemctl_show_service(service)).await.unwrap_or_default();
         checks.extend(Check::of_service(service, &shown, "on this machine"));
     }
@@ -101,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_configuration_file_is_not_checked() {
+    fn doctor_skips_the_check_of_a_configuration_file_that_does_not_exist() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("agent.toml");
         let check =

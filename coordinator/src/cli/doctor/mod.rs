@@ -160,7 +160,8 @@ async fn of_agent(mut client: Client, entry: &NodeEntry, coordinator_ahead_ms: i
             let ahead_ms = exchange.end().ahead_ms(&checkup).saturating_sub(coordinator_ahead_ms);
             [clocks::check(ahead_ms, &entry.name)].into_iter().chain(checkup.checks).collect()
         }
-        // An older agent refuses the question, and says what to install.
+        // An agent that is too old for this check returns an error, which tells the operator what
+        // to install.
         Ok(Err(error)) => vec![Check::warning(NAME, error.to_string(), "")],
         Err(_) => vec![Check::failed(
             NAME,

@@ -26,7 +26,8 @@ pub(super) fn with_name(text: &str, name: &str) -> Result<String, toml::de::Erro
         let line = format!("names = {}", list([name.to_owned()]));
         return Ok(match example(text) {
             Some((before, after)) => format!("{before}{line}{after}"),
-            // A setting at the start of the file never belongs to a section.
+            // Put the setting at the start of the file, where it cannot become part of a TOML
+            // section.
             None => format!("{line}\n{}", text.trim_start_matches('\u{feff}')),
         });
     };
@@ -74,7 +75,7 @@ mod tests {
     const PACKAGED: &str = include_str!("../../../../deploy/config/coordinator.toml");
 
     #[test]
-    fn first_coordinator_name_replaces_the_example_in_the_configuration() {
+    fn adding_the_first_coordinator_name_replaces_the_example_name_in_the_configuration() {
         let text = with_name(PACKAGED, "lift.example").unwrap();
         assert!(text.contains("\nnames = [\"lift.example\"]\n"), "{text}");
         assert!(is_set(&text).unwrap() && !is_set(PACKAGED).unwrap());

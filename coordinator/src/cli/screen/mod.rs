@@ -49,7 +49,7 @@ pub(crate) fn is_possible(desk: &Desk) -> bool {
     let stdin = io::stdin();
     // The kernel would stop a program that changes the terminal from the background.
     let in_background = tcgetpgrp(&stdin).is_ok_and(|group| group != getpgrp());
-    // Only a terminal has a width.
+    // `columns()` is `Some` only if the output goes to a terminal.
     let on_terminal = stdin.is_terminal() && desk.paint.columns().is_some();
     on_terminal && !desk.dumb_terminal && !in_background
 }
@@ -75,7 +75,7 @@ struct Feed(UnboundedSender<Message>);
 
 impl Display for Feed {
     fn show(&mut self, rollout: &RolloutView) -> Result<(), CliError> {
-        // This fails only while the view closes.
+        // Ignore an error: sending fails only while the view is closing.
         let _ = self.0.send(Message::Rollout(Box::new(rollout.clone())));
         Ok(())
     }

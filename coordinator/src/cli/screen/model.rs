@@ -252,7 +252,8 @@ impl Model {
         lines
             .extend(piece.text.lines().map(|line| printable::line(&line.replace('\t', "    ")).into_owned()));
         if let Page::Log { below } = &mut self.page {
-            // New lines do not move the lines that somebody is reading.
+            // If the operator has scrolled up, keep the same lines on the screen when new lines
+            // arrive.
             let added = if *below > 0 { lines.len() - before } else { 0 };
             *below = if piece.is_first { 0 } else { *below + added };
         }

@@ -72,7 +72,7 @@ impl OutputReader {
     /// The next part of the output. `None` after the view was closed.
     async fn next(&mut self) -> Option<Piece> {
         let pause = replace(&mut self.pause, PAUSE);
-        // Either the pause is over, or another node was selected.
+        // Wait until the pause is over or the operator selects another node.
         let _ = timeout(pause, self.node.changed()).await;
         loop {
             let selected = self.node.borrow_and_update().clone();

@@ -23,8 +23,8 @@ impl Terminal {
 
 impl Drop for Terminal {
     fn drop(&mut self) {
-        // After a panic, the terminal is restored already. To do it again would move the cursor back
-        // over the message.
+        // After a panic, the terminal is already restored. Restoring it again would move the cursor
+        // back over the panic message.
         if !thread::panicking() {
             restore();
         }

@@ -87,7 +87,8 @@ async fn create(
         Err(status) if status.code() != Code::Unimplemented => return Err(status.into()),
         Err(_) => {}
     }
-    // An older coordinator creates only one token for each request.
+    // The coordinator is too old to create several tokens in one request, so send one request for
+    // each node.
     let mut created = Vec::with_capacity(nodes.len());
     for node in nodes {
         let subject = Subject::Node.into();
@@ -109,7 +110,8 @@ fn print(
 ) -> Result<(), CliError> {
     let commands = nodes.iter().zip(created).map(|(node, created)| command(node, created));
     let commands = commands.collect::<Result<Vec<_>, _>>()?;
-    // Programs need one document with all commands.
+    // For JSON and YAML output, print all commands in a single document, so that programs can parse
+    // it.
     if args.output != Format::Table {
         return desk.show(&JoinCommandsView(commands), args).map(drop);
     }

@@ -100,7 +100,9 @@ fn follows(step: &Step, planned: &PlannedNode, plan: &Plan) -> bool {
         } => {
             (*delete_unmanaged_pods, *delete_empty_dir_data) == (policy.delete_unmanaged_pods, policy.delete_empty_dir_data)
                 && (!allow_only_schedulable_node || policy.accepts(DRAIN_ONLY_NODE))
-                // An annotation of the Node can also choose `force`, and the plan shows this choice.
+                // For a control plane, `on_blocked` must be `Pause`. For a worker, any value is
+                // allowed: an annotation of its Node can choose `force` regardless of the policy,
+                // and the plan shows this choice to the operator.
                 && (*on_blocked == OnBlocked::Pause || !planned.role.is_control_plane())
         }
         Step::Redeploy { version, allow_api_outage, .. } => {

@@ -103,9 +103,9 @@ pub struct RewrittenFile {
 }
 
 impl RewrittenFile {
-    /// Returns the settings that the upgrade would overwrite and that are new since the report
-    /// `earlier`. A change of the cluster's configuration must not be mistaken for an edit of the
-    /// file, so the list is empty if the file itself is unchanged.
+    /// Returns the settings that the upgrade would overwrite and that the report `earlier` did not
+    /// list. Returns an empty list if the file is unchanged since that report. In that case, any
+    /// new entry comes from a change of the cluster's configuration, not from an edit of the file.
     pub fn lost_since(&self, earlier: Option<&Self>) -> Vec<&str> {
         let is_same = |earlier: &Self| !self.sha256.is_empty() && self.sha256 == earlier.sha256;
         if earlier.is_some_and(is_same) {

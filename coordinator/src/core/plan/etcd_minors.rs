@@ -38,8 +38,10 @@ pub struct EtcdMinor {
 /// previous minor. The images of the intermediate releases 3.5.32 and 3.6.13 were added to
 /// Kubernetes' registry in <https://github.com/kubernetes/k8s.io/pull/9672>.
 static MINORS: [EtcdMinor; 2] = [
-    // https://etcd.io/blog/2025/zombie_members_upgrade/
-    // kubeadm 1.36 always gives --feature-gates (cmd/kubeadm/app/phases/etcd/local.go).
+    // Source of `wants`: https://etcd.io/blog/2025/zombie_members_upgrade/
+    //
+    // `needed_from` is 36, because kubeadm 1.36 always starts etcd with --feature-gates
+    // (cmd/kubeadm/app/phases/etcd/local.go).
     EtcdMinor {
         first: EtcdRelease::new(3, 6, 0),
         comes_with: 34,
@@ -168,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn intermediate_etcd_release_allows_the_upgrade_to_the_next_etcd_minor() {
+    fn intermediate_etcd_release_is_new_enough_for_the_upgrade_to_the_next_etcd_minor() {
         for minor in &MINORS {
             assert!(minor.before >= minor.wants && minor.before < minor.first, "{minor:?}");
             assert!(minor.before.is_of_the_minor_of(minor.wants), "{minor:?}");

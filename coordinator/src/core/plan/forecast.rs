@@ -286,8 +286,8 @@ fn raised_in_place<'a>(simulation: &mut Simulation<'a>, plan: &'a Plan) -> Vec<(
     let mut all = Vec::new();
     let mut waiting: BTreeSet<&NodeName> = BTreeSet::new();
     for batch in batches(plan) {
-        // After the first node is upgraded, the nodes that are not upgraded yet carry Liftlock's
-        // taint.
+        // The scheduler avoids the nodes that still wait for their upgrade, because they have
+        // Liftlock's taint. They get this taint only after the first node is upgraded.
         simulation.avoid(&waiting);
         if waiting.is_empty() {
             waiting.extend(plan.nodes.iter().map(|planned| &planned.name));

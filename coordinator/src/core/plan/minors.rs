@@ -266,8 +266,9 @@ mod tests {
             let looked = |what| row.nothing_removed.iter().any(|nothing| nothing.what.contains(&what));
             for what in kinds {
                 let expected = neighbours.iter().all(|minor| removes(minor, what));
-                // Later pre-releases may still remove such names. Feature gates and APIs are
-                // removed early.
+                // An incomplete entry may lack a removal, because a later pre-release can still
+                // make that removal. Feature gates and APIs must be listed even then, because
+                // Kubernetes removes them early in a release cycle.
                 let may_come = row.unread.is_some() && !matches!(what, Removed::FeatureGate | Removed::Api);
                 let there = removes(row, what) || looked(what) || may_come;
                 assert!(!expected || there, "1.{} has no entry for removed {what:?}", row.minor);
@@ -323,8 +324,9 @@ mod tests {
                         Removed::ApiGroup | Removed::Kind => name.contains('.') && !name.contains('/'),
                     };
                     assert!(well_formed, "1.{}: {name}", row.minor);
-                    // A kind can be listed several times, because releases stop reading its stored
-                    // versions one after the other.
+                    // Only a resource kind may be listed as removed more than once. A kind can be
+                    // stored in several API versions, and different releases can drop these
+                    // versions.
                     let news = seen.insert((removal.what, name.clone()));
                     assert!(news || removal.what == Removed::Kind, "{name} is removed twice");
                 }

@@ -108,8 +108,8 @@ pub fn make_path(
     let anybody = replaces || strategy::replaces_control_planes(policy);
     for approach in approaches(report, target, policy, catalogue) {
         if let Some(situation) = approach.beyond(target) {
-            // List this refusal first: if the minor does not exist yet, no repository can have a
-            // release of it.
+            // Put the refusal of the gate `unknown-minor` first, because it can explain the other
+            // refusals: no repository can offer a minor that does not exist yet.
             let unknown = gates::UNKNOWN_MINOR.refusals(&situation, policy, &mut Causes::new());
             if let Some(unknown) = unknown.into_iter().find(|refusal| !refusal.is_accepted(policy)) {
                 refusals.insert(0, unknown);
@@ -121,8 +121,8 @@ pub fn make_path(
         }
         match approach.plan(policy) {
             Ok(plan) => plans.push(plan),
-            // Nothing is left to upgrade in place. But machines may still have to replace nodes, or
-            // the stop before may upgrade etcd.
+            // This stop has no node to upgrade in place. That is no error if the path has other
+            // work: machines replace nodes, or an earlier stop upgrades etcd.
             Err(found) if (anybody || !plans.is_empty()) && found.iter().all(Refusal::is_nothing_to_do) => {
                 nothing = found;
             }
@@ -175,8 +175,8 @@ pub fn make_etcd_stop(
     policy: &Policy,
     catalogue: &Catalogue,
 ) -> Result<Plan, Vec<Refusal>> {
-    // If the last upgrade has already installed a new enough etcd, make the same plan anyway. Its
-    // steps then find that nothing is left to do.
+    // The previous upgrade may already have installed an etcd that is new enough. In that case,
+    // still make the plan that upgrades etcd. Its steps then find that nothing is left to do.
     let due = report.cluster.as_ref().and_then(|cluster| etcd_minors::due(cluster, next, catalogue));
     let release = due.or_else(|| EtcdMinor::of(next).map(|minor| catalogue.etcd_before(minor)));
     match (&report.cluster, release) {
@@ -185,8 +185,8 @@ pub fn make_etcd_stop(
             let situation = Situation::new(report, cluster.kubeadm_config_version).sparing(&everybody);
             plan_for_etcd(&situation.under(catalogue), release, policy)
         }
-        // The report about the cluster or the release is unknown. This call returns the refusals
-        // that explain it.
+        // No control plane has reported, or the etcd release to install is unknown. `make_stop`
+        // returns the refusals that explain the problem.
         _ => make_stop(report, next, None, policy, catalogue),
     }
 }
@@ -216,7 +216,9 @@ pub fn gates_on_the_way(
         let (mut worst, mut messages) = (Verdict::Passed, Vec::new());
         let mut told = BTreeSet::new();
         for (approach, situation, causes) in &mut situations {
-            // At an impossible stop, only this gate can check the target: it needs no stop before.
+            // If a stop is impossible, the path does not reach the target. The gate `unknown-minor`
+            // checks the target anyway, because it is the only gate that does not depend on the
+            // stops in between.
             if gate.name == gates::UNKNOWN_MINOR.name
                 && let Some(situation) = approach.beyond(target)
             {
@@ -544,7 +546,8 @@ fn raise(report: &mut ClusterReport, version: KubernetesVersion, spared: &BTreeS
         }
         if let Some(agent) = node.agent.as_mut().filter(|_| control_plane) {
             agent.control_plane_version = Some(version);
-            // kubeadm overwrites the manifests.
+            // Manual edits of the manifests are gone after the upgrade, because kubeadm overwrites
+            // the manifests.
             agent.drift = Ok(Vec::new());
             if let Some(Ok(edits)) = &mut agent.findings.edits {
                 edits.retain(|edit| edit.fate == Fate::Kept);

@@ -140,8 +140,8 @@ pub fn plan_for_etcd(
     let mut refusals: Vec<Refusal> =
         gates::GATES.into_iter().flat_map(|gate| gate.refusals(situation, policy, &mut causes)).collect();
     refusals.retain(|refusal| !refusal.is_accepted(policy));
-    // An agent that does not report the etcd release in kubeadm-config is also too old for the
-    // steps of this plan.
+    // Refuse the plan if the agent does not report which etcd release kubeadm-config sets. Such an
+    // agent is too old to run the steps of this plan.
     if let Some(Err(why)) = situation.cluster().map(|cluster| &cluster.findings.etcd_pin) {
         refusals.push(refusal!(
             "etcd-version",

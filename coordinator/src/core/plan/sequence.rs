@@ -150,7 +150,8 @@ pub fn prepare_to_join(version: KubernetesVersion) -> Vec<Step> {
 pub fn join(role: Role, version: KubernetesVersion, policy: &Policy) -> Vec<Step> {
     let ignore_preflight_errors = policy.ignore_preflight_errors.clone();
     let mut steps = vec![
-        // The machine is not a control plane yet, whatever its future role.
+        // Back up the machine as a worker, even if it joins as a control plane, because it is not a
+        // control plane yet.
         Step::BackUpNode { role: Role::Worker },
         Step::InstallKubeadm { version },
         Step::InstallKubelet { version },

@@ -134,7 +134,8 @@ fn control_plane_rules(policy: &Policy) -> Vec<Refusal> {
              it from one of them"
         ));
     }
-    // Without this rule, a machine that leaves as a control plane could join again as a worker.
+    // Require an explicit list of the machines that join as workers. Otherwise a control plane that
+    // leaves the cluster could join it again as a worker.
     if strategy == Strategy::Surge && replaces_workers(policy) && workers.with.is_empty() {
         refuse(&format!(
             "controlPlanes.strategy is surge and workers.strategy is {}, but workers.with is empty: list the \

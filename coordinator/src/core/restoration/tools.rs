@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn restore_uses_the_program_and_flags_of_the_etcd_release() {
+    fn etcd_release_determines_the_program_and_flags_that_restore_a_snapshot() {
         for (text, program, skips) in [
             ("3.4.26", "etcdctl", false),
             ("3.4.27", "etcdctl", true),
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn etcd_image_is_preferred_only_if_the_installed_program_is_too_old() {
+    fn tools_from_the_etcd_image_are_used_only_if_the_installed_tools_are_too_old() {
         let of = |program: &str, tag: &str| {
             Tools::of(program.to_owned(), format!("registry.k8s.io/etcd:{tag}"), String::new())
         };

@@ -57,7 +57,8 @@ impl Rollout {
     /// Whether a rollback is stuck because the next node to roll back is lost. The caller decides
     /// with `is_lost` which nodes count as lost. An operator may abort a stuck rollback.
     pub fn rolls_back_a_lost_node(&self, is_lost: impl Fn(&NodeName) -> bool) -> bool {
-        // During a rollback, the nodes that are due do not depend on the time.
+        // `due` can get 0 as the time, because the time does not affect which node is rolled back
+        // next.
         self.phase() == Phase::RollingBack
             && self.due(0).is_ok_and(|due| due.iter().any(|(planned, _)| is_lost(&planned.name)))
     }

@@ -12,7 +12,8 @@ impl Rollout {
     pub fn not_started(&self) -> Path {
         let Plan { id, hash, from_version, to_version, nodes: _, policy, pools } = &*self.plan;
         let nodes = self.nodes().filter(|(_, state)| waits(state)).map(|(planned, _)| planned.clone());
-        // The soak time after canaries counts only if the pool has not started.
+        // If the upgrade of a pool has already started, leave its canaries and their soak time out
+        // of the returned path.
         let has_started = |pool: &PlannedPool| {
             let mut states = self.nodes().filter(|(planned, _)| pool_of(planned) == Some(pool.name.as_str()));
             states.any(|(_, state)| !waits(state) && *state != NodeState::Gone)

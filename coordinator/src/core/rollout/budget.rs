@@ -114,8 +114,8 @@ impl Rollout {
                 return Err("the rollout has ended".to_owned().into());
             }
         }
-        // Finish all rollbacks before another node is upgraded. The pods of these nodes had to
-        // move, and these nodes use up the budget.
+        // Finish all rollbacks before another node is upgraded. A node that must be rolled back has
+        // lost its pods to other nodes, and counts against its pool's budget.
         if self.waits_to_be_put_back() || self.nodes.iter().any(NodeState::is_being_put_back) {
             return Ok(vec![(self.next_to_roll_back()?, Purpose::RollBack)]);
         }
@@ -150,9 +150,9 @@ impl Rollout {
         if let Some((planned, lease)) = self.leased().next() {
             return Err(format!("node {} holds lease {}", planned.name, lease.token).into());
         }
-        // Workers that could not be drained are first, because no other node depends on them, and
-        // all other nodes wait for them. The control plane that removes Nodes and etcd members is
-        // last, because it can do so only after the machines have left.
+        // Roll back the workers that could not be drained first: no other node depends on them, and
+        // all other nodes wait for their rollback. The control plane that removes Nodes and etcd
+        // members comes last, because it can remove them only after their machines have left.
         let ends = |planned: &PlannedNode| planned.part() == Part::End;
         let next = self.quarantined_to_put_back().last();
         let next = next.or_else(|| self.to_put_back().filter(|planned| !ends(planned)).last());

@@ -46,7 +46,8 @@ pub enum Decision {
 /// after you have stored a grant, because each grant changes which other nodes may get a lease.
 pub fn decide(rollout: &Rollout, connected: &BTreeSet<NodeName>, now_ms: u64) -> Vec<Decision> {
     if rollout.is_final() {
-        // After any other end, the backups may still be needed to restore a node.
+        // Agents may remove backups only after a successful upgrade. After an abort or a rollback,
+        // the backups may still be needed to restore a node.
         if rollout.phase() != Phase::Raised {
             return Vec::new();
         }

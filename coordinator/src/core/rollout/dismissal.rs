@@ -40,7 +40,9 @@ impl Rollout {
         }
         let mut later = self.clone();
         later.dismissed.insert(node.clone());
-        // This fails if the node does not hold the lease. Then nothing is dismissed.
+        // End the lease in a copy of the rollout, to see which commands will work afterwards. The
+        // error can be ignored: it means that the node does not hold the lease, and then no lease
+        // has to end.
         let _ = later.end_lease(node, token, Some(&what), Timings::default(), 0);
         let or_back = if later.accepts_rollback(node) {
             format!(" or `liftlock rollback {node}`")

@@ -103,8 +103,9 @@ fn medians<'a>(
     let alike = |rollout: &&Rollout| rollout.plan.policy.redeploy == policy.redeploy;
     for (planned, state) in earlier.into_iter().filter(alike).flat_map(Rollout::nodes) {
         if let NodeState::Raised { lease, ended_at_ms, timings } = state {
-            // Prefer the time that the agent measured: the end may have been recorded late, and the
-            // clock may have been changed.
+            // Prefer the duration that the agent measured. The coordinator's timestamps are less
+            // reliable: it may have recorded the end of the lease late, and its clock may have been
+            // changed.
             let measured_ms = Some(timings.lease_ms).filter(|measured| *measured > 0);
             let lease_ms = measured_ms.unwrap_or_else(|| ended_at_ms.saturating_sub(lease.granted_at_ms));
             taken.entry((planned.role, planned.part())).or_default().push(lease_ms);
@@ -194,7 +195,7 @@ mod tests {
         assert_eq!(known, [(Part::End, 1000), (Part::Join, 20_000), (Part::Empty, 3000)]);
         assert_eq!(unknown.total_ms, None, "no node has left this cluster before");
         let Durations { roles, total_ms } = durations(&path, [&first, &second]);
-        // The median of two is the longer one.
+        // If a kind of work has two earlier durations, the longer one counts as their median.
         assert_eq!(total_ms, Some(1000 + 20_000 + 3000 + 7000 + 4000 + 1000));
         assert!(roles.iter().all(|RoleDuration { part, .. }| !part.is_raise()));
     }

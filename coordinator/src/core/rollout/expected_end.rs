@@ -27,13 +27,15 @@ impl Rollout {
             });
         }
         if self.nodes.iter().any(waits) {
-            // For example, no lease can start before the end of a pause.
+            // A waiting node cannot start before the last progress or the last command of an
+            // operator, such as the `liftlock resume` that ended a pause.
             end_ms = end_ms.max(progressed_at_ms);
         }
         let mut states = self.nodes.iter();
         for batch in batches(&self.plan) {
             let batch: Vec<_> = batch.iter().zip(states.by_ref()).collect();
-            // The other nodes of a batch start while the first one still holds its lease.
+            // The nodes of a batch are upgraded at the same time. So a batch adds no further time
+            // if one of its nodes already holds a lease.
             let has_started = batch.iter().any(|(_, state)| state.lease().is_some());
             if let Some((planned, _)) = batch.iter().find(|(_, state)| waits(state))
                 && !has_started

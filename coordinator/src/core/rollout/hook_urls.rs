@@ -55,7 +55,8 @@ impl HookUrls {
 
 fn is_below(url: &Uri, allowed: &Uri) -> bool {
     let rest = url.path().strip_prefix(allowed.path().trim_end_matches('/'));
-    // A server would resolve `..`, also in these other spellings, and leave the allowed path.
+    // Refuse `..` and its disguised forms, such as `%2e%2e`. A server would resolve them to a path
+    // outside of the allowed one.
     let stays = |rest: &str| {
         let rest = rest.to_ascii_lowercase();
         ["..", "%2e", "%25", "\\"].iter().all(|escape| !rest.contains(escape))

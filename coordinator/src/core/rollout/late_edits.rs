@@ -124,7 +124,7 @@ mod tests {
 
     // Invariant: HOLD-7
     #[test]
-    fn new_setting_is_reported_if_the_upgrade_would_lose_it() {
+    fn setting_added_during_a_rollout_is_reported_if_the_upgrade_would_lose_it() {
         let mut report = cluster();
         let rollout = ready(upgrade(31)).knowing_files(&report, None);
         assert_eq!(late(&rollout, &report, "cp3"), [""; 0], "the operator knows this setting");
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn edit_of_kube_proxy_delays_only_control_planes_that_overwrite_it() {
+    fn edit_of_kube_proxy_delays_only_control_planes_whose_upgrade_would_overwrite_the_edit() {
         for (minor, blocked) in [(27, ["cp1"].as_slice()), (31, &["cp1", "cp3"])] {
             let mut report = cluster();
             let rollout = ready(upgrade(minor)).knowing_files(&report, None);

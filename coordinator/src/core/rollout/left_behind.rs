@@ -97,7 +97,8 @@ impl Rollout {
         let replaces = self.nodes().any(|(other, state)| other.part() == Part::Leave && !state.is_raised());
         let leave = format!("to remove {name}, run {}", self.leave(name, *role, certificates));
         match (joined, of_etcd) {
-            // An additional worker does no harm.
+            // A worker that has joined completely needs no repair, because an additional worker
+            // does no harm.
             (true, false) => None,
             (true, true) if !replaces => None,
             (true, true) => Some(format!(

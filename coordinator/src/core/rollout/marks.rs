@@ -54,8 +54,8 @@ fn still_to_go(rollout: &Rollout, membership: &Membership) -> BTreeSet<NodeName>
     let later = rollout.path.onward.iter().filter_map(Stop::membership);
     let later = later.flat_map(|membership| [membership.empties, membership.leaves].concat());
     let nodes: BTreeSet<NodeName> = here.map(|(planned, _)| planned.name.clone()).chain(later).collect();
-    // A machine that has left may join again later in place of another node. Until then it has no
-    // Node.
+    // Leave out the machines that have already left the cluster. A later plan may list such a
+    // machine because it joins again, but until then it has no Node to taint.
     nodes.into_iter().filter(|name| rollout.node(name).is_none_or(|(_, state)| !state.is_raised())).collect()
 }
 

@@ -15,8 +15,9 @@ impl Rollout {
         let is_rolled_back = state.is_rolled_back();
         let next = match state {
             NodeState::Unprepared { .. } | NodeState::Gone => NodeState::Pending,
-            // The node still has the changes of the upgrade. The nodes before it in the plan must not
-            // return to the earlier version first.
+            // If a rollback has failed, the retry continues this rollback. The node still has the
+            // changes of the upgrade, so it must be rolled back before the nodes that precede it in
+            // the plan.
             NodeState::Failed { lease, progress, earlier, purpose: Purpose::RollBack, .. }
                 if !may_be_replaced(planned, state) =>
             {
@@ -27,7 +28,9 @@ impl Rollout {
             NodeState::Failed { lease, progress, earlier, .. } => {
                 NodeState::ToRetry { lease: *lease, progress: *progress.max(earlier) }
             }
-            // No node is upgraded during a rollback, and the rollout may end with it.
+            // Refuse to retry a rolled-back node while the rollback of other nodes continues. No
+            // node is upgraded during a rollback, and the end of the rollback may also end the
+            // rollout.
             NodeState::RolledBack { .. } if self.is_rolling_back() => {
                 let why = "the rollback has not ended yet; `liftlock status` shows its progress".into();
                 return Err(TransitionError::NotNow { what: "retry a node of", why });
@@ -38,7 +41,7 @@ impl Rollout {
         if is_rolled_back {
             self.forget_hooks_of(node);
         }
-        // The reason for a rollback stays known until the rollback has ended.
+        // Forget why the node was to be rolled back, unless this retry continues the rollback.
         if !matches!(next, NodeState::ToRollBack { .. }) {
             self.answered = None;
             self.quarantined.remove(node);

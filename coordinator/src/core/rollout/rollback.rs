@@ -177,7 +177,8 @@ impl Rollout {
                 _ => None,
             })
             .collect();
-        // If a rollback is impossible, an operator must decide.
+        // Start the rollbacks that the policy asks for. If a rollback is impossible, the node stays
+        // failed, and an operator must decide how to continue.
         let answered: Vec<String> = failed
             .into_iter()
             .filter(|(node, _)| match self.plan.policy.on_failure {

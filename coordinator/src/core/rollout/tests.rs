@@ -237,7 +237,8 @@ fn control_plane_is_not_rolled_back_after_an_etcd_minor_upgrade() {
     assert_eq!(failed.phase(), Phase::Halted { reason: "n0: no disk".to_owned() });
     let Err(TransitionError::NotToRollBack { why, .. }) = failed.after(&rollback("n0")) else { panic!() };
     assert!(why.contains("etcd") && why.contains("liftlock retry"), "{why}");
-    // A retry that fails before it reaches kubeadm does not bring the earlier etcd back.
+    // The first attempt may have started the new etcd. So a rollback stays impossible even if a
+    // retry fails before it reaches kubeadm.
     let again = after(&failed, &[retry("n0"), granted("n0", 2)]);
     for failed_early in [again.clone(), after(&again, &[reached(&again, "n0", 2, "etcd-quorum-gate")])] {
         let failed = after(&failed_early, &[ended("n0", 2, Some("no disk"))]);
@@ -357,7 +358,8 @@ fn refusal_to_roll_back_a_finished_rollout_suggests_another_command() {
     for (rollout, command) in [(raised, "`liftlock etcd restore --cluster`"), (aborted, "`liftlock status`")]
     {
         let refused = rollout.after(&ROLL_BACK_ALL).unwrap_err().to_string();
-        // The earlier version cannot be applied: that would be a downgrade.
+        // The refusal must not suggest `liftlock apply` with the earlier version, because that
+        // would be a downgrade.
         assert!(refused.contains(command) && !refused.contains("liftlock apply"), "{refused}");
     }
 }
@@ -458,7 +460,7 @@ fn at_the_stop() -> Rollout {
 }
 
 #[test]
-fn rollout_becomes_final_when_the_next_stop_starts() {
+fn rollout_of_a_stop_can_no_longer_change_once_the_next_stop_starts() {
     let begun = after(&at_the_stop(), &[Event::NextStopBegun { at_ms: 12 }]);
     assert_eq!((begun.phase(), begun.ended_at_ms), (Phase::Raised, Some(12)));
     assert!(matches!(begun.after(&Event::NextStopBegun { at_ms: 13 }), Err(TransitionError::Final { .. })));
@@ -486,7 +488,7 @@ fn next_stop_starts_only_after_every_node_is_upgraded() {
 }
 
 #[test]
-fn rollback_is_refused_once_every_node_has_reached_the_stop() {
+fn rollback_is_refused_once_every_node_runs_the_version_of_the_current_stop() {
     let refused = at_the_stop().after(&ROLL_BACK_ALL).unwrap_err().to_string();
     assert!(refused.contains("only an incomplete upgrade can be rolled back"), "{refused}");
     let failed = after(&on_the_way(1), &[granted("n0", 1), ended("n0", 1, Some("no disk"))]);

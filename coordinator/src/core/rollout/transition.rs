@@ -77,7 +77,8 @@ impl Rollout {
             Event::NodeGone { node, at_ms } => next.go_on_without(node, *at_ms)?,
             Event::Paused => next.change_intent(Intent::Pause)?,
             Event::Resumed => {
-                // Check a refused next stop again: the reason may no longer hold.
+                // If the path has halted before its next stop, a resume makes the keeper check this
+                // stop again. The reason for the halt may no longer exist.
                 let refused = matches!(self.path.next, Next::Halted { .. });
                 if refused {
                     next.path.next = Next::Awaited;
@@ -119,7 +120,8 @@ impl Rollout {
                 next.note_end(*at_ms);
             }
             Event::Edited { conduct } => {
-                // The hooks after the plan can still be changed until they are called.
+                // A rollout that has ended normally refuses edits. But while one of its hooks is
+                // still due, an operator may change the hooks.
                 if self.hook_after().is_none() {
                     next.refuse_final()?;
                 }

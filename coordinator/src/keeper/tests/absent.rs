@@ -194,7 +194,8 @@ fn deleted_worker_that_returns_during_the_rollout_is_upgraded_too() {
     is_w1(v1::NodePhase::Gone);
     let w1 = coordinator.connect("w1");
     coordinator.keeper.look_again();
-    // Its kubelet has not registered the Node yet.
+    // w1 still counts as gone: its agent has connected, but its kubelet has not registered the Node
+    // yet.
     is_w1(v1::NodePhase::Gone);
     agents[0].reports(&coordinator, |_| {});
     coordinator.keeper.look_again();

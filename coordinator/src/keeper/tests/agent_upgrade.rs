@@ -46,8 +46,8 @@ fn start_upgrade(coordinator: &Coordinator, node: &str) -> Result<()> {
     coordinator.keeper.start_agent_upgrade(&node.parse().unwrap(), "0.2.0-1", "alice")
 }
 
-/// The refusal ends when the previous agent reconnects, or when an operator revokes this agent's
-/// certificate.
+/// While an upgraded agent has not reconnected, no other agent may be upgraded. An operator can
+/// also end this wait by revoking the certificate of the upgraded agent.
 #[test]
 fn next_agent_upgrade_is_refused_until_the_previous_agent_reconnects() {
     let coordinator = Coordinator::new();

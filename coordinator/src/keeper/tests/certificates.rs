@@ -17,7 +17,7 @@ fn enrol_machine(coordinator: &Coordinator, node: &str) -> v1::EnrollRequest {
 }
 
 #[test]
-fn spare_machine_gets_a_new_certificate_after_days_but_a_deleted_node_does_not() {
+fn machine_that_has_not_joined_can_replace_an_expired_certificate_but_a_deleted_node_cannot() {
     let coordinator = Coordinator::with_clock(&Watch::at(NOON));
     let control_plane = coordinator.connect("cp1");
     let (spare, deleted) = (enrol_machine(&coordinator, "w7"), enrol_machine(&coordinator, "w1"));
@@ -30,7 +30,7 @@ fn spare_machine_gets_a_new_certificate_after_days_but_a_deleted_node_does_not()
 }
 
 #[test]
-fn enrolment_is_refused_with_a_reason_if_a_revocation_lies_in_the_future() {
+fn enrolment_error_mentions_the_clock_if_the_nodes_revocation_is_dated_in_the_future() {
     let coordinator = Coordinator::with_clock(&Watch::at("2027-11-28T12:00:00Z"));
     coordinator.keeper.revoke_token(&coordinator.enrolled("w1"), false, "alice").unwrap();
     coordinator.clock.set(NOON);
@@ -38,7 +38,7 @@ fn enrolment_is_refused_with_a_reason_if_a_revocation_lies_in_the_future() {
 }
 
 #[test]
-fn first_signature_is_refused_if_the_signers_clock_is_ahead() {
+fn first_signature_of_a_plan_is_refused_if_the_signers_clock_is_ahead_of_the_coordinators() {
     let (coordinator, _agents) = prepared(Coordinator::with_clock(&Watch::at(NOON)));
     let terms = Terms { proposed_at_ms: coordinator.clock.unix_ms() + 3_600_000, ..Terms::default() };
     let signature = Signature { purpose: Purpose::Raise, expires_at_ms: u64::MAX, pem: String::new() };

@@ -29,12 +29,13 @@ impl Store for Slow {
 
 // Invariant: ACCESS-2
 #[test]
-fn certificates_are_checked_while_a_commit_waits_for_the_disk() {
+fn slow_write_to_the_store_does_not_block_the_check_of_client_certificates() {
     let folder = tempfile::tempdir().unwrap();
     let authority = Authority::open(&folder.path().join("ca"), &SystemClock).unwrap();
     let (begins, begun) = channel();
     let (end, may_end) = channel();
-    // The first commit writes the format of a new store.
+    // Allow the first commit in advance. `Keeper::open` makes this commit to record the format of
+    // the new store.
     end.send(()).unwrap();
     let store = Slow { store: Arc::default(), begins, may_end: Mutex::new(may_end) };
     let keeper = Keeper::open(Box::new(store), authority, Box::new(SystemClock)).unwrap();

@@ -67,7 +67,8 @@ fn failed_hook_blocks_the_next_node_and_is_called_again() {
     let failed = "the hook before before cp1 has failed: exit status 7";
     assert_has(&reason, &[failed, "every minute", "liftlock edit"]);
     assert_eq!(coordinator.keeper.wanted_hook(), None, "the hook is not called again at once");
-    // The clock advances whenever it is read.
+    // Ask repeatedly until the pause after the failed call is over. Time passes because the test's
+    // clock advances whenever it is read.
     let called_again = (0..200).find_map(|_| coordinator.keeper.wanted_hook()).unwrap();
     assert!(coordinator.keeper.hook_begins(&called_again).unwrap());
     assert!(!coordinator.keeper.hook_begins(&called_again).unwrap(), "the call has already started");

@@ -50,7 +50,7 @@ fn operator_can_allow_an_upgrade_to_overwrite_a_changed_setting() {
 // Invariant: HOLD-7
 /// A restart of the coordinator does not end the node's wait.
 #[test]
-fn node_waits_until_a_setting_changed_during_the_rollout_is_restored() {
+fn node_with_a_setting_changed_during_the_rollout_waits_until_the_change_is_reverted() {
     let (coordinator, mut agents) = reporting();
     report_file(&coordinator, &agents, &["maxPods=250"]);
     assert_eq!(agents[0].grants(), []);
@@ -67,7 +67,7 @@ fn node_waits_until_a_setting_changed_during_the_rollout_is_restored() {
 /// The lease of a worker waits for a new report about the files that kubeadm overwrites on this
 /// worker.
 #[test]
-fn worker_must_report_its_files_before_getting_a_lease() {
+fn worker_gets_its_lease_after_it_has_reported_the_files_that_kubeadm_would_overwrite() {
     let (coordinator, mut agents) = reporting();
     for token in 1..=3 {
         report_file(&coordinator, &agents, &[]);

@@ -46,7 +46,7 @@ fn running_with_marks() -> (Coordinator, Vec<Agent>) {
 
 // Invariant: DRAIN-5
 #[test]
-fn node_gets_its_lease_after_the_taint_was_updated() {
+fn next_node_gets_its_lease_after_liftlock_has_tainted_the_nodes_that_are_not_yet_upgraded() {
     let (coordinator, mut agents) = running_with_marks();
     agents[0].ends(&coordinator, 1, "");
     assert!(agents[1].grants().is_empty(), "the taint is not updated yet");
@@ -79,7 +79,8 @@ fn rollout_waits_only_a_short_time_for_a_taint_update() {
     agents[0].ends(&coordinator, 1, "");
     coordinator.keeper.look_again();
     assert!(agents[1].grants().is_empty());
-    // The clock advances by a second whenever it is read.
+    // Let the wait for the taint update time out. The test's clock advances by a second whenever it
+    // is read.
     for _ in 0..40 {
         coordinator.keeper.look_again();
     }
@@ -96,7 +97,8 @@ fn another_agent_updates_the_taints_if_the_first_agent_disconnects() {
     let wanted = ["cp2", "cp3", "w1"].map(str::to_owned).to_vec();
     assert_eq!(agents[1].marked(&coordinator, ""), (wanted.clone(), 0), "cp2 is the next node");
     assert_eq!(agents[0].grants().len(), 1);
-    // The agent may still carry out its first order.
+    // After cp1 reconnects, it gets the order to update the taint again, because it may still be
+    // carrying out the order from before its disconnection.
     let mut back = coordinator.connect("cp1");
     assert_eq!(back.marked(&coordinator, ""), (wanted, 0));
 }

@@ -171,9 +171,9 @@ impl Journey {
     }
 }
 
-/// This many periodic checks take so long that the keeper stops waiting for the next stop and halts
-/// the path. Time passes during the checks because the test's clock advances by a second whenever
-/// it is read.
+/// The number of periodic checks after which the keeper has certainly stopped waiting for the next
+/// stop and has halted the path. The checks take time because the test's clock advances by a second
+/// whenever it is read.
 pub(super) const TOO_LONG: usize = 400;
 
 #[test]

@@ -55,8 +55,8 @@ fn deleted_and_recreated_upgrade_plan_counts_as_a_new_one() {
     let _agents = coordinator.connect_all();
     let phase = |uid: &str| coordinator.keeper.rollout_of(uid).unwrap().phase();
     assert_eq!(phase("1"), v1::RolloutPhase::Aborted);
-    // Another object with the same name was not started, and neither was a file with the same
-    // content.
+    // Only this `UpgradePlan` object counts as handled. Another object with the same name does not,
+    // and neither does a file with the same content.
     assert_eq!(coordinator.keeper.acted_on(&object("2")), None);
     assert_eq!(coordinator.keeper.acted_on(&file()), None);
     coordinator.apply_document(&object("2"), document()).unwrap();
@@ -102,7 +102,7 @@ fn upgrade_plan_with_several_stops_shows_its_newest_rollout() {
     journey.goes_on();
     let rollout = journey.coordinator.keeper.rollout_of("1").unwrap();
     assert_eq!((rollout.phase(), version(rollout)), (v1::RolloutPhase::Raised, "v1.31.2".to_owned()));
-    // An object without anything to do has no rollout.
+    // An `UpgradePlan` object that needs no upgrade has no rollout.
     journey.coordinator.keeper.fulfilled(&object("2"), document()).unwrap();
     assert_eq!(journey.coordinator.keeper.rollout_of("2"), None);
 }

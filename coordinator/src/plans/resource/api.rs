@@ -91,7 +91,7 @@ impl ApiError {
     }
 }
 
-/// A client for the API server in a kubeconfig.
+/// A client for the API server that a kubeconfig names.
 pub(super) struct Api {
     client: HttpsClient,
     server: String,
@@ -223,8 +223,8 @@ impl Api {
             .uri(format!("{}{path}", self.server))
             .header(ACCEPT, "application/json")
             .header(CONTENT_TYPE, "application/json")
-            // The API server records the part before the slash as the field manager in
-            // managedFields.
+            // The API server takes `liftlock` from this header, and records it as the field manager
+            // in `managedFields`.
             .header(USER_AGENT, concat!("liftlock/", env!("CARGO_PKG_VERSION")))
             .body(body)
             .map_err(|error| unreachable(error.to_string()))?;

@@ -24,8 +24,8 @@ pub fn definition() -> Value {
     let settings = SchemaSettings::draft2020_12().with(|settings| settings.inline_subschemas = true);
     let status = settings.into_generator().into_root_schema_for::<Status>().to_value();
     let mut status = structural(&status);
-    // Without this default, tools would treat a new object as complete, because it has no observed
-    // generation yet.
+    // Give new objects a default status. An object without `observedGeneration` would look complete
+    // to tools that read the status.
     if let Some(fields) = status.as_object_mut() {
         let unseen = json!({ "observedGeneration": -1, "phase": "Waiting", "conditions": [] });
         fields.insert("default".to_owned(), unseen);

@@ -152,7 +152,8 @@ impl ResourceFollower {
             let path = self.kubeconfig.clone();
             blocking(move || Api::open(&path)).await?
         };
-        // After any failure the kubeconfig is read again, because its token may have been replaced.
+        // The client is kept only if this request succeeds. So after a failure, the next check
+        // reads the kubeconfig again, in case its token has been replaced.
         let listed = api.list().await?;
         self.api = Some(api);
         Ok(listed)
@@ -199,8 +200,9 @@ impl ResourceFollower {
                     Err(why) => Acceptance::Waiting(format!("{waits}: {why}")),
                 };
             }
-            // A refused object is checked again only after the active rollout has ended. Its status
-            // keeps the refusal until then, also if the coordinator restarts.
+            // A rollout is active. If this object was refused earlier, its status keeps that
+            // refusal, even if the coordinator restarts. The object is checked again only after the
+            // rollout has ended.
             return object.before.refusal(object.generation).unwrap_or(Acceptance::Waiting(waits));
         }
         let attempts = self.attempts.entry(object.uid.clone()).or_default();
@@ -235,16 +237,16 @@ impl ResourceFollower {
         if elsewhere && object.before.ended() {
             return None;
         }
-        // While the rollout of an earlier spec is active, the status shows that rollout. After its
-        // end the status no longer shows it, because it does not belong to the new spec.
+        // The object's spec may have changed since its rollout started. In that case the status
+        // shows the rollout only until it ends, because its result does not apply to the new spec.
         let rollout = self.keeper.rollout_of(&object.uid);
         let rollout = rollout.filter(|rollout| *acceptance == Acceptance::Begun || rollout.ended_at_ms == 0);
         let now_ms = self.clock.unix_ms();
         let status = Status::of(acceptance, rollout.as_ref(), object.generation, &object.before, now_ms);
         let (Some(whole), Some(api)) = (object.with_status(&status), &self.api) else { return None };
         let earlier = self.written.get(&object.uid).filter(|(earlier, _)| earlier.says_the_same(&status));
-        // If another coordinator has started the rollout, that coordinator reports the progress. So
-        // this one writes the status only once, and does not overwrite later changes.
+        // If another coordinator has started the rollout, that coordinator reports the progress.
+        // This coordinator then writes the status only once, and does not overwrite later changes.
         if earlier.is_some_and(|(_, at)| elsewhere || at.elapsed() < WRITE_AGAIN) {
             return Some(format!(
                 "another program keeps changing the status of upgradeplan {}: make sure that only one coordinator \

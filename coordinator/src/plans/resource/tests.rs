@@ -138,7 +138,8 @@ fn custom_resource_definition_has_a_valid_structural_schema() {
         assert_eq!(schema.pointer(part).unwrap()["x-kubernetes-preserve-unknown-fields"], true, "{part}");
     }
     let status = schema.pointer("/properties/status").unwrap();
-    // The only default says that a new object is not complete. It has all required fields.
+    // The schema has only one default value: a status which says that a new object is not complete.
+    // This status has all required fields.
     let unseen = json!({"observedGeneration": -1, "phase": "Waiting", "conditions": []});
     assert_eq!(status["default"], unseen);
     assert_eq!(status["required"], json!(["observedGeneration", "phase", "conditions"]));
@@ -357,7 +358,7 @@ async fn no_upgrade_starts_for_an_object_that_is_being_deleted() {
 
 /// While the new spec waits, the object's status must not report success.
 #[test]
-fn new_spec_waits_while_the_previous_rollout_is_running() {
+fn changed_upgradeplan_is_shown_as_waiting_while_the_previous_rollout_runs() {
     let waiting = Acceptance::Waiting("the rollout of plan p-0123456789ab has not ended yet".to_owned());
     let status = status(&waiting, Some(&rollout(v1::RolloutPhase::Running, "")), &Before::default(), NOW_MS);
     assert_eq!(

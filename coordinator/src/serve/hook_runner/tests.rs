@@ -21,9 +21,9 @@ fn before_w1(target: Target) -> HookOrder {
 /// Returns a configuration with a single hook, which runs `/bin/sh` with this script as its
 /// argument.
 ///
-/// A child process of another test may have inherited the script file while it was open for
-/// writing. The system refuses to execute a file that is open for writing, so the hook does not
-/// execute the script directly.
+/// Executing the script directly could fail, because Linux refuses to execute a file that is open
+/// for writing. Another test may start a child process while the script is being written, and that
+/// child inherits the open file.
 fn program(folder: &Path, script: &str) -> Hooks {
     let path = folder.join("hook");
     files::write(&path, script).unwrap();
@@ -110,7 +110,7 @@ async fn timeout_kills_a_hook_and_its_child_processes() {
 
 /// The hook's output is reported although the background process keeps the output stream open.
 #[tokio::test]
-async fn background_process_of_a_hook_cannot_block_the_result() {
+async fn result_of_a_hook_is_reported_even_if_its_background_process_keeps_running() {
     let folder = tempfile::tempdir().unwrap();
     let hooks = program(folder.path(), "echo why; sleep 600 & echo $! > $0.left; exit 7");
     let failed = hooks.call(&before_w1(by_name())).await;
@@ -294,7 +294,7 @@ async fn url_that_the_configuration_no_longer_allows_is_not_called() {
 
 // Invariant: HOOK-6
 #[tokio::test]
-async fn hook_service_runs_the_command_instead_of_the_coordinator_if_a_socket_is_set() {
+async fn coordinator_delegates_hook_commands_to_the_hook_service_if_its_socket_is_configured() {
     let folder = tempfile::tempdir().unwrap();
     let (socket, ran) = (folder.path().join("socket"), folder.path().join("ran"));
     let script = format!("touch {}; echo \"no, $LIFTLOCK_NODE\"; exit 3", ran.display());

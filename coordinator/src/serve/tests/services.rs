@@ -212,7 +212,8 @@ async fn grpc_call_is_denied_unless_the_role_of_the_client_permits_it() {
     viewing.list_versions(v1::ListVersionsRequest {}).await.unwrap();
     viewing.history(v1::HistoryRequest::default()).await.unwrap();
     viewing.notify(v1::NotifyRequest { test: false }).await.unwrap();
-    // The viewer may ask. The call fails because no agent is connected.
+    // A viewer is allowed to send this question to an agent. The call fails only because no agent
+    // is connected.
     assert_code(Code::FailedPrecondition, [viewing.ask(ask_for_backups("cp1")).await.unwrap_err()]);
     let mut acting = served.operator(&agent).await;
     let denied = [
@@ -462,7 +463,7 @@ async fn second_coordinator_on_the_same_folder_or_port_is_refused() {
 #[tokio::test]
 async fn coordinator_writes_its_url_to_a_file_for_local_clients() {
     let served = Served::start().await;
-    // The file is written before the first call is answered.
+    // Wait until the coordinator answers a call. By then it has written the file with its URL.
     served.dial(&served.local()).await;
     let written = files::read(&served.state_dir.path().join("operator/coordinator")).unwrap().unwrap();
     assert_eq!(written.trim_end(), served.url.to_string());
@@ -558,7 +559,8 @@ async fn hello_message_from_a_revoked_agent_is_refused() {
     let token = served.token(v1::Subject::Node, "cp1").await;
     let mut agent = served.silent_session(&served.enroll(&token, "cp1").await.unwrap()).await.unwrap();
     served.revoke(token).await;
-    // The coordinator would record this unknown fencing token.
+    // This `Hello` reports an unknown fencing token. If the coordinator accepted the message, it
+    // would record the token in its history.
     let late = v1::Hello { step_list_version: STEP_LIST_VERSION, highest_token: 99, ..v1::Hello::default() };
     // The coordinator may have closed the connection already.
     let _ = agent.said.send(says("cp1", Said::Hello(late))).await;

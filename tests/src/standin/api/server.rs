@@ -220,7 +220,8 @@ impl ApiServer {
                 }
             }
         }
-        // This list of pods is the only request that is proxied to a kubelet.
+        // A path that ends in `/proxy/pods` asks a kubelet for its list of pods. This server
+        // supports no other proxy request.
         let proxied = uri.path().strip_suffix("/pods").filter(|path| path.ends_with("/proxy"));
         let target = Target::parse(proxied.unwrap_or(uri.path()))
             .ok_or_else(|| Failure::not_found("path", uri.path()))?;
@@ -266,7 +267,8 @@ impl ApiServer {
                 None => Err(Failure::unavailable("dial tcp: connect: connection refused")),
             };
         }
-        // A group outside of Kubernetes is served only if a definition for it was applied.
+        // An API group that is not built into Kubernetes is served only if the cluster has a
+        // `CustomResourceDefinition` for it.
         if custom.is_none() && target.group.contains('.') && !target.group.ends_with(".k8s.io") {
             return Err(Failure::not_found("path", uri.path()));
         }

@@ -268,7 +268,8 @@ pub(super) fn cache(call: &Call) -> Result<()> {
     }
 }
 
-/// Prints the versions of a package. apt prefers the first one.
+/// Prints the versions of a package, as `apt-cache policy` does. The first version is the candidate
+/// for installation.
 fn policy(dpkg: &Dpkg, lists: &Repository, name: &str) {
     let installed = dpkg.get(name).map(|package| package.version.as_str());
     let offered: Vec<&str> = lists.of(name).collect();

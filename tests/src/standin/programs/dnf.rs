@@ -90,8 +90,8 @@ fn known(call: &Call) -> Result<Repository> {
         };
         known.packages.extend(offers.packages);
     }
-    // To disable the excludes of all files, dnf 4 has the word `all`. dnf 5 has patterns for the
-    // names of repositories instead.
+    // The values of `disable_excludes` that turn off every `exclude=` line in the repository files.
+    // dnf 4 expects the word `all`. dnf 5 expects a pattern that matches all repository names.
     let all: &[&str] = if is_dnf_5(call) { &["*", "?*"] } else { &["all"] };
     let disabled = setting(call, "disable_excludes").unwrap_or_default();
     if !disabled.split(',').any(|word| all.contains(&word)) {
@@ -107,12 +107,14 @@ fn repoquery(call: &Call, packages: &[&str]) -> Result<()> {
     let format = call.value(&["--queryformat"]).unwrap_or_default();
     for package in packages {
         for version in known.of(package) {
-            // dnf 5 replaces `\n` in the format, and no other escape.
+            // In `--queryformat`, dnf 5 expands only the escape `\n`. It prints an escape such as
+            // `\t` literally.
             if is_dnf_5(call) {
                 let between = if format.contains('\t') { "\t" } else { r"\t" };
                 out(format_args!("{package}{between}{version}"));
             } else {
-                // The format ends with a line break, and dnf 4 adds another one.
+                // Print an empty line after each package: the `--queryformat` ends with a line
+                // break, and dnf 4 adds a second one.
                 out(format_args!("{package}\t{version}\n"));
             }
         }

@@ -41,7 +41,7 @@ pub(super) fn query(call: &Call) -> Result<()> {
     let format = call.value(&["-f", "--showformat"]).unwrap_or("${Package}\\t${Version}\\n");
     let status = Dpkg::read(&call.node)?;
     let words = call.words();
-    // Of all patterns, only those with an asterisk at the end are supported.
+    // The only supported wildcard is a `*` at the end of a package name.
     let matches = |word: &str, package: &Package| match word.strip_suffix('*') {
         Some(start) => package.name.starts_with(start),
         None => package.name == word,

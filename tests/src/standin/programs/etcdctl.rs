@@ -13,8 +13,8 @@ use crate::standin::fault::Point;
 pub(super) fn etcdctl(call: &Call) -> Result<()> {
     match call.arguments().as_slice() {
         ["version"] => {
-            // Clusters with Kubernetes releases before 1.22 have Debian's etcd-client. Later
-            // clusters have the etcdctl of their etcd.
+            // Before Kubernetes 1.22, the stand-in reports the version of Debian's package
+            // etcd-client. From 1.22 on, it reports the version of the cluster's etcd.
             let release = call.release("kubeadm")?;
             let version = if release.0.minor < 22 { "3.4.23" } else { release.etcd() };
             out(format_args!("etcdctl version: {version}"));

@@ -100,8 +100,9 @@ fn list_images(call: &Call, own: Release) -> Result<()> {
         feature_gates: BTreeMap<String, bool>,
     }
     let configuration = call.value(&["--config"]).map(fs::read_to_string).transpose()?.unwrap_or_default();
-    // kubeadm checks its own feature gates in a configuration that is passed to it
-    // (`ValidateFeatureGates`), but not in `kubeadm upgrade`.
+    // Refuse feature gates that this kubeadm version has removed. The real kubeadm makes this check
+    // (`ValidateFeatureGates`) on a file that is passed with `--config`, but not in `kubeadm
+    // upgrade`.
     let Configuration { feature_gates } = serde_saphyr::from_str(&configuration).unwrap_or_default();
     if let Some(removed) = feature_gates.keys().find(|gate| own.has_removed(gate)) {
         bail!(

@@ -33,7 +33,8 @@ const LIMIT: Duration = Duration::from_mins(5);
 pub(super) struct Run<'a> {
     call: &'a Call,
     pub(super) facts: NodeFacts,
-    /// The host of the etcd member that kubeadm asks to add or remove members.
+    /// The host of an existing etcd member. kubeadm sends its requests to add or remove members to
+    /// this host.
     pub(super) etcd: String,
     api: Option<Api>,
     /// The hashes of the static pods before their upgrade.
@@ -124,7 +125,9 @@ impl<'a> Run<'a> {
             }
             Action::AwaitNode { control_plane } => {
                 self.point(&Point::KubeadmJoining)?;
-                // Up to 1.33, kubeadm annotates the Node of a worker too (`NodeLocalCRISocket`).
+                // kubeadm waits for the Node only if it must change the Node. That is always true
+                // for a control plane. Up to 1.33 it is also true for a worker, whose Node kubeadm
+                // annotates with the CRI socket (see the feature gate `NodeLocalCRISocket`).
                 if control_plane || !self.call.release("kubeadm")?.has_instance_config() {
                     self.wait("the kubelet to create its Node", |api| api.get(&own_node).ok())?;
                 }
@@ -211,7 +214,8 @@ impl<'a> Run<'a> {
 pub(super) fn kubelet_configuration(api: &Api, configuration: &str) -> Result<String> {
     let release = Release(setting(configuration, "kubernetesVersion").context("no version")?.parse()?);
     let path = Utf8Path::new(CONFIG).with_file_name(release.kubelet_config_map());
-    // An interrupted upgrade may have written the version, but not this `ConfigMap` yet.
+    // The `ConfigMap` may be missing: an interrupted upgrade may have written the new version to
+    // kubeadm-config before it created the kubelets' `ConfigMap` for that version.
     let map = api.get(path.as_str()).unwrap_or_default();
     Ok(upgraded_kubelet_config(release, text(&map, "/data/kubelet").unwrap_or_default()))
 }

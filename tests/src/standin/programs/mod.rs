@@ -180,7 +180,8 @@ fn run(program: Utf8PathBuf, arguments: Vec<String>) -> Result<()> {
 fn become_program(argv: &[String]) -> Result<()> {
     _ = SigSet::from(Signal::SIGXFSZ).thread_block();
     _ = nix::sys::prctl::set_pdeathsig(Signal::SIGKILL);
-    // With Yama, only ancestors may trace a process. This allows other processes too.
+    // Allow any process to trace this one. By default, the kernel's security module Yama allows
+    // only the ancestors of a process to trace it.
     _ = rustix::process::set_ptracer(rustix::process::PTracer::Any);
     let (program, arguments) = argv.split_first().context("no program")?;
     let error = std::process::Command::new(program).args(arguments).exec();

@@ -104,7 +104,7 @@ async fn attacker_cannot_replay_a_signed_plan_or_start_an_unsigned_rollback() {
 
 // Invariant: SIGN-3
 #[tokio::test]
-async fn completed_plan_counts_as_done_after_a_crash_right_after_its_last_step() {
+async fn rollback_needs_its_own_signature_even_if_the_agent_crashed_right_after_its_last_step() {
     let (mut fleet, mut impostor, ca) = taken(1).await;
     let lease = signed(&share(&ca, "w1", vec![drain()]), ALICE);
     let mut w1 = impostor.victim("w1").await.unwrap();
@@ -114,7 +114,8 @@ async fn completed_plan_counts_as_done_after_a_crash_right_after_its_last_step()
     see("the closed journal", || closed().is_some()).await;
     fleet.kill_agent("w1").unwrap();
 
-    // Undo the two writes that follow the journal's last record.
+    // Simulate a crash right after the journal's last record. Undo the two writes that follow this
+    // record: the renaming of the journal, and `isDone` in signed-lease.json.
     let (journal, last) = (closed().unwrap(), state.join("signed-lease.json"));
     fs::rename(&journal, journal.with_extension("journal")).unwrap();
     let done = fs::read_to_string(&last).unwrap();
@@ -169,13 +170,15 @@ async fn machine_refuses_to_join_a_cluster_with_a_different_ca() {
         ca_cert_hashes: foreign_ca(),
         ..v1::Invitation::default()
     };
-    // A new machine knows its cluster from the signed plan.
+    // A machine that has not joined yet learns the CA of its cluster from the signed plan. It must
+    // refuse to join a cluster with another CA.
     let (_fleet, mut impostor, ca) = taken(1).await;
     let mut n1 = impostor.victim("n1").await.unwrap();
     let refused = n1.grant(&signed(&share(&ca, "n1", vec![join()]), ALICE), Some(&foreign)).await.unwrap();
     refused.unwrap_err().must_contain(&["may only join the cluster with the CA"]);
 
-    // A node remembers its cluster after a reset, even if plans need no signature.
+    // A node remembers the CA of its cluster after `kubeadm reset`. So it must refuse to join
+    // another cluster, even if plans need no signature.
     let (fleet, mut impostor, ca) = taken(0).await;
     let mut w1 = impostor.victim("w1").await.unwrap();
     runs(&mut w1, &signed(&share(&ca, "w1", vec![drain(), reset()]), &[])).await;
@@ -191,7 +194,8 @@ async fn agent_refuses_to_reset_its_node_if_the_lease_omits_the_drain_or_the_etc
     let (fleet, mut impostor, ca) = taken(0).await;
     let (mut cp1, mut w1) = (impostor.victim("cp1").await.unwrap(), impostor.victim("w1").await.unwrap());
     refuses(&mut w1, &signed(&share(&ca, "w1", vec![reset()]), &[]), "did not order a drain").await;
-    // The lease says that cp1 is a worker.
+    // The forged lease claims that the control plane cp1 is a worker, and has no check of etcd. The
+    // agent must refuse it.
     refuses(
         &mut cp1,
         &signed(&share(&ca, "cp1", vec![drain(), reset()]), &[]),

@@ -84,7 +84,7 @@ async fn upgrade_continues_after_a_node_was_off_for_days() {
 }
 
 #[tokio::test]
-async fn agent_replaces_its_expired_certificate_despite_a_useless_join_token() {
+async fn agent_replaces_its_expired_certificate_even_if_its_join_token_was_revoked() {
     let mut fleet = Fleet::start(&Shape::new(1, 1)).await.unwrap();
     let token = fleet.token(&["--node", "w1"]).await.unwrap();
     run(&fleet, &["token", "revoke", token.split('.').nth(1).unwrap()]).await;

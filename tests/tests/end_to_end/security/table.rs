@@ -63,17 +63,17 @@ macro_rules! rows {
             use super::{Goal, Taken, check};
 
             #[tokio::test]
-            async fn attacker_gets_join_credentials_only_if_the_table_says_so() {
+            async fn attacker_gets_join_credentials_only_if_the_table_in_security_md_says_so() {
                 check($row, $signatures, $taken, Goal::Join, $refusal).await;
             }
 
             #[tokio::test]
-            async fn attacker_can_drain_or_upgrade_a_node_only_if_the_table_says_so() {
+            async fn attacker_can_drain_or_upgrade_a_node_only_if_the_table_in_security_md_says_so() {
                 check($row, $signatures, $taken, Goal::Change, $refusal).await;
             }
 
             #[tokio::test]
-            async fn attacker_can_reset_a_node_only_if_the_table_says_so() {
+            async fn attacker_can_reset_a_node_only_if_the_table_in_security_md_says_so() {
                 check($row, $signatures, $taken, Goal::Remove, $refusal).await;
             }
         })+

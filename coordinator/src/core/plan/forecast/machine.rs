@@ -87,7 +87,8 @@ impl Machine {
             format!("beta.kubernetes.io/arch={architecture}"),
         ];
         if role.is_control_plane() {
-            // The first label was added in 1.20, the second was removed in 1.24.
+            // kubeadm sets the label `control-plane` from 1.20 on, and the label `master` before
+            // 1.24.
             if version.minor >= 20 {
                 labels.push("node-role.kubernetes.io/control-plane=".to_owned());
             }

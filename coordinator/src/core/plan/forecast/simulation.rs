@@ -17,8 +17,9 @@ pub(super) type Met = (String, u32, What);
 pub(super) struct Simulation<'a> {
     pub(super) sites: BTreeMap<&'a NodeName, Site<'a>>,
     pub(super) budgets: Vec<Budget>,
-    /// For each `PodDisruptionBudget`, the number of pods that were deleted in violation of it. The
-    /// same number of pods must become ready again before the next eviction is allowed.
+    /// For each `PodDisruptionBudget`, the number of pods that were deleted although the budget
+    /// forbade it. This many pods must become ready again before the budget allows another
+    /// eviction.
     owed: Vec<u32>,
     pub(super) pods: Vec<Pod<'a>>,
     /// The number of ready pods of each workload.
@@ -98,7 +99,8 @@ impl<'a> Site<'a> {
     }
 
     fn has_room(&self, group: &PodGroup) -> bool {
-        // A pod without requests fits on a full node.
+        // A pod that requests no CPU or no memory fits even if the node has none of that resource
+        // left.
         let fits = |asked: u64, free: i128| asked == 0 || i128::from(asked) <= free;
         self.pods >= 1 && fits(group.cpu_m, self.cpu_m) && fits(group.memory_bytes, self.memory_bytes)
     }
@@ -299,7 +301,8 @@ impl<'a> Simulation<'a> {
                 if !unhealthy && budget.allowed == 0 {
                     return false;
                 }
-                // The disruption controller counts only ready pods.
+                // Only the eviction of a ready pod uses up the budget, because Kubernetes'
+                // disruption controller counts only ready pods.
                 if group.ready {
                     budget.allowed -= 1;
                     budget.healthy = budget.healthy.saturating_sub(1);
@@ -412,7 +415,7 @@ impl<'a> Simulation<'a> {
             if !group.controlled {
                 tell(met, group, What::Downtime(Cause::NoController));
             } else if group.workload.starts_with("Job ") {
-                // An evicted pod loses its progress.
+                // An evicted pod of a Job loses its progress, so every such eviction is reported.
                 tell(met, group, What::Downtime(Cause::Interrupted));
             } else if group.ready && self.ready_of(&group.workload) == 0 {
                 let had_one = before.get(group.workload.as_str()) == Some(&1);

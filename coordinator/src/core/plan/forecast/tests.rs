@@ -233,7 +233,8 @@ fn pod_with_a_local_volume_stays_pending_until_its_node_is_back() {
     let mut workloads = on_two_workers(vec![budget(3, 2)], vec![on("w1"), on("w2"), on("w3")]);
     workloads.nodes = workers(3);
     let path = path(&["w1", "w2", "w3"]);
-    // Each pod is back before the next one is evicted.
+    // The disruption budget blocks no drain, because each pod runs again before the next one is
+    // evicted.
     let expected = ["w1", "w2", "w3"].map(|name| (node(name), 1, no_room(0, Lack::Bound)));
     assert_eq!(met(&path, &workloads), expected);
     let said = forecast(&path, &workloads).findings[0].to_string();
@@ -254,7 +255,7 @@ fn evicted_pod_preferably_moves_to_a_node_that_is_already_upgraded() {
 
 /// The forecast does not evaluate `minAvailable` or `maxUnavailable` itself.
 #[test]
-fn forecast_relies_on_the_status_of_a_disruption_budget() {
+fn forecast_reads_the_allowed_evictions_from_the_status_of_a_disruption_budget() {
     let pods = PodGroup { budgets: vec![0], ..shop(&["w1", "w1", "w1", "w1"]) };
     let met = |rule: &str, allowed, needed| {
         let budget = Budget { rule: rule.to_owned(), allowed, ..budget(4, needed) };
@@ -425,8 +426,8 @@ proptest! {
     }
 
     // Invariant: FORECAST-1
-    /// Simulated drains overcommit no further node and never lose a pod. They violate a disruption
-    /// budget only if the drain is forced.
+    /// Simulated drains never increase the number of overcommitted nodes, and never lose a pod.
+    /// They violate a disruption budget only if the drain is forced.
     #[test]
     fn simulated_drains_respect_node_capacity_and_disruption_budgets(
         (rooms, pods) in prop::collection::vec((0..9000_u64, 0..9000_u64, 0..9_u32, any::<bool>()), 1..6)

@@ -53,7 +53,7 @@ fn differ(situation: &Situation<'_>) -> Vec<Finding> {
         let digest = match addons(node, &name) {
             Some(Addons::Whole { digest }) => Some(digest.as_str()),
             None => None,
-            // The gate `addons-unreadable` reports these.
+            // Skip add-ons that cannot be used, because the gate `addons-unreadable` reports them.
             Some(Addons::Refused { .. }) => continue,
         };
         by_digest.entry(digest).or_default().push(node.name);

@@ -80,7 +80,8 @@ pub(super) static VERSION_NOT_OFFERED: Gate = Gate {
         node.object().filter(|_| situation.raises(node))?;
         let agent = node.agent().filter(|agent| agent.connected && !agent.offered.contains(&target))?;
         let offered = listed_if_any(&agent.offered).unwrap_or_else(|| "nothing".to_owned());
-        // The errors show whether the agent has failed to read a repository.
+        // Add the agent's errors to the message, because the agent may have failed to read a
+        // repository.
         let errors =
             if agent.errors.is_empty() { String::new() } else { format!("; {}", agent.errors.join("; ")) };
         Some(Finding::closed(format!(

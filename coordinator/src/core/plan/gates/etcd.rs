@@ -118,7 +118,8 @@ pub(super) static VERSION: Gate = Gate {
         let target = situation.target;
         let versions = check(cluster, "which versions etcd's members run", too_many_versions);
         let pin = pin_that_breaks(cluster, target).map(Finding::closed);
-        // On a path, an earlier stop upgrades etcd.
+        // Skip this check for the later stops of a path, because the path upgrades etcd before such
+        // a stop if necessary.
         let early = too_early(cluster, target).filter(|_| !situation.is_ahead()).map(|(minor, too_old)| {
             let too_old = too_old.into_iter().map(|member| format!("{} ({})", member.name, member.version));
             Finding::closed(format!(

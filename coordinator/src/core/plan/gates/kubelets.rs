@@ -65,8 +65,9 @@ pub(super) static KUBEADM_SKEW: Gate = Gate {
     when: When::Before,
     look: Look::Cluster(|situation, cluster| {
         let (present, target) = (cluster.kubeadm_config_version, situation.target);
-        // kubeadm checks this only in `kubeadm upgrade apply`, which runs on the first control
-        // plane. If the upgrade skips a minor, kubeadm refuses it before this check.
+        // This gate applies only if kubeadm would check the kubelets. kubeadm checks them only in
+        // `kubeadm upgrade apply`, which runs on the first control plane. If the upgrade skips a
+        // minor, kubeadm fails before it reaches this check.
         let applies = situation.control_planes().next().is_some_and(|first| situation.raises(first));
         if !applies || target.minor > present.minor + 1 {
             return Vec::new();

@@ -325,7 +325,8 @@ impl Gate {
                 message = format!("{message}; to accept this, use --accept {}", self.name);
             }
             let refusal = Refusal { rule: self.name, message, acceptable };
-            // Plans do not show accepted refusals, so no other refusal can refer to them.
+            // Remember that this refusal explains the error, so that later refusals can refer to
+            // it. Skip an accepted refusal, because the plan does not show it.
             if let Some(cause) = unread.filter(|_| !refusal.is_accepted(policy)) {
                 causes.entry(cause).or_insert(self.name);
             }

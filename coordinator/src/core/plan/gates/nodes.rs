@@ -74,8 +74,8 @@ pub(super) static DRAIN_ONLY_NODE: Gate = Gate {
                 )))
             }
             (None, _) => {
-                // Only nodes without a taint have ordinary pods to evict. This includes cordoned
-                // nodes.
+                // Find the nodes whose drain would evict ordinary pods. These are the nodes without
+                // a taint, even if they are cordoned.
                 let emptied =
                     situation.to_raise().filter(|node| node.object().is_some_and(|object| !object.tainted));
                 let emptied = listed_if_any(emptied.map(|node| node.name))?;

@@ -64,7 +64,9 @@ pub(super) static KUBELET_FLAG: Gate = Gate {
             let gone = kubelet.flags.iter().filter_map(|flag| {
                 let (minor, removal) =
                     minors().removal(installed, target, Removed::KubeletFlag, &flag.name)?;
-                // The kubeadm of a later minor no longer knows the flag and does not remove it.
+                // kubeadm cleans up the flag only if the target is exactly the minor that removes
+                // the flag. The kubeadm of a later minor does not know the flag and leaves it in
+                // the file.
                 let cleaned = removal.cleaned_by_kubeadm && minor == target;
                 let stays = !(cleaned && flag.file == KUBEADM_FLAGS);
                 stays.then(|| format!("{} in {} (removed in 1.{minor})", flag.name, flag.file))
@@ -277,8 +279,8 @@ fn named_in(
     {
         for name in value.split(',') {
             let name = name.trim().split('=').next().unwrap_or(name);
-            // `--runtime-config` contains API groups with their versions, but the table has only
-            // groups.
+            // `--runtime-config` has values such as `group/version`, but minors.toml lists only the
+            // API groups. So remove the version.
             let name = if what == Removed::ApiGroup { name.split('/').next().unwrap_or(name) } else { name };
             if let Some(minor) = removed_in(situation, what, name) {
                 found.push(format!("{name} of {component} (removed in 1.{minor})"));

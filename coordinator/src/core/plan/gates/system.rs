@@ -93,8 +93,8 @@ pub(super) static KUBE_PROXIES: Gate = Gate {
         Finding::of("whether every node runs the current kube-proxy", workloads, |unready| {
             let proxies = unready.iter().find(|workload| workload.name == "DaemonSet kube-proxy")?;
             let Replicas { wanted, ready } = proxies.pods;
-            // Nodes that this rollout made unavailable do not count. They run no pods that use a
-            // Service or that a Service points to.
+            // A missing kube-proxy pod does not matter on nodes that this rollout made unavailable.
+            // These nodes run neither clients nor backends of Services.
             let away = situation.nodes().filter(|node| node.excused).count();
             let away = u32::try_from(away).unwrap_or(u32::MAX);
             (wanted <= FEW_NODES && wanted.saturating_sub(ready) > away).then(|| {

@@ -110,7 +110,7 @@ fn gates_have_unique_names_and_a_description() {
 
 // Invariant: HOLD-2
 #[test]
-fn unknown_facts_never_pass_a_gate() {
+fn gate_stays_closed_if_the_facts_that_it_needs_are_unknown() {
     let mut report = cluster_at(34);
     for node in ["cp1", "cp2", "cp3", "w1", "w2"] {
         report.agent_mut(node).findings = NodeFindings::default();
@@ -162,7 +162,8 @@ fn gate_is_closed_if_it_cannot_be_checked() {
     report.agent_mut("cp2").obstacles = Err(WHY.to_owned());
     assert_eq!(rules(&refused(&report, &Policy::default())), ["stray-manifest", "certificate-expired"]);
 
-    // If a control plane cannot query its etcd, it reports no members, but etcd is not external.
+    // A control plane that cannot query etcd reports 0 members. The gates must not mistake this for
+    // an external etcd.
     let mut report = cluster_at(30);
     let cluster = report.report_mut();
     (cluster.etcd_members, cluster.etcd_healthy_members) = (0, 0);
@@ -196,7 +197,7 @@ fn error_that_affects_several_gates_is_reported_once() {
     let found = told(&report, &Policy::default());
     assert_eq!(found.len(), expected.len(), "{found:#?}");
     assert!(found.iter().zip(&expected).all(|(found, expected)| found.starts_with(expected)), "{found:#?}");
-    // A plan does not show what the operator has accepted.
+    // A plan does not show an accepted refusal, so the next refusal must explain the error instead.
     let found = told(&report, &accepting(&["removed-kubelet-flag"]));
     assert!(
         found[0].contains(WHY) && found[1].contains("the gate removed-feature-gate shows why"),
@@ -218,7 +219,8 @@ fn unreadable_file_causes_one_refusal_that_the_operator_cannot_override() {
     let mut verdict = |gate: &Gate| gate.verdict(&situation, &Policy::default(), &mut causes).0;
     assert_eq!(verdict(&manifests::UNREADABLE_FILE), Verdict::Refused);
     assert_eq!(verdict(&manifests::DRIFT), Verdict::Unknown);
-    // The node is not upgraded, so nothing overwrites the file.
+    // If w1 already runs the target version, the gate passes, because no upgrade overwrites the
+    // file.
     report.run(&["w1"], version(31));
     assert!(!rules(&refused(&report, &Policy::default())).contains(&"unreadable-file"));
 }
@@ -265,7 +267,7 @@ fn refusal_says_which_package_repository_to_add() {
 
 // Invariant: HOLD-2
 #[test]
-fn accepting_a_gate_does_not_override_a_removed_kubelet_flag() {
+fn kubelet_flag_that_the_target_version_removes_is_refused_even_if_its_gate_is_accepted() {
     let mut report = cluster_at(23);
     report.kubelet_mut("w1").flags = vec![flag("--network-plugin", "/etc/default/kubelet")];
     report.agent_mut("w2").findings.kubelet = Err("permission denied".to_owned());
@@ -310,7 +312,8 @@ fn refusal_names_cordoned_nodes_if_evicted_pods_find_no_room() {
     assert_refused(&report, gate, &["w2 is the only node", "`kubectl uncordon w1`"], true);
     report.object_mut("w2").unschedulable = true;
     assert_refused(&report, gate, &["no node accepts pods", "w1, w2", "uncordon"], true);
-    // A cluster without workers runs only pods that tolerate the taint of control planes.
+    // A cluster without workers passes the gate, because all its pods tolerate the taint of control
+    // planes.
     report.nodes.retain(|_, node| node.is_control_plane());
     assert_passes(&report);
 }
@@ -324,7 +327,8 @@ fn problems_with_etcd_close_the_etcd_gates() {
     refuses(30, "etcd-alarm", &["NOSPACE on cp2", "exec etcd-cp1 -- etcdctl --endpoints="], |report| {
         report.etcd_mut().alarms = vec!["NOSPACE on cp2".to_owned()];
     });
-    // A learner does not answer every command.
+    // The suggested `etcdctl` command must run on cp2, because the learner cp1 does not support
+    // every command.
     refuses(30, "etcd-learner", &["cp1 has no vote", "exec etcd-cp2 -- etcdctl --endpoints="], |report| {
         report.etcd_mut().members[0].learner = true;
     });
@@ -373,7 +377,7 @@ fn single_control_plane_causes_an_api_outage_even_with_external_etcd() {
 
 /// An old kubeadm waits until a `CoreDNS` pod is ready, so its upgrade cannot succeed without one.
 #[test]
-fn operator_can_accept_unready_coredns_unless_kubeadm_is_old() {
+fn operator_can_accept_that_no_coredns_pod_is_ready_unless_kubeadm_would_wait_for_one() {
     let down = |minor| {
         let mut report = cluster_at(minor);
         report.report_mut().dns = Ok(Some(Replicas { wanted: 2, ready: 0 }));
@@ -445,7 +449,8 @@ fn unsupported_kubelet_flag_is_refused_unless_kubeadm_removes_it() {
     report.kubelet_mut("w1").flags = vec![flag("--pod-infra-container-image", "/etc/default/kubelet")];
     assert_refused(&report, "removed-kubelet-flag", &["/etc/default/kubelet"], false);
 
-    // This kubelet skips the minor that removes the flag.
+    // This kubelet goes from 1.34 directly to 1.36. Only kubeadm 1.35 cleans up the flag, so the
+    // flag stays in the file.
     refuses(35, "removed-kubelet-flag", &["w1", "kubeadm-flags.env", "1.35"], |report| {
         report.run_etcd("3.6.11");
         report.object_mut("w1").kubelet_version = Some(version(34));
@@ -500,7 +505,7 @@ fn settings_that_the_next_version_does_not_know_are_refused() {
 }
 
 #[test]
-fn refusal_shows_the_values_that_an_argument_accepts() {
+fn refusal_of_an_api_server_argument_shows_the_values_that_the_target_version_allows() {
     let mut report = cluster_at(19);
     set_arguments(
         &mut report,
@@ -543,7 +548,7 @@ fn stored_objects_of_a_removed_kind_are_refused_unless_accepted() {
 /// The upgrade to Kubernetes 1.31 is refused if the kubelet of a control plane reaches the API
 /// server through a load balancer.
 #[test]
-fn kubelet_that_uses_a_load_balancer_can_block_the_upgrade() {
+fn upgrade_to_1_31_is_refused_if_the_kubelet_of_a_control_plane_uses_a_load_balancer() {
     let behind = |minor, node| {
         let mut report = cluster_at(minor);
         report.agent_mut(node).findings.kubelet_api_server = Ok("https://lb:6443".to_owned());
@@ -552,7 +557,8 @@ fn kubelet_that_uses_a_load_balancer_can_block_the_upgrade() {
     let words = ["cp2", "https://lb:6443", "https://cp2:6443", "127316"];
     assert_refused(&behind(30, "cp2"), "kubelet-ahead", &words, true);
     assert_passes(&behind(29, "cp2"));
-    // Workers are upgraded after every API server.
+    // A worker's kubelet may use the load balancer, because workers are upgraded after all API
+    // servers.
     assert_passes(&behind(30, "w1"));
 }
 

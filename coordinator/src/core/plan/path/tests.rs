@@ -58,7 +58,7 @@ fn every_node_is_upgraded_through_each_intermediate_minor() {
 }
 
 #[test]
-fn target_in_the_next_minor_needs_one_plan() {
+fn upgrade_to_the_next_minor_consists_of_a_single_plan() {
     let report = report(3, 2, minor(19, 7));
     let policy = Policy::default();
     let alone = make_plan(&report, minor(20, 2), &policy).unwrap();
@@ -91,7 +91,7 @@ fn path_is_refused_if_an_intermediate_minor_is_unavailable() {
 }
 
 #[test]
-fn unknown_target_minor_is_reported_before_other_refusals() {
+fn refusal_of_an_unknown_target_minor_is_listed_before_all_other_refusals() {
     let report = report(3, 2, minor(35, 7));
     for (target, words) in [
         (minor(99, 0), "v1.99 removes: this version of Liftlock supports versions up to v1.37; choose v1.37"),
@@ -175,7 +175,7 @@ fn path_to_an_older_or_unavailable_version_is_refused() {
 }
 
 #[test]
-fn hash_reveals_a_modified_plan_in_a_path() {
+fn plan_in_a_path_no_longer_matches_its_hash_after_it_was_modified() {
     let mut path = path(&report(3, 2, minor(19, 7)), minor(21, 2));
     assert_eq!(path.unsealed(), None);
     path.onward[0].nodes.swap(0, 1);
@@ -200,7 +200,7 @@ fn difference_between_two_plans_for_a_stop_is_described() {
 }
 
 #[test]
-fn deleted_node_does_not_count_as_a_change_of_plan() {
+fn plan_for_a_stop_counts_as_unchanged_if_it_only_lacks_a_deleted_node() {
     let ahead = Stop::of(&path(&report(3, 3, minor(19, 7)), minor(20, 7)).first);
     let without_w3 = path(&report(3, 2, minor(19, 7)), minor(20, 7)).first;
     let gone = |node: &str| BTreeSet::from([name(node)]);
@@ -362,7 +362,7 @@ fn on_the_way(report: &ClusterReport, target: KubernetesVersion, gate: &str) -> 
 }
 
 #[test]
-fn closed_gates_match_the_refusals_of_the_plan() {
+fn list_of_closed_gates_equals_the_reasons_for_which_the_plan_is_refused() {
     let sound = report(3, 2, minor(30, 7));
     let (mut unreported, mut annotated) = (sound.clone(), sound.clone());
     unreported.cluster = None;
@@ -403,7 +403,7 @@ fn settings_that_a_later_minor_removes_are_refused_before_the_upgrade() {
 
 // Invariant: PATH-2
 #[test]
-fn removed_feature_is_refused_even_if_the_worker_skips_that_minor() {
+fn feature_gate_of_a_worker_is_refused_even_if_the_worker_skips_the_minor_that_removes_it() {
     let mut report = report(3, 2, minor(29, 7));
     let gate =
         Setting { name: "KubeletPodResources".to_owned(), file: "/var/lib/kubelet/config.yaml".to_owned() };

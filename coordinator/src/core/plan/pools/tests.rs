@@ -153,8 +153,8 @@ fn invalid_pools_are_refused() {
     );
 }
 
-// The same document can be applied to large and small clusters, and workers can leave between two
-// stops of a path.
+// More canaries than workers must be allowed, for two reasons. The same UpgradePlan can be applied
+// to large and small clusters. And workers can leave the cluster between two stops of a path.
 #[test]
 fn number_of_canaries_may_exceed_the_number_of_workers() {
     let canary = Some(Canary { nodes: 99, soak_seconds: 60 });
@@ -172,7 +172,8 @@ fn draining_all_workers_at_once_is_refused_unless_accepted() {
     let accepted = Policy { accepted: owned(&[DRAIN_ONLY_NODE]), ..two_at_a_time(vec![]) };
     made(&report, &accepted);
     made(&cluster(3, 3, version(19)), &two_at_a_time(vec![]));
-    // Nodes of two zones are not drained together.
+    // If the two workers are in different zones, the plan is allowed, because they are not drained
+    // at the same time.
     let mut in_zones = report;
     place(&mut in_zones, "w1", &[], Some("a"));
     made(&in_zones, &two_at_a_time(vec![]));
@@ -187,7 +188,7 @@ fn pools_are_refused_if_the_labels_of_a_worker_are_unknown() {
         why.contains("labels-unknown: workers cannot be assigned to pools, because the labels of w3"),
         "{why}"
     );
-    // Without pools, labels are not needed.
+    // A policy without pools is not refused, because only pools need the labels.
     made(&report, &two_at_a_time(vec![]));
 }
 

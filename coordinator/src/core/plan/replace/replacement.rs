@@ -309,9 +309,9 @@ pub fn closed_before(
     if closed.is_some() {
         return closed;
     }
-    // A node that leaves under its own lease has proven that it left. For any other node, an
-    // operator has only confirmed that its machine is off. A connected agent shows that the machine
-    // still runs.
+    // Wait if a node that the operator has declared switched off has a connected agent, because its
+    // machine then still runs. Nodes that leave under their own lease need no such check: they have
+    // proven that they left.
     let back = |old: &&NodeName| {
         plan.nodes.iter().all(|node| node.name != **old)
             && report.agent(old).is_some_and(|agent| agent.connected && !agent.not_joined)
@@ -398,8 +398,8 @@ pub fn takes_no_pods(report: &ClusterReport, with: &NodeName, old: &NodeName) ->
              uncordon {with}`"
         ));
     }
-    // In the first seconds after a Node becomes Ready, it still has the taint of a Node that is not
-    // Ready. Evicted pods could not move to it.
+    // For a few seconds after a new Node becomes Ready, it still has the not-ready taint. Evicted
+    // pods cannot move to the Node until this taint is gone.
     let keeps_away = new.tainted && report.object(old).is_some_and(|old| !old.tainted);
     keeps_away.then(|| {
         format!(

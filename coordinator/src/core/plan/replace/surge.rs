@@ -241,7 +241,8 @@ fn nodes(
     let going = |name: &NodeName, steps| {
         let word = situation.nodes().find(|node| node.name == name);
         let word = word.map(|node| blocked::on_blocked(policy, None, node)).unwrap_or_default();
-        // Another machine has already replaced this node, so it cannot be skipped.
+        // If the drain is blocked, pause instead of skipping the node. The node must leave, because
+        // the machine that replaces it has already joined.
         let word = if word == OnBlocked::Skip { OnBlocked::Pause } else { word };
         planned(name, role, Vec::new(), blocked::decided(steps, word))
     };

@@ -201,7 +201,7 @@ fn rollout_can_pause_between_two_pools() {
 }
 
 #[test]
-fn rollout_pauses_after_a_pool_only_when_its_rollbacks_have_ended() {
+fn pause_after_a_pool_starts_only_when_the_rollbacks_in_that_pool_have_ended() {
     let pools = vec![PlannedPool { pause_after: true, ..pool("gpu", 2) }, pool("others", 2)];
     let start = pooled(&["w8@gpu", "w9@gpu", "w1@others"], pools, 0);
     let both = after(&start, &[granted("w8", 1), granted("w9", 2), blocked("w8", 1), ended("w9", 2, None)]);
@@ -229,7 +229,7 @@ fn pause_does_not_prevent_the_rollback_after_a_blocked_drain() {
 
 // Invariant: CRASH-8
 #[test]
-fn unavailable_node_is_retried_before_the_next_zone_starts() {
+fn node_with_an_unknown_lease_is_upgraded_before_the_next_zone_starts() {
     let start = pooled(&["w1@w/a", "w2@w/b"], vec![pool("w", 1)], 0);
     let found = after(&start, &[Event::LeaseFound { node: name("w2"), lease: lease(1) }]);
     assert_eq!(due(&found), ["w2"]);

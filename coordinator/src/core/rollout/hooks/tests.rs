@@ -210,7 +210,7 @@ fn only_the_host_of_a_hook_url_is_shown() {
 }
 
 #[test]
-fn key_of_a_hook_moment_is_parsed_back_to_the_same_moment() {
+fn hook_moment_such_as_before_node_is_unchanged_after_printing_and_parsing() {
     let moments = [
         Moment::BeforePlan,
         Moment::AfterPlan,

@@ -113,7 +113,8 @@ proptest! {
                 }
                 raised = raised.carried_on();
             }
-            // A retry also continues a rollback that has failed.
+            // The rollout may also end as rolled back, because a retry continues a rollback that
+            // has failed.
             let phase = raised.rollout.phase();
             prop_assert!(
                 matches!(phase, Phase::Raised | Phase::RolledBack),

@@ -73,7 +73,7 @@ fn upgrade_of_a_node_starts_only_if_it_can_end_inside_the_window() {
 
 // Invariant: HOLD-4
 #[test]
-fn window_gets_shorter_if_a_clock_change_makes_its_times_ambiguous() {
+fn window_shrinks_if_daylight_saving_time_skips_or_repeats_its_start_or_end_time() {
     // Berlin's clocks skip the hour from 02:00 to 03:00 on 2026-03-29, and show this hour twice on
     // 2026-10-25.
     let (spring, autumn) = ("2026-03-28T00:00:00Z", "2026-10-24T00:00:00Z");
@@ -178,7 +178,7 @@ proptest! {
 
     // Invariant: HOLD-4
     #[test]
-    fn reported_start_of_the_next_window_is_the_earliest_possible_start(
+    fn reported_next_window_opens_at_the_earliest_time_at_which_a_node_upgrade_can_start(
         windows in some_windows(),
         now in 1_267_000_000_i64..1_900_000_000,
         takes in 1_i64..600,

@@ -112,7 +112,8 @@ async fn status_written_by_another_coordinator_is_overwritten_only_once() {
         pass(WRITE_AGAIN * 2).await;
     }
     assert_eq!((accepted(&server), server.state().writes()), (json!("Begun"), 1));
-    // This coordinator does not change the final status either.
+    // After the rollout has ended, this coordinator still does not overwrite the other
+    // coordinator's status.
     let mut raised = rollout(v1::RolloutPhase::Raised, "");
     raised.ended_at_ms = NOW_MS;
     let raised = status(&Acceptance::Begun, Some(&raised), &Before::default(), NOW_MS);
@@ -138,7 +139,7 @@ async fn coordinator_restores_an_overwritten_status_at_most_once_a_minute() {
         follower.look().await;
         assert_eq!((accepted(&server), server.state().writes()), (json!("NoControlPlane"), minute + 1));
     }
-    // A new generation is reported at once.
+    // When the object's generation changes, the coordinator writes the status without waiting.
     server.state().write("autumn", |object| object["metadata"]["generation"] = json!(4));
     follower.look().await;
     assert_eq!((accepted(&server), server.state().writes()), (json!("NoControlPlane"), 5));

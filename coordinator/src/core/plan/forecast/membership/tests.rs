@@ -86,12 +86,12 @@ fn no_room(cpu_m: u64, lack: Lack) -> What {
 }
 
 #[test]
-fn pods_move_only_once_and_only_to_machines_that_joined() {
+fn forecast_moves_each_pod_only_once_and_only_to_a_newly_joined_machine() {
     let pods = PodGroup { cpu_m: 500, ..shop(&["w1", "w2", "w3"]) };
     let path = surge(&[(&["n1"], &["w1"]), (&["n2"], &["w2"]), (&["w1"], &["w3"])]);
     let workloads = cluster(3, &[("n1", 4), ("n2", 4), ("w1", 4)], vec![pods]);
     assert_eq!(met(&path, &workloads), []);
-    // No pod moved to a worker that still had to leave.
+    // Each pod has moved to a newly joined machine, and none to an old worker that leaves later.
     assert_eq!(places(&path, &workloads), ["n1", "n2", "w1"]);
 }
 

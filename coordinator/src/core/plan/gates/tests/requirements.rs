@@ -18,9 +18,10 @@ fn unsupported_or_unknown_container_runtime_is_refused() {
     assert(25, "containerd://v1.5.9", &["w1", "v1.5.9", "1.6"], false);
     assert(25, "containerd://built-here", &["it is unknown", "w1", "built-here"], true);
     assert(25, "", &["it is unknown"], true);
-    // A kubelet of 1.24 or later reports this name for cri-dockerd, which is supported.
+    // From 1.24 on, a runtime named `docker://` is cri-dockerd, which the kubelet supports.
     assert_passes(&runtime(24, "docker://20.10.7"));
-    // Only the numbers of a version are compared.
+    // The gate compares only the numbers of the runtime's version, and ignores suffixes such as
+    // `~ds1`.
     for passes in ["containerd://1.6.8", "containerd://1.6.8~ds1", "containerd://1.7-dev.3", "cri-o://1.25.1"]
     {
         assert_passes(&runtime(25, passes));
@@ -87,13 +88,14 @@ fn cgroup_v1_is_refused_unless_both_the_kubelet_and_kubeadm_allow_it() {
 
 #[test]
 fn cgroup_v1_gate_depends_on_the_installed_kubelet_version() {
-    // 1.34 accepts cgroup v1.
+    // The upgrade from 1.33 to 1.34 passes, because 1.34 still accepts cgroup v1.
     assert_passes(&on_cgroup_v1(33, false));
-    // The kubelet already runs on cgroup v1, so its configuration allows it. kubeadm checks again
-    // in each upgrade.
+    // The kubelet of 1.35 already runs on cgroup v1, so its configuration must allow cgroup v1. The
+    // upgrade is refused anyway, because kubeadm checks the cgroup version in every upgrade.
     assert_refused(&on_cgroup_v1(35, true), "cgroup-v1", &["w1", "kubeadm of 1.36"], false);
-    // kubeadm applies the rules for the minor that follows the installed kubelet's minor. This
-    // kubelet has skipped a stop, so these are still the rules of 1.34.
+    // kubeadm checks the requirements of the installed kubelet's minor plus one. This kubelet has
+    // skipped a stop and still runs 1.33. So kubeadm checks the requirements of 1.34, which accepts
+    // cgroup v1.
     let mut behind = on_cgroup_v1(34, true);
     behind.object_mut("w1").kubelet_version = Some(version(33));
     assert_passes(&behind);

@@ -29,7 +29,7 @@ fn brought(path: &Path) -> Vec<String> {
 
 // Invariant: ETCD-2
 #[test]
-fn every_control_plane_upgrades_etcd_before_kubernetes_1_34() {
+fn etcd_is_upgraded_on_every_control_plane_before_the_upgrade_to_kubernetes_1_34() {
     let path = path(&with_etcd(minor(33, 7), "3.5.24"), minor(35, 2));
     assert_eq!(brought(&path), ["3.5.32", "v1.34.7", "v1.35.2"]);
     let first = &path.first;
@@ -50,7 +50,7 @@ fn path_has_no_etcd_stop_if_etcd_is_new_enough() {
 
 // Invariant: PATH-2
 #[test]
-fn path_includes_an_etcd_upgrade_that_only_a_later_stop_needs() {
+fn path_upgrades_etcd_right_before_the_stop_that_needs_the_newer_etcd() {
     let path = path(&with_etcd(minor(32, 7), "3.5.24"), minor(34, 2));
     assert_eq!(brought(&path), ["v1.33.7", "3.5.32", "v1.34.2"]);
     assert_eq!(path.onward[0].from_version, minor(33, 7));
@@ -74,7 +74,7 @@ fn outdated_etcd_is_upgraded_before_kubernetes_1_37() {
 }
 
 #[test]
-fn external_etcd_is_refused_unless_accepted() {
+fn path_is_refused_for_a_cluster_with_external_etcd() {
     let mut report = with_etcd(minor(33, 7), "3.5.24");
     report.use_external_etcd();
     assert_eq!(rules(&refusals(&report, minor(35, 2))), ["external-etcd"]);

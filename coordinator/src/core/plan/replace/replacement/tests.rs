@@ -148,7 +148,7 @@ fn replacement_is_refused_if_etcd_could_lose_its_quorum() {
 }
 
 #[test]
-fn replacement_of_a_node_is_refused_with_the_matching_gate_for_each_cluster_problem() {
+fn each_cluster_problem_closes_its_own_gate_when_a_node_replacement_is_planned() {
     let breaks: [(&str, Change); 6] = [
         ("no-such-node", |report| drop(report.nodes.remove(&name("w1")))),
         ("node-not-ready", |report| report.object_mut("w2").ready = false),

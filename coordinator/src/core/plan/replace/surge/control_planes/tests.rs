@@ -40,7 +40,7 @@ fn control_planes_are_replaced_one_at_a_time_after_the_upgrade() {
 /// The policy lists the control planes that the cluster should have in the end. The other control
 /// planes are replaced, and the one that runs the coordinator is replaced last.
 #[test]
-fn control_plane_is_replaced_only_if_the_policy_does_not_list_it() {
+fn control_plane_is_replaced_only_if_it_is_not_in_the_list_of_desired_control_planes() {
     let mut report = report(&["n1", "n2"]);
     report.coordinator_on = [name("cp1")].into();
     let way = |nodes: &[&str]| way(&path(&report, &policy(nodes)).unwrap())[1..].to_vec();
