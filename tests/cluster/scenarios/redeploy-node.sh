@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2034
 ABOUT="the whole system of each node is replaced: its container is removed with all files, and a container of another image continues the lease as the same node"
-POLICY=(--redeploy)
+POLICY=(--redeploy) SIGNED=yes
 # Requests through a removed node fail.
 APP_MAY_FAIL=yes
 
