@@ -4,6 +4,8 @@
 //! swaps the two folders atomically, so an interrupted restore changes nothing. The folder of the
 //! new store also contains the files of the backup's CA. The coordinator installs this CA at its
 //! next start ([`install_ca`]).
+//!
+//! A restore does not undo a rotation of the CA, because the agents already use the next CA.
 
 use std::path::{Path, PathBuf};
 
@@ -30,6 +32,8 @@ pub struct Restored {
     /// The way in which the restore has stopped the unfinished rollout in the backup. `None` if the
     /// restore changed no rollout.
     pub stopped: Option<Stopped>,
+    /// Whether the replaced state had a CA that the backup does not contain.
+    pub dropped_ca: bool,
 }
 
 /// Restores the state of a stopped coordinator. An existing state is replaced only if `replace` is
@@ -52,14 +56,19 @@ pub fn restore(
     // Until the coordinator starts after a restore, the restored CA is in the store's folder.
     let present_folder = if read_ca(&store)?.is_some() { store.clone() } else { state_dir.join(CA) };
     let (present, present_next) = (read_ca(&present_folder)?, rotation::next_ca(&present_folder)?);
-    let ca = backup.ca();
+    let saved = [Some(backup.ca()), backup.next_ca()];
+    let known = present.clone().filter(|_| saved.contains(&present));
+    let dropped_ca = present.is_some() && known.is_none();
+    let newer_next = if known.is_some() { rotation::intact_next_ca(&present_folder, clock)? } else { None };
+    let ca = known.unwrap_or_else(|| backup.ca());
+    let next = newer_next.or(backup.next_ca()).filter(|next| *next != ca);
     let is_first = exchange.replaces_nothing().map_err(BackupError::NotRestored)?;
-    let occupied = !is_first || present.as_ref().is_some_and(|present| *present != ca);
+    let occupied = !is_first || dropped_ca;
     if occupied && !replace {
         return Err(BackupError::Occupied(state_dir.to_owned()));
     }
     let stopped = fill(exchange.folder(), backup, now_ms).map_err(BackupError::NotRestored)?;
-    rotation::set_next(exchange.folder(), backup.next_ca().as_ref())?;
+    rotation::set_next(exchange.folder(), next.as_ref())?;
     write_ca(exchange.folder(), &ca)?;
     if let Some(present) = present.filter(|_| occupied) {
         // Save the replaced CA in the folder of the replaced store. If an operator puts this store
@@ -67,7 +76,7 @@ pub fn restore(
         rotation::set_next(&store, present_next.as_ref())?;
         write_ca(&store, &present)?;
     }
-    Ok(Restored { earlier: exchange.finish()?, stopped })
+    Ok(Restored { earlier: exchange.finish()?, stopped, dropped_ca })
 }
 
 /// Returns the name of the folder in which a restore builds the new store. The restore then swaps
@@ -125,7 +134,9 @@ mod tests {
 
     fn backup_of(state_dir: &Path) -> Backup {
         let records = SledStore::open(&state_dir.join(STORE)).unwrap().load().unwrap();
-        Backup::new(5, read_ca(&state_dir.join(CA)).unwrap().unwrap(), None, records).unwrap()
+        let ca = state_dir.join(CA);
+        let backup = Backup::new(5, read_ca(&ca).unwrap().unwrap(), None, records).unwrap();
+        backup.with_next_ca(rotation::next_ca(&ca).unwrap())
     }
 
     /// Returns the CA and the highest fencing token that the coordinator would find in this state
@@ -167,6 +178,32 @@ mod tests {
         let (earlier, store) = (restored.earlier.unwrap(), new.path().join(STORE));
         swap(&earlier, &store);
         assert_eq!(started(new.path()), before);
+    }
+
+    // Invariant: ACCESS-11
+    #[test]
+    fn restore_does_not_undo_a_rotation_of_the_ca() {
+        let state = coordinator(7);
+        let folder = state.path().join(CA);
+        let restored = |backup: &Backup, at_ms| {
+            let dropped_ca = restore(backup, state.path(), true, &At(at_ms)).unwrap().dropped_ca;
+            started(state.path());
+            (read_ca(&folder).unwrap(), rotation::next_ca(&folder).unwrap(), dropped_ca)
+        };
+        let before = backup_of(state.path());
+        rotation::start(&folder, &SystemClock).unwrap();
+        let during = backup_of(state.path());
+        let (old, new) = (Some(before.ca()), during.next_ca());
+        assert!(restored(&before, 1_000) == (old.clone(), new.clone(), false));
+
+        files::write(&folder.join("next/ca-key.pem"), "damaged").unwrap();
+        assert!(restored(&during, 2_000) == (old.clone(), new.clone(), false));
+
+        rotation::finish(&folder).unwrap();
+        started(state.path());
+        assert!(restored(&during, 3_000) == (new, None, false));
+        // Nothing in this backup shows that the present CA has replaced the backup's CA.
+        assert!(restored(&before, 4_000) == (old, None, true));
     }
 
     fn swap(one: &Path, other: &Path) {

@@ -54,8 +54,8 @@ fn rotate(state_dir: &Path) -> Result<(), CliError> {
     rotation::start(&state_dir.join("ca"), &SystemClock)
         .map_err(|error| CliError::Failed(error.to_string()))?;
     output::note(
-        "The next CA is ready. Run `systemctl restart liftlock`, so that the coordinator uses this CA. `liftlock \
-         doctor` then shows who still needs the old CA. When nobody does, run `liftlock ca finish`.",
+        "The next CA is ready. Run `systemctl restart liftlock`, so that the coordinator uses this CA. Then make a \
+         new backup with `liftlock backup`: older backups lack this CA. `liftlock doctor` shows who still needs the old CA. When nobody does, run `liftlock ca finish`.",
     );
     Ok(())
 }
@@ -89,7 +89,7 @@ async fn finish(desk: &Desk, state_dir: &Path, force: bool) -> Result<(), CliErr
     rotation::finish(&ca)?;
     output::note(
         "Run `systemctl restart liftlock`, so that the coordinator stops trusting the old CA. Unused join tokens no longer \
-         work after that. Then make a new backup with `liftlock backup`: older backups have only the old CA.",
+         work after that. Then make a new backup with `liftlock backup`: older backups still have the old CA.",
     );
     Ok(())
 }

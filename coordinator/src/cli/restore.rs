@@ -112,6 +112,12 @@ fn report(taken_at_ms: u64, state_dir: &Path, restored: &Restored, use_saved: Op
          agents connect again by themselves. If a node has received a lease since then, no other node is \
          upgraded until this lease has ended.",
     );
+    if restored.dropped_ca {
+        text.push_str(
+            "\nThe replaced state had another CA than the backup. Agents and users with a certificate from that other CA \
+             must enrol again.",
+        );
+    }
     match restored.stopped {
         None => {}
         Some(Stopped::Paused(version)) => {
@@ -184,21 +190,25 @@ mod tests {
     #[test]
     fn restore_prints_what_was_paused_and_what_to_do_next() {
         let version = KubernetesVersion::new(1, 36, 2);
-        let restored =
-            Restored { earlier: Some("/state/before".into()), stopped: Some(Stopped::Paused(version)) };
+        let restored = Restored {
+            earlier: Some("/state/before".into()),
+            stopped: Some(Stopped::Paused(version)),
+            dropped_ca: true,
+        };
         let text = report(1_767_268_800_000, Path::new("/state"), &restored, Some("`cp a b`"));
         assert_has(
             &text,
             &[
                 "state as of 2026-01-01T12:00:00Z to /state.",
                 "is now in /state/before.",
+                "had another CA",
                 "The upgrade to v1.36.2 had not ended",
                 "`liftlock resume`",
                 "run `cp a b`",
                 "`systemctl start liftlock`",
             ],
         );
-        let halted = Restored { earlier: None, stopped: Some(Stopped::Halted(version)) };
+        let halted = Restored { earlier: None, stopped: Some(Stopped::Halted(version)), dropped_ca: false };
         let text = report(1_767_268_800_000, Path::new("/state"), &halted, None);
         assert_has(
             &text,
@@ -208,7 +218,7 @@ mod tests {
                  `liftlock resume`",
             ],
         );
-        let restored = Restored { earlier: None, stopped: None };
+        let restored = Restored { earlier: None, stopped: None, dropped_ca: false };
         let text = report(1_767_268_800_000, Path::new("/state"), &restored, None);
         assert!(!text.contains("The upgrade to") && !text.contains("configuration"), "{text}");
     }

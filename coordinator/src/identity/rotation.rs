@@ -26,6 +26,11 @@ pub fn next_ca(ca: &Path) -> Result<Option<KeyAndCertificate>, FileError> {
     read_ca(&next_folder(ca))
 }
 
+/// The next CA; `None` if no rotation has started, or if the files of the next CA are damaged.
+pub fn intact_next_ca(ca: &Path, clock: &dyn Clock) -> Result<Option<KeyAndCertificate>, FileError> {
+    Ok(next_ca(ca)?.filter(|_| Authority::open_one(&next_folder(ca), clock).is_ok()))
+}
+
 /// Creates the next CA, unless it exists.
 pub fn start(ca: &Path, clock: &dyn Clock) -> Result<(), IdentityError> {
     Authority::open_one(&next_folder(ca), clock).map(drop)

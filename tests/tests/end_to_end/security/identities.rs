@@ -139,3 +139,21 @@ async fn coordinator_ca_can_be_rotated_during_an_upgrade() {
     let mut client = OperatorServiceClient::new(channel(&fleet, &outdated));
     client.list_nodes(ListNodesRequest::default()).await.unwrap_err();
 }
+
+// Invariant: ACCESS-11
+#[tokio::test]
+async fn agents_connect_after_the_restore_of_a_backup_from_before_the_rotation() {
+    let mut fleet = Fleet::start(&Shape::new(1, 1)).await.unwrap();
+    let (state, saved) = (format!("--state-dir={}", fleet.coordinator_state()), fleet.folder().join("saved"));
+    run(&fleet, &["backup", "--output", saved.as_str(), &state]).await;
+    let folder = identity_of(&fleet, "w1");
+    let old_key = certificate_in(&folder).key_sha256;
+    run(&fleet, &["ca", "rotate", &state]).await;
+    restart_coordinator(&mut fleet).await;
+    see("a certificate from the next CA", || certificate_in(&folder).key_sha256 != old_key).await;
+
+    fleet.kill_coordinator().unwrap();
+    run(&fleet, &["restore", saved.as_str(), "--replace", &state]).await;
+    fleet.start_coordinator().await.unwrap();
+    fleet.operator().await.unwrap().wait_for_facts(&fleet.nodes(), LIMIT).await.unwrap();
+}
