@@ -23,7 +23,7 @@ pub(super) fn listed_or_none(items: impl IntoIterator<Item = impl Display>) -> S
 }
 
 /// The items, separated by commas; `None` if there are no items.
-pub(super) fn listed_if_any(items: impl IntoIterator<Item = impl Display>) -> Option<String> {
+pub(crate) fn listed_if_any(items: impl IntoIterator<Item = impl Display>) -> Option<String> {
     let items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
     (!items.is_empty()).then(|| items.join(", "))
 }

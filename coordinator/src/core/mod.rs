@@ -24,7 +24,7 @@ pub mod etcdctl;
 #[cfg(test)]
 mod fixtures;
 pub mod history;
-mod lists;
+pub(crate) mod lists;
 pub mod notice;
 pub mod plan;
 pub mod restoration;

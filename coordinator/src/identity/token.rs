@@ -38,6 +38,10 @@ pub struct TokenRecord {
     /// older version of Liftlock signed the certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signed_by: Option<String>,
+    /// The name of the operator who created the token. `None` if an older version of Liftlock
+    /// created it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created_by: Option<String>,
     /// True if an operator has revoked the token.
     pub revoked: bool,
 }
@@ -71,8 +75,9 @@ pub enum TokenRefused {
     },
     /// The token is for an agent, but an operator tried to log in with it.
     #[error(
-        "join token {id} was made for {wanted}, so nobody can log in with it. The token is still valid: write it to \
-         /etc/liftlock/join-token on that node. To log in, create a token with `liftlock token create --operator NAME`"
+        "you cannot log in with join token {id}, because it is for the agent of {wanted}. To log in, create a token with \
+         `liftlock token create --operator NAME`. The agent can still use its token: write the token to \
+         /etc/liftlock/join-token on {wanted}"
     )]
     Agents {
         /// The token's id.
@@ -107,8 +112,20 @@ impl TokenRecord {
         let (id, secret) = digits.split_at(8);
         let token = JoinToken { id: id.to_owned(), secret: secret.to_owned(), ca_sha256 };
         let secret_sha256 = hex(&Sha256::digest(secret));
-        let (scope, used_for, signed_by) = (Scope::Unset, None, None);
-        (token, Self { subject, scope, secret_sha256, expires_at_ms, used_for, signed_by, revoked: false })
+        let (scope, used_for, signed_by, created_by) = (Scope::Unset, None, None, None);
+        (
+            token,
+            Self {
+                subject,
+                scope,
+                secret_sha256,
+                expires_at_ms,
+                used_for,
+                signed_by,
+                created_by,
+                revoked: false,
+            },
+        )
     }
 
     /// Checks whether a client with this secret may get a certificate now. `given` is the name of

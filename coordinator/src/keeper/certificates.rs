@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::PoisonError;
+use std::time::Duration;
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::v1;
@@ -37,6 +38,9 @@ pub struct Certified {
     pub certificate_pem: String,
     /// The CAs that the client must trust, PEM.
     pub ca_pem: String,
+    /// The time until the certificate becomes valid. It is zero unless the subject's earlier
+    /// certificates were revoked a moment ago.
+    pub valid_in: Duration,
 }
 
 impl Keeper {
@@ -50,7 +54,10 @@ impl Keeper {
         } else {
             self.replace_expired(&mut state, request)?
         };
-        Ok(Certified { certificate_pem, ca_pem: self.authority.trusted_pem() })
+        let from_ms =
+            Peer::of_pem(&certificate_pem).map_or(0, |peer| peer.not_before_s.unsigned_abs() * 1000);
+        let valid_in = Duration::from_millis(from_ms.saturating_sub(self.clock.unix_ms()));
+        Ok(Certified { certificate_pem, ca_pem: self.authority.trusted_pem(), valid_in })
     }
 
     fn redeem_token(&self, state: &mut State, request: &v1::EnrollRequest) -> Result<String> {

@@ -1098,7 +1098,7 @@ fn revoked_node_cannot_enrol_again_with_an_earlier_join_token() {
 fn login_with_an_agents_token_fails_and_leaves_the_token_valid() {
     let coordinator = Coordinator::new();
     let token = coordinator.token("cp1");
-    assert_fails(coordinator.enroll(&token, ""), &["was made for node cp1, so nobody can log in with it"]);
+    assert_fails(coordinator.enroll(&token, ""), &["you cannot log in", "for the agent of node cp1"]);
     coordinator.enroll(&token, "cp1").unwrap();
 }
 

@@ -8,6 +8,7 @@ use liftlock_proto::name::NodeName;
 use super::{Keeper, KeeperError, Result, State};
 use crate::core::cluster::BACK_WITHIN_S;
 use crate::core::history::{HistoryKind, HistoryRecord};
+use crate::core::lists::listed_if_any;
 use crate::core::rollout::{Event, Lease};
 use crate::identity::authority::IdentityError;
 use crate::identity::scope::Scope;
@@ -97,7 +98,8 @@ impl Keeper {
         }
         let record = about(&kept, self.record(HistoryKind::TokenCreated, text));
         change.history.push(HistoryRecord { operator: Some(operator.to_owned()), ..record });
-        change.tokens.insert(token.id.clone(), TokenRecord { scope: scope.clone(), ..kept });
+        let created_by = Some(operator.to_owned());
+        change.tokens.insert(token.id.clone(), TokenRecord { scope: scope.clone(), created_by, ..kept });
         Ok(token)
     }
 
@@ -114,8 +116,9 @@ impl Keeper {
     }
 
     /// Revokes a join token. If the token was used, also revokes all present certificates of the
-    /// token's subject. If this subject is a node, also ends the node's session and lease. Returns
-    /// what happened to the lease, if there was one.
+    /// token's subject. If this subject is a node, also ends the node's session and lease. If it is
+    /// another operator, also revokes the unused tokens that this operator has created. Returns a
+    /// message about the lease or about the unused tokens, if there are any.
     ///
     /// If the node may hold a lease, the function fails unless `fenced` is true. With `fenced`, the
     /// operator confirms that the machine is switched off or isolated from the cluster.
@@ -144,16 +147,19 @@ impl Keeper {
             *other_id == id || (used && other.subject == subject && other.used_for.is_some())
         };
         let ended = state.saved.tokens.iter().filter(ends);
-        let change = Change {
+        let mut change = Change {
             history: vec![HistoryRecord { operator: Some(operator.to_owned()), ..record }],
             tokens: ended
                 .map(|(id, token)| (id.clone(), TokenRecord { revoked: true, ..token.clone() }))
                 .collect(),
-            revocations: used.then(|| self.revocation(&state, subject)).into_iter().collect(),
+            revocations: used.then(|| self.revocation(&state, subject.clone())).into_iter().collect(),
             ..Change::default()
         };
+        let is_user = used && node.is_none();
+        let spare =
+            is_user.then(|| self.revoke_spare_tokens(&state, &mut change, &subject, operator)).flatten();
         self.commit(&mut state, change)?;
-        let Some(node) = node else { return Ok(None) };
+        let Some(node) = node else { return Ok(spare) };
         state.cut_off(&node, "its certificate was revoked");
         let ended = self.dismiss_holder(&mut state, &node)?;
         self.advance(&mut state);
@@ -165,13 +171,52 @@ impl Keeper {
         let (mut state, mut change) = (self.lock(), Change::default());
         for id in ids {
             let token = state.saved.tokens.get(id).filter(|token| token.used_for.is_none());
-            let Some(token) = token.cloned() else { continue };
-            let text = format!("revoked the join token of {}", token.subject);
-            let record = about(&token, self.record(HistoryKind::TokenRevoked, text));
-            change.history.push(HistoryRecord { operator: Some(operator.to_owned()), ..record });
-            change.tokens.insert(id.clone(), TokenRecord { revoked: true, ..token });
+            if let Some(token) = token {
+                self.revoke_unused(&mut change, id, token, operator);
+            }
         }
         Ok(self.commit(&mut state, change)?)
+    }
+
+    /// Revokes the unused tokens that `user` has created, so that the user cannot log in again with
+    /// one of them. Users who revoke their own certificates keep these tokens for their next login.
+    /// Returns a message that names the revoked tokens, and the user's tokens that are still valid.
+    fn revoke_spare_tokens(
+        &self,
+        state: &State,
+        change: &mut Change,
+        user: &Subject,
+        operator: &str,
+    ) -> Option<String> {
+        let now_ms = self.clock.unix_ms();
+        let is_other_operator = user.kind == Role::Operator && user.name != operator;
+        let (mut revoked, mut valid) = (Vec::new(), Vec::new());
+        for (id, token) in &state.saved.tokens {
+            if token.used_for.is_some() || token.revoked || token.expires_at_ms <= now_ms {
+                continue;
+            }
+            if is_other_operator && token.created_by.as_ref() == Some(&user.name) {
+                self.revoke_unused(change, id, token, operator);
+                revoked.push(id);
+            } else if token.subject == *user {
+                valid.push(id);
+            }
+        }
+        let revoked = listed_if_any(revoked).map(|ids| {
+            format!("These unused tokens are revoked too, because {user} has created them: {ids}.")
+        });
+        let valid = listed_if_any(valid).map(|ids| {
+            format!("These unused tokens still let {user} log in: {ids}. To prevent this, revoke them too.")
+        });
+        revoked.into_iter().chain(valid).reduce(|first, second| format!("{first} {second}"))
+    }
+
+    /// Adds the revocation of an unused token to `change`, which the caller must store.
+    fn revoke_unused(&self, change: &mut Change, id: &str, token: &TokenRecord, operator: &str) {
+        let text = format!("revoked the join token of {}", token.subject);
+        let record = about(token, self.record(HistoryKind::TokenRevoked, text));
+        change.history.push(HistoryRecord { operator: Some(operator.to_owned()), ..record });
+        change.tokens.insert(id.to_owned(), TokenRecord { revoked: true, ..token.clone() });
     }
 
     /// Ends the lease of a node whose certificate was revoked. The node's agent cannot renew the

@@ -12,7 +12,7 @@ use liftlock_proto::v1;
 use liftlock_proto::v1::agent_message::Message as Said;
 use liftlock_proto::v1::agent_service_server::{AgentService, AgentServiceServer};
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service};
@@ -90,6 +90,9 @@ impl AgentService for Agents {
         request: Request<v1::EnrollRequest>,
     ) -> Result<Response<v1::EnrollResponse>, Status> {
         let certified = with_keeper(&self.keeper, move |keeper| keeper.enroll(request.get_ref())).await?;
+        // The client uses the certificate at once, and TLS would refuse it before it is valid. The
+        // time is longer than a second only if the clock was set back.
+        sleep(certified.valid_in.min(Duration::from_secs(1))).await;
         Ok(Response::new(v1::EnrollResponse {
             certificate_pem: certified.certificate_pem,
             ca_pem: certified.ca_pem,

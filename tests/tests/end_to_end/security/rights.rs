@@ -1,6 +1,7 @@
 //! Tests the permissions of operators, viewers, the agents of workers, and clients without a
 //! certificate.
 
+use std::fs;
 use std::time::Duration;
 
 use liftlock_proto::enrollment::{Trust, request_certificate};
@@ -11,6 +12,7 @@ use liftlock_proto::v1::{self, AgentMessage, NodeFacts, RolloutPhase};
 use liftlock_tests::fleet::Fleet;
 use liftlock_tests::fleet::operator::Operator;
 use liftlock_tests::standin::cluster::Shape;
+use liftlock_tests::standin::pki::write_secret;
 use tokio_stream::StreamExt as _;
 
 use super::{channel, fleet, identity_in, identity_of, log_in};
@@ -101,6 +103,32 @@ async fn revoking_an_operator_closes_their_open_watch_stream() {
     assert!(listed.lines().any(|line| line.contains("otto") && line.ends_with("revoked")), "{listed}");
     let ended = async { while matches!(watch.message().await, Ok(Some(_))) {} };
     tokio::time::timeout(Duration::from_secs(5), ended).await.expect("the watch is still open");
+}
+
+#[tokio::test]
+async fn revoked_operator_cannot_log_in_with_a_token_that_they_created() {
+    let fleet = fleet(0).await;
+    let dan = log_in(&fleet, &["--operator", "dan"]).await;
+    let id = |token: &str| token.split('.').nth(1).unwrap().to_owned();
+    let used = id(&fs::read_to_string(fleet.folder().join("dan")).unwrap());
+    let own = fleet.cli_as(&dan, &["token", "create", "--operator", "dan2"]).await.unwrap().stdout;
+    let given = fleet.token(&["--operator", "dan"]).await.unwrap();
+    let revoked = fleet.cli(&["token", "revoke", &used]).await.unwrap().success().unwrap();
+    revoked.stderr.must_contain(&[
+        &format!("operator dan has created them: {}.", id(&own)),
+        &format!("still let operator dan log in: {}.", id(&given)),
+    ]);
+    let file = fleet.folder().join("spare");
+    let log_in_with = async |token: &str| {
+        write_secret(&file, token).unwrap();
+        let login = ["login", "--token-file", file.as_str(), "--coordinator", &fleet.url()];
+        fleet.cli_as(&dan, &login).await.unwrap()
+    };
+    // This login usually happens in the same second as the revocation. Its certificate must work at
+    // once.
+    log_in_with(&given).await.success().unwrap();
+    fleet.cli_as(&dan, &["nodes"]).await.unwrap().success().unwrap();
+    log_in_with(&own).await.stderr.must_contain(&["was revoked"]);
 }
 
 // Invariant: ACCESS-7
