@@ -151,17 +151,24 @@ impl State {
             Decision::Grant { node, purpose } => (node, *purpose),
             Decision::Resume { .. } | Decision::Tidy { .. } => return false,
         };
-        let Some(signers) = self.sessions.get(node).and_then(|session| session.signers.as_ref()) else {
-            return false;
-        };
+        let Some(why) = self.missing_signatures(node, purpose, clock.unix_ms()) else { return false };
+        self.unsigned.get_or_insert_with(|| format!("{node} waits, because {why}"));
+        true
+    }
+
+    /// Says which signatures the node's agent would miss in an order with this purpose. `None` if it
+    /// would miss none.
+    pub(super) fn missing_signatures(
+        &self,
+        node: &NodeName,
+        purpose: Purpose,
+        now_ms: u64,
+    ) -> Option<String> {
+        let signers = self.sessions.get(node)?.signers.as_ref()?;
         let received = self.approved().into_iter().flat_map(|(approved, _)| &approved.signatures);
         let signed: Vec<Signed> = received.map(|received| received.signed.clone()).collect();
         let work = if purpose == Purpose::Raise { Work::Upgrade } else { self.rollback_of(node) };
-        let Err(why) = signers.check(work, &signed, clock.unix_ms().saturating_add(MARGIN_MS)) else {
-            return false;
-        };
-        self.unsigned.get_or_insert_with(|| format!("{node} waits, because {why}"));
-        true
+        signers.check(work, &signed, now_ms.saturating_add(MARGIN_MS)).err().map(|why| why.to_string())
     }
 
     /// Returns which kind of rollback this node needs. The kind decides which signatures the node's

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use liftlock_proto::name::NodeName;
-use liftlock_proto::plan::{Plan, Policy};
+use liftlock_proto::plan::{Plan, Policy, Purpose};
 use liftlock_proto::v1;
 use liftlock_proto::version::KubernetesVersion;
 
@@ -266,10 +266,10 @@ impl State {
     /// about it.
     ///
     /// Two commands can have a special meaning. If a node waits because its upgrade would lose
-    /// changed settings, a retry of this node accepts the loss. If a rollback waits for a lost
-    /// node, an abort ends the rollback.
+    /// changed settings, a retry of this node accepts the loss. If a rollback is stuck, an
+    /// abort ends the rollback.
     fn event_of(&self, order: &Order, at_ms: u64) -> (Event, HistoryKind, String) {
-        if *order == Order::Abort && self.rolls_back_a_lost_node(at_ms) {
+        if *order == Order::Abort && self.rollback_is_stuck(at_ms) {
             let text = "the rollout is aborted, and not every node is rolled back";
             return (Event::RollbackGivenUp { at_ms }, HistoryKind::Aborted, text.to_owned());
         }
@@ -283,15 +283,19 @@ impl State {
         order.event(at_ms)
     }
 
-    /// Returns whether the present rollback waits for a lost node. A node is lost if its agent has
-    /// been disconnected for more than [`BACK_WITHIN_S`] seconds. A disconnected node whose
-    /// certificate was revoked is lost at once. `now_ms` is in milliseconds since the Unix epoch.
-    pub(super) fn rolls_back_a_lost_node(&self, now_ms: u64) -> bool {
+    /// Returns whether the present rollback waits for a signature or for a lost node. A node is lost
+    /// if its agent has been disconnected for more than [`BACK_WITHIN_S`] seconds. A disconnected
+    /// node whose certificate was revoked is lost at once. `now_ms` is in milliseconds since the
+    /// Unix epoch.
+    pub(super) fn rollback_is_stuck(&self, now_ms: u64) -> bool {
         let is_lost = |node: &NodeName| {
             let absent_ms = now_ms.saturating_sub(self.absent_since_ms(node));
             !self.sessions.contains_key(node) && (self.dismissed(node) || absent_ms > BACK_WITHIN_S * 1000)
         };
-        self.rollout().is_some_and(|rollout| rollout.rolls_back_a_lost_node(is_lost))
+        let is_stuck = |node: &NodeName| {
+            is_lost(node) || self.missing_signatures(node, Purpose::RollBack, now_ms).is_some()
+        };
+        self.rollout().is_some_and(|rollout| rollout.rollback_is_stuck(is_stuck))
     }
 
     /// Lists the settings that were changed on a node after the rollout started, and that the

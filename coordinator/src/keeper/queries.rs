@@ -233,7 +233,7 @@ impl State {
             if newest { last_progress_ms(self.saved.history.values().filter(of_the_plan)) } else { 0 };
         let left_behind = rollout.left_behind(self.certificates());
         let mut accepted = rollout.accepted_orders();
-        accepted.abort |= newest && self.rolls_back_a_lost_node(now_ms);
+        accepted.abort |= newest && self.rollback_is_stuck(now_ms);
         let accepted_orders = Some(messages::accepted_orders(accepted));
         let waits_for = cause.map(|cause| cause.name().to_owned()).unwrap_or_default();
         let goes_on = newest && obstacle.is_none();

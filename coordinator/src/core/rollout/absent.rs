@@ -54,13 +54,14 @@ impl Rollout {
         said(due.into_iter().map(|(planned, _)| planned), ["is next", "are next"], &is_revoked)
     }
 
-    /// Whether a rollback is stuck because the next node to roll back is lost. The caller decides
-    /// with `is_lost` which nodes count as lost. An operator may abort a stuck rollback.
-    pub fn rolls_back_a_lost_node(&self, is_lost: impl Fn(&NodeName) -> bool) -> bool {
+    /// Whether a rollback cannot continue with its next node. `is_stuck` says whether the rollback
+    /// of a node cannot start, for example because the node is lost. An operator may abort a stuck
+    /// rollback.
+    pub fn rollback_is_stuck(&self, is_stuck: impl Fn(&NodeName) -> bool) -> bool {
         // `due` can get 0 as the time, because the time does not affect which node is rolled back
         // next.
         self.phase() == Phase::RollingBack
-            && self.due(0).is_ok_and(|due| due.iter().any(|(planned, _)| is_lost(&planned.name)))
+            && self.due(0).is_ok_and(|due| due.iter().any(|(planned, _)| is_stuck(&planned.name)))
     }
 
     /// Whether the rollout can continue without this node after its Node was deleted. The node must

@@ -297,7 +297,7 @@ fn rollback_cannot_be_paused_or_aborted() {
 #[test]
 fn rollback_can_be_aborted_if_it_waits_for_a_lost_node() {
     let ordered = after(&failed_in_the_middle(), &[ROLL_BACK_ALL]);
-    let lost = |rollout: &Rollout, lost: &str| rollout.rolls_back_a_lost_node(|node| node.as_str() == lost);
+    let lost = |rollout: &Rollout, lost: &str| rollout.rollback_is_stuck(|node| node.as_str() == lost);
     assert!(lost(&ordered, "n1") && !lost(&ordered, "n0"), "n1 is next");
     assert!(!lost(&after(&ordered, &[granted_back("n1", 3)]), "n1"), "it holds a lease");
     assert!(!lost(&failed_in_the_middle(), "n1"), "nothing is rolled back");

@@ -86,6 +86,19 @@ async fn rollback_of_upgraded_nodes_waits_for_its_own_signature() {
 }
 
 #[tokio::test]
+async fn rollback_can_be_aborted_while_it_waits_for_a_signature() {
+    let fleet = fleet(1).await;
+    fleet.cluster.add_unmanaged_pod("debug", "w2");
+    sign(&fleet, "alice", &APPLY).await;
+    ends(&fleet, RolloutPhase::Halted).await;
+    run(&fleet, &["rollback", "--cluster"]).await;
+    until_reason(&fleet, "the rollback needs a valid signature").await;
+    run(&fleet, &["abort"]).await;
+    ends(&fleet, RolloutPhase::Aborted).await;
+    assert_eq!(fleet.cluster.kubelet_version("w1"), TO.to_string());
+}
+
+#[tokio::test]
 async fn automatic_rollback_after_a_failure_needs_no_further_signature() {
     let fleet = fleet(1).await;
     fleet.cluster.add_unmanaged_pod("debug", "w2");
