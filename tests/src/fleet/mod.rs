@@ -351,6 +351,13 @@ impl Fleet {
         ];
         let wanted = tables.into_iter().filter(|(wanted, _)| *wanted).map(|(_, table)| table);
         fs::write(&config, text + &wanted.collect::<String>())?;
+        self.start_configured_agent(node)
+    }
+
+    /// Starts a node's agent with the configuration that is on the node.
+    fn start_configured_agent(&mut self, node: &str) -> Result<()> {
+        let folder = self.cluster.machine(node)?.tree.at("/etc/liftlock");
+        let (config, token) = (folder.join("agent.toml"), folder.join("join-token"));
         let mut arguments = vec!["run", "--config", config.as_str()];
         if token.exists() {
             arguments.extend(["--token-file", token.as_str()]);
@@ -424,13 +431,10 @@ impl Fleet {
     }
 
     /// Restarts every agent that has ended, as systemd does.
-    pub async fn restart_ended_agents(&mut self) -> Result<()> {
+    pub fn restart_ended_agents(&mut self) -> Result<()> {
         self.network_halves.values_mut().try_for_each(NetworkHalf::restart_if_ended)?;
         let ended = self.agents.iter_mut().filter_map(|(node, agent)| (!agent.runs()).then(|| node.clone()));
-        for node in ended.collect::<Vec<String>>() {
-            self.start_agent(&node).await?;
-        }
-        Ok(())
+        ended.collect::<Vec<String>>().iter().try_for_each(|node| self.start_configured_agent(node))
     }
 
     /// Restarts every process of the fleet that has exited, as systemd does. If the coordinator is
@@ -439,7 +443,7 @@ impl Fleet {
         if self.coordinator.as_mut().is_some_and(|coordinator| !coordinator.runs()) {
             self.start_coordinator().await?;
         }
-        self.restart_ended_agents().await
+        self.restart_ended_agents()
     }
 
     /// Replaces the program of every agent with the current version, as a package manager does.

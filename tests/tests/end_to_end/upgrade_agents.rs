@@ -55,7 +55,7 @@ async fn upgrade_agents(fleet: &mut Fleet, nodes: &[&str]) -> String {
     let environment = [("LIFTLOCK_IDENTITY", identity.as_str()), ("NO_COLOR", "1")];
     let mut command = Process::start(binaries, &binaries.liftlock, &arguments, &environment, &log).unwrap();
     while command.runs() {
-        fleet.restart_ended_agents().await.unwrap();
+        fleet.restart_ended_agents().unwrap();
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let printed = fs::read_to_string(&log).unwrap();
@@ -105,7 +105,7 @@ async fn upgrade_of_agents_stops_if_an_upgraded_agent_does_not_reconnect() {
     fails(&fleet, 3, &["upgrade-agents", "--yes"]).await.must_contain(&[lost]);
     assert_eq!(versions(&fleet)[1..], [OLD, OLD]);
 
-    fleet.restart_ended_agents().await.unwrap();
+    fleet.restart_ended_agents().unwrap();
     see("the end of the installation", || versions(&fleet)[0] == NEW).await;
     fleet.operator().await.unwrap().wait_for_facts(&fleet.nodes(), LIMIT).await.unwrap();
     let printed = upgrade_agents(&mut fleet, &[]).await;
