@@ -72,9 +72,9 @@ pub enum ImportError {
     NoStore(Utf8PathBuf),
     /// The folder for the saved files of a replaced system contains only the files of other nodes.
     #[error(
-        "the folder {store} contains saved files of {others} but none of {node}. Nothing was changed; mount \
-         {node}'s own folder there. Or, if this machine is another node, run `liftlock-agent redeploy import --node \
-         NAME`"
+        "the folder {store} contains saved files of {others} but none of {node}. Nothing was changed. If this \
+         machine is {node}, mount the folder with its saved files at {store}. Otherwise give this machine's name: \
+         `liftlock-agent redeploy import --node NAME`"
     )]
     OtherNodes {
         /// The folder for the saved files.

@@ -42,8 +42,8 @@ pub(crate) enum Refused {
     )]
     Differs(String),
     #[error(
-        "this plan is outdated, because the node has already run a plan that was signed later: run `liftlock abort`, and apply the plan again. \
-         If that plan was signed with a wrong clock, first remove {LAST} from the agent's state folder (/var/lib/liftlock)"
+        "this plan is outdated, because the node has already run a plan that was signed later. If the later signature has a wrong \
+         date, remove {LAST} from the agent's state folder (/var/lib/liftlock). In any case, run `liftlock abort`, and apply your plan again"
     )]
     Outdated,
     #[error(

@@ -50,8 +50,7 @@ pub(super) async fn report_each(cx: &Context) -> Result<(), StepFailure> {
             if !mirror.pending {
                 reported.insert(mirror.static_uid);
             } else if runs(&mirror, &running) {
-                cx.reporter
-                    .line(cx.step, &format!("reporting to the API server that the static pod {name} runs"));
+                cx.reporter.line(cx.step, &format!("setting the phase of the mirror pod {name} to Running"));
                 match cx.host.kube.report_running(&cx.permit()?, &mirror).await {
                     Ok(()) | Err(HostError::Api { transient: true, .. }) => {}
                     Err(error) => return Err(error.into()),

@@ -50,9 +50,8 @@ pub(super) async fn taken_during<T>(
         if allowed.report_running_static_pods
             && let Err(error) = pending_mirror_pods::report_each(cx).await
         {
-            let text = format!(
-                "cannot report to the API server that a static pod runs, so kubeadm takes longer: {error}"
-            );
+            let text =
+                format!("cannot set the phase of a mirror pod to Running, so kubeadm takes longer: {error}");
             cx.reporter.line(cx.step, &text);
         }
     };

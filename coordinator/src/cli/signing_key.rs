@@ -37,8 +37,9 @@ impl SigningKey {
         let private = PrivateKey::from_openssh(text.trim()).ok();
         let public = match &private {
             Some(private) => private.public_key().clone(),
-            None => PublicKey::from_openssh(text.trim())
-                .map_err(|_| unusable("it is not an OpenSSH key; `ssh-keygen -t ed25519` makes one"))?,
+            None => PublicKey::from_openssh(text.trim()).map_err(|_| {
+                unusable("it is not an Ed25519 key in OpenSSH's format; `ssh-keygen -t ed25519` makes one")
+            })?,
         };
         let fingerprint = fingerprint(&public).map_err(|why| unusable(&why))?;
         let private = private.filter(|key| !key.is_encrypted() && key.algorithm() == Algorithm::Ed25519);
@@ -54,12 +55,13 @@ impl SigningKey {
             }
             (None, Some(socket)) => self.ask_agent(socket, text).await.map_err(|error| {
                 io::Error::other(format!(
-                    "ssh-agent did not sign ({error}); add the private key with `ssh-add`"
+                    "ssh-agent did not sign ({error}); check that it listens on {} (SSH_AUTH_SOCK), and add the private key with `ssh-add`",
+                    socket.display()
                 ))
             }),
             (None, None) => Err(io::Error::other(
-                "this key works only through ssh-agent, but SSH_AUTH_SOCK is not set; start ssh-agent, and add the private key \
-                 with `ssh-add`",
+                "a public key, a key with a passphrase or a key on a hardware token needs ssh-agent, but SSH_AUTH_SOCK is not \
+                 set; start ssh-agent, and add the private key with `ssh-add`",
             )),
         };
         let pem = signature.and_then(|signature| signature.to_pem(LineEnding::LF).map_err(io::Error::other));

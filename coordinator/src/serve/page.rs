@@ -177,7 +177,7 @@ impl Page {
         let opened = OpenedPage::open(settings.clone(), own.clone()).await;
         let opened = opened.inspect_err(|error| {
             tracing::error!(
-                "the coordinator runs without its web page, and tries to open it again every {} s: {error}",
+                "cannot serve the web page; the coordinator runs without it, and tries again every {} s: {error}",
                 RETRY.as_secs()
             );
         });
