@@ -596,7 +596,7 @@ fn secret_of(token: &BootstrapToken, node: &NodeName, ends_at_ms: u64) -> Value 
         "type": "bootstrap.kubernetes.io/token",
         "metadata": {"name": format!("bootstrap-token-{}", token.id), "namespace": "kube-system"},
         "stringData": {
-            "description": format!("Created by Liftlock so that {node} can join the cluster"),
+            "description": format!("Liftlock created this token so that {node} can join the cluster"),
             "token-id": token.id,
             "token-secret": token.secret.expose_secret(),
             "expiration": ends.unwrap_or_default().strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
