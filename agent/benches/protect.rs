@@ -52,8 +52,8 @@ fn main() -> Result<()> {
         hashed = hashed.min(best(|| hash_all(&paths, threads))?);
         first = first.min(best(|| look(None))?);
     }
-    // The test files were just written, and a check for changes always rereads such new files. To
-    // prevent that, give the first scan a start time far in the future.
+    // A scan rereads every recently changed file, and the test files were just written. Set the
+    // first scan's start time far in the future, so that the next scans treat the files as old.
     let known = Arc::new(Tree { began: Moment(i64::MAX, 0), ..manifest });
     let (mut unchanged, mut walked) = (Duration::MAX, Duration::MAX);
     for _ in 0..3 {

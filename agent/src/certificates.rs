@@ -33,8 +33,7 @@ pub struct Certificate {
     pub path: Utf8PathBuf,
     /// The time at which the certificate expires.
     pub ends: ASN1Time,
-    /// If the key of this certificate's CA is missing, the path where the key should be. `None` if
-    /// the key exists.
+    /// The expected path of the CA's key, if that key is missing. `None` if the key exists.
     pub missing_key: Option<Utf8PathBuf>,
 }
 
@@ -102,7 +101,7 @@ mod tests {
     use crate::facts::{certificates, obstacles};
     use crate::twin::{Shape, Twin};
 
-    /// A control plane that keeps its certificates in the same folder as Kubespray. Two of the
+    /// A control plane whose certificates are in the folder where Kubespray puts them. Two of the
     /// certificates have expired.
     fn control_plane() -> Twin {
         let version = KubernetesVersion::new(1, 30, 4);

@@ -28,7 +28,7 @@ pub enum LogFormat {
     Json,
 }
 
-/// What the agent does.
+/// The subcommands of `liftlock-agent`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// Connects to the coordinator and carries out its orders until SIGTERM. Enrols the node first
@@ -74,12 +74,12 @@ pub enum Verb {
     },
 }
 
-/// What `redeploy` does.
+/// The subcommands of `redeploy`.
 #[derive(Debug, Subcommand)]
 pub enum RedeployVerb {
-    /// Restores the files that this node last saved before its operating system was replaced. Does
-    /// nothing if they are already restored. Run this command before the kubelet and the agent
-    /// start. If the command is interrupted, run it again.
+    /// Restores this node's files after its operating system was replaced, from the last copy that
+    /// the node saved. Does nothing if they are already restored. Run this command before the
+    /// kubelet and the agent start. If the command is interrupted, run it again.
     Import {
         /// The folder with the saved files. Without this option, the command uses the setting
         /// `store` under [redeploy] in the configuration file. If that setting is missing too, the
@@ -103,7 +103,7 @@ pub struct JoinArgs {
     /// name, the command fails and changes nothing. Without NODE, this check is skipped.
     #[arg(value_name = "NODE")]
     pub expected: Option<NodeName>,
-    /// Options of every verb that works on this node.
+    /// The options that all subcommands for this node share.
     #[command(flatten)]
     pub node: NodeArgs,
 }

@@ -36,8 +36,8 @@ const TOKEN_FILE: &str = "/etc/liftlock/join-token";
 /// The default folder for the agent's state. The path is below the node's root folder.
 const STATE_DIR: &str = "/var/lib/liftlock";
 
-/// The default limits for keeping backups. A backup is kept for at most half a year, and there is
-/// room for the backups of several minor upgrades.
+/// The default limits for backups. A backup is kept for at most half a year. The other limits allow
+/// the backups of several minor upgrades to be kept.
 const KEEP: Retention =
     Retention { keep: Some(3), age: Some(Age(Duration::from_hours(180 * 24))), size: Some(Size(10 << 30)) };
 
@@ -49,8 +49,8 @@ pub struct Settings {
     /// address that it has stored.
     #[arg(long, value_name = "https://HOST:7443")]
     pub coordinator: Option<CoordinatorUrl>,
-    /// This node's name in the cluster. By default, the agent enrols with the kubelet's node name,
-    /// or else with the host name, and then keeps that name.
+    /// This node's name in the cluster. The default is the kubelet's node name, or the host name
+    /// if the kubelet has none. The agent keeps the name with which it has enrolled.
     #[arg(long)]
     pub node: Option<NodeName>,
     /// The folder for the agent's own data, such as its journal and its certificate. It must

@@ -23,10 +23,10 @@ use crate::disk::Disk;
 const KEY: &str = "key.pem";
 const CA: &str = "ca.pem";
 const COORDINATOR: &str = "coordinator";
-/// The file with the agent's certificate. The agent writes this file last, because it ignores the
-/// other files of its identity while the certificate is missing.
+/// The file with the agent's certificate. The agent writes it after the other files of its
+/// identity. Until the certificate exists, the agent ignores those files.
 const CERTIFICATE: &str = "cert.pem";
-/// The file with the new key during an enrolment that has not finished yet.
+/// The file that holds the new key until the enrolment has finished.
 const NEXT_KEY: &str = "next-key.pem";
 
 /// The file with the new key during a certificate renewal. The agent renames it to [`KEY`] after it
@@ -34,9 +34,10 @@ const NEXT_KEY: &str = "next-key.pem";
 /// two files.
 const RENEWED_KEY: &str = "renewed-key.pem";
 
-/// The longest time for which the agent uses one key, in milliseconds: 12 hours. Older coordinators
-/// issue certificates that are valid for 30 days. Without this limit, the agent would keep such a
-/// certificate and its key for 15 days.
+/// The longest time for which the agent uses one key, in milliseconds: 12 hours. Without this
+/// limit, the agent would renew a certificate and its key only halfway through the certificate's
+/// validity. That would be after 15 days with older coordinators, whose certificates are valid for
+/// 30 days.
 const LONGEST_USE_MS: u64 = 12 * 3600 * 1000;
 
 /// Asks the coordinator for a certificate, on a connection without a client certificate.
@@ -158,9 +159,10 @@ impl IdentityStore {
         Ok(enrolled)
     }
 
-    /// Returns the new key for an enrolment or a renewal. `name` is the key's file. If an earlier
-    /// attempt did not finish, returns the key of that attempt. Otherwise creates a key, and stores
-    /// it before the coordinator is asked.
+    /// Returns the new key for an enrolment or a renewal. `name` is the name of the key's file. If
+    /// an earlier attempt did not finish, returns the key of that attempt. Otherwise creates a key
+    /// and stores it, so that the key is on disk before the agent asks the coordinator for a
+    /// certificate.
     fn next_key(&self, name: &str) -> Result<String, IdentityError> {
         if let Some(key_pem) = self.read(name)?
             && KeyPair::from_pem(&key_pem).is_ok()
@@ -270,8 +272,8 @@ impl IdentityStore {
             (response, _) => response,
         }?;
         let new = self.renew(&self.trust(old, response.ca_pem)?, response.certificate_pem)?;
-        // The new certificate is for the old key. So renew it with a new key as soon as the agent
-        // is connected.
+        // The new certificate still uses the old key. Set `renew_at_ms` to 0, so that the agent
+        // renews the certificate with a new key as soon as it is connected.
         Ok(Enrolled { renew_at_ms: 0, ..new })
     }
 

@@ -1,15 +1,15 @@
 //! The data that a machine needs to join the cluster, such as a bootstrap token. The joining
-//! machine asks for this data during its lease. A control plane that has no lease at that moment
-//! creates the data.
+//! machine asks for this data during its lease. The data is created by a control plane that has no
+//! lease at that moment.
 //!
 //! The data is secret and exists only during the join. It passes through the coordinator, encrypted
-//! with the public key of the joining machine. An old agent may have no such key. In that case, the
-//! join is refused if the plan is signed, and otherwise the data is sent unencrypted. The joining
-//! agent keeps the data in a file while kubeadm reads it.
+//! with the public key of the joining machine. An old agent may have no such key. If the plan is
+//! signed, such an agent's join is refused. If the plan is not signed, the data is sent
+//! unencrypted. The joining agent keeps the data in a file while kubeadm reads it.
 //!
-//! The agent creates the bootstrap token through the API, because `kubeadm token create` would
-//! print the token. The agent lets kubeadm upload the certificates, because only kubeadm knows
-//! their format.
+//! The control plane's agent creates the bootstrap token through the API, because `kubeadm token
+//! create` would print the token. It uses kubeadm to upload the certificates, because only kubeadm
+//! knows their format.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -83,13 +83,13 @@ impl Invitations for NoInvitations {
     }
 }
 
-/// Why a control plane did not create the data with which a machine joins the cluster.
+/// Why a control plane did not create the credentials that a machine needs for `kubeadm join`.
 #[derive(Debug, thiserror::Error)]
 pub enum NotInvited {
     /// The machine may not join now. The text says why, and what to do.
     #[error("{0}")]
     Refused(String),
-    /// An error on the control plane that was asked to create the data for the join.
+    /// An error occurred on the control plane while it was creating the join data.
     #[error(transparent)]
     Host(#[from] HostError),
 }
@@ -157,9 +157,9 @@ impl Invitation {
         Ok(v1::Invitation { encrypted, ..v1::Invitation::default() })
     }
 
-    /// Reads the join credentials in a message from a control plane. `key` is this machine's key,
-    /// which decrypts the message. If `cluster_ca` contains hashes, the credentials must be for the
-    /// cluster with this CA.
+    /// Reads the join credentials from a message that a control plane has sent. `key` is this
+    /// machine's key, which decrypts the message. If `cluster_ca` is not empty, the credentials
+    /// must name a CA whose hash is in `cluster_ca`.
     pub fn open(message: v1::Invitation, key: Option<&SecretKey>, cluster_ca: &[String]) -> HostResult<Self> {
         let refused = |why: String| HostError::Malformed {
             what: "this machine refuses the credentials that it received for joining the cluster".to_owned(),
@@ -275,8 +275,8 @@ async fn api_server(host: &Host) -> HostResult<String> {
     })
 }
 
-/// Adds the default port to a `controlPlaneEndpoint` without one. Such an endpoint may be an IPv6
-/// address without brackets.
+/// Adds the default port to a `controlPlaneEndpoint` that has no port. An endpoint without a port
+/// may be an IPv6 address that is not in brackets.
 fn with_port(endpoint: &str) -> Result<String, http::uri::InvalidUri> {
     if let Ok(address) = endpoint.parse::<IpAddr>() {
         return Ok(SocketAddr::new(address, PORT).to_string());

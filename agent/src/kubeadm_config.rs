@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use crate::host::{Host, HostError, HostResult};
 use crate::yaml;
 
-/// The name of the `ConfigMap` in errors.
+/// How error messages refer to the `ConfigMap`.
 const NAME: &str = "the ConfigMap kubeadm-config";
 
 /// The operator's settings for the components of the control plane.
@@ -104,8 +104,8 @@ impl ClusterConfiguration {
         parse(&host.kube.config_map("kubeadm-config").await?.unwrap_or_default())
     }
 
-    /// The extra flags of a component in their order, such as `--feature-gates` with
-    /// `A=true,B=false`. kubeadm's own flags are not included.
+    /// The extra flags of a component, in order. Each entry is a name and a value, such as
+    /// `--feature-gates` and `A=true,B=false`. kubeadm's own flags are not included.
     pub fn arguments(&self, component: &str) -> Vec<(String, String)> {
         let flag = |name: &str, value: &str| (format!("--{}", spelled(name)), value.to_owned());
         match self.component(component).map(|component| &component.extra_args) {

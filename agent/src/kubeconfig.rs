@@ -4,7 +4,7 @@ use camino::Utf8PathBuf;
 use k8s_openapi::ByteString;
 use serde::Deserialize;
 
-/// The place of a client certificate, which is in PEM format.
+/// Where a kubeconfig's client certificate is stored. The certificate is in PEM format.
 #[derive(Debug, PartialEq, Eq)]
 pub enum ClientCertificate {
     /// The certificate is embedded in the kubeconfig.
@@ -30,8 +30,9 @@ struct User {
     client_certificate: Option<Utf8PathBuf>,
 }
 
-/// The certificate of the first user that has one; kubeadm writes one user. `None` if no user has a
-/// certificate, or if the content is not a kubeconfig.
+/// Returns the client certificate of the first user in the kubeconfig that has a certificate. A
+/// kubeconfig from kubeadm has only one user. Returns `None` if no user has a certificate, or if
+/// the content is not a kubeconfig.
 pub fn client_certificate(kubeconfig: &[u8]) -> Option<ClientCertificate> {
     let kubeconfig: Kubeconfig = serde_saphyr::from_str(std::str::from_utf8(kubeconfig).ok()?).ok()?;
     kubeconfig.users.into_iter().find_map(|Named { user }| match user.client_certificate_data {
@@ -40,8 +41,8 @@ pub fn client_certificate(kubeconfig: &[u8]) -> Option<ClientCertificate> {
     })
 }
 
-/// The CA certificates that are embedded for the first cluster, as PEM. `None` if there are none, or
-/// if the content is not a kubeconfig.
+/// The CA certificates that are embedded in the first `clusters` entry of a kubeconfig, as PEM.
+/// `None` if there are none, or if the content is not a kubeconfig.
 pub fn authority(kubeconfig: &[u8]) -> Option<Vec<u8>> {
     #[derive(Deserialize)]
     struct Clusters {

@@ -40,7 +40,8 @@ const LAST_MOMENTS: Duration = Duration::from_secs(3);
 
 fn main() -> ExitCode {
     let Cli { log_format, verb } = Cli::parse();
-    // Only this TLS provider is compiled in. So an error means that it is installed already.
+    // An error can only mean that a TLS provider is already installed. That must be this provider,
+    // because no other is compiled in.
     let _ = rustls::crypto::ring::default_provider().install_default();
     log(log_format);
     let result = match verb {
@@ -70,8 +71,8 @@ fn with_runtime(work: impl Future<Output = Result<()>>) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.context("cannot start the agent's event loop")?;
     let result = runtime.block_on(work);
-    // An engine may still run a step. The shutdown interrupts this step like a crash, and the next
-    // agent continues it with the help of the journal.
+    // An engine may still be running a step. The shutdown interrupts this step as a crash would.
+    // After a restart, the agent uses the journal to resume the step.
     runtime.shutdown_background();
     result
 }
@@ -114,7 +115,7 @@ impl Start {
     }
 
     async fn enroll(&self, line: &dyn Line, clock: &dyn Clock) -> Result<Enrolled> {
-        // A node that has enrolled before has stored the coordinator's address.
+        // If the node has enrolled before, its stored identity contains the coordinator's address.
         let stored = || Some(self.store.load().ok()??.coordinator);
         let coordinator = self.config.coordinator().cloned().or_else(stored).ok_or_else(|| {
             anyhow!(
@@ -148,9 +149,9 @@ impl Start {
             || Ok::<_, anyhow::Error>(self.disk.read(&self.token_file).with_context(unreadable)?.is_some());
         let mut enrolled = match self.store.load()? {
             Some(enrolled) if clock.unix_ms() < enrolled.ends_at_ms || !token_is_there()? => enrolled,
-            // Enrolment may fail, because the join token may be the used one from the first
-            // enrolment. The agent then keeps the expired certificate, which the session can
-            // replace without a token.
+            // Enrolment may fail, because the file may still contain the join token that the first
+            // enrolment used up. The agent then keeps the expired certificate. The session can
+            // replace that certificate without a token.
             Some(expired) => self.enroll(line, clock).await.unwrap_or_else(|error| {
                 let error = format!("{error:#}");
                 tracing::warn!(error, "cannot enrol with the join token; the agent tries to replace its expired certificate without it");
@@ -398,11 +399,11 @@ async fn import(store: Option<Utf8PathBuf>, key_file: Option<Utf8PathBuf>, args:
     Ok(())
 }
 
-/// Returns a value that becomes true at SIGTERM or SIGINT.
+/// Returns a receiver whose value becomes true when the process gets SIGTERM or SIGINT.
 fn stop_signal() -> Result<watch::Receiver<bool>> {
     let (stop, stopped) = watch::channel(false);
-    // With this handler, a write beyond a file size limit returns an error instead of ending the
-    // agent.
+    // Handle SIGXFSZ, which would otherwise kill the agent when a write exceeds the file size
+    // limit. The write then returns an error instead.
     let beyond_limit = signal(SignalKind::from_raw(nix::libc::SIGXFSZ))?;
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     tokio::spawn(async move {

@@ -19,7 +19,7 @@ pub struct Source {
     pub host: Host,
     /// This node's name.
     pub node: NodeName,
-    /// The agent's certificate.
+    /// The store from which the agent's certificate is read.
     pub store: IdentityStore,
     /// The connection to the coordinator.
     pub contact: Arc<Contact>,

@@ -91,7 +91,8 @@ impl Hooks {
         }
     }
 
-    /// The hooks as facts for the coordinator.
+    /// Describes the hooks for the coordinator: the name of each hook, and the reason if the agent
+    /// refuses to run it.
     pub async fn facts(&self, host: &Host) -> HostResult<Vec<HookFacts>> {
         let mut facts = Vec::new();
         for name in self.commands.names() {

@@ -1,6 +1,6 @@
-//! Finds the folders of a control plane for its certificates and for etcd's data. kubeadm-config
-//! can set other folders than the default ones (`etcd.local.dataDir`, `certificatesDir`). The
-//! manifests that kubeadm creates contain these paths, so no API server is needed.
+//! Finds the folders in which a control plane keeps its certificates and etcd's data.
+//! kubeadm-config can override the default folders with `certificatesDir` and `etcd.local.dataDir`.
+//! The agent reads the paths from kubeadm's static pod manifests, so it needs no API server.
 
 use camino::{Utf8Path, Utf8PathBuf};
 
@@ -15,19 +15,19 @@ const ETCD_DATA: &str = "/var/lib/etcd";
 
 /// The two static pods whose flags show where kubeadm's certificate folder is. Each entry has the
 /// pod's name, a flag that contains the path of a certificate, and this certificate's file name.
-/// kubeadm replaces the manifests one after the other, so at least one of the two manifests always
-/// exists.
+/// During an upgrade, one of the two manifests may be missing. The other one then exists, because
+/// kubeadm replaces only one manifest at a time.
 const WITNESSES: [(&str, &str, &str); 2] = [
     ("kube-apiserver", "kubelet-client-certificate", "apiserver-kubelet-client.crt"),
     ("kube-controller-manager", "root-ca-file", "ca.crt"),
 ];
 
-/// The folder of this node's certificates. The path is absolute and does not include the root
-/// folder of a simulated node.
+/// The absolute path of the folder with this node's certificates. On a simulated node, the path
+/// does not have the node's root folder as a prefix.
 ///
-/// `kubeadm reset` empties the returned folder. On a worker, the kubelet's CA may be in another
-/// folder, together with files that must stay. So on a worker, the result is always kubeadm's
-/// default folder.
+/// On a worker, the result is always kubeadm's default folder, even if the kubelet's CA is in
+/// another folder. The reason is that `kubeadm reset` empties the returned folder, and the other
+/// folder may contain files that must stay.
 pub async fn certificates(files: &dyn Files, layout: &Layout) -> HostResult<Utf8PathBuf> {
     for (pod, flag, name) in WITNESSES {
         let pod = manifest(files, layout, pod).await?;
@@ -41,8 +41,8 @@ pub async fn certificates(files: &dyn Files, layout: &Layout) -> HostResult<Utf8
     Ok(CERTIFICATES.into())
 }
 
-/// The folder of this node's etcd data, which may be a symbolic link. The path is absolute and does
-/// not include the root folder of a simulated node.
+/// The path of this node's etcd data folder. The folder may be a symbolic link. The path is
+/// absolute and does not include the root folder of a simulated node.
 pub async fn etcd_data(files: &dyn Files, layout: &Layout) -> HostResult<Utf8PathBuf> {
     let etcd = manifest(files, layout, "etcd").await?;
     let folder = etcd.as_ref().and_then(|etcd| etcd.flag("data-dir")).map(Utf8Path::new);

@@ -13,7 +13,7 @@ use crate::kube::RealKube;
 use crate::packages::{NodePackages, PackageSettings};
 use crate::runtime::RealRuntime;
 
-/// The folders with programs, unless the configuration names others.
+/// The folders that are searched for programs, unless the configuration names other folders.
 pub const PATH: [&str; 6] = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
 
 /// The default time for which a step keeps asking an API server that does not answer. The API can

@@ -23,8 +23,8 @@ pub struct Record {
     pub plan: PlanId,
     /// The fencing token of the lease under which the system was replaced.
     pub token: FencingToken,
-    /// The absolute paths that were restored from the saved files, without the root folder of a
-    /// simulated node.
+    /// The absolute paths that were restored from the saved files. On a simulated node, the paths
+    /// do not include the node's root folder as a prefix.
     pub paths: Vec<Utf8PathBuf>,
 }
 
@@ -34,7 +34,8 @@ impl Record {
         layout.state_dir.join(NAME)
     }
 
-    /// The record of this system; `None` if the system was not replaced.
+    /// Reads the record that this node's system was replaced. Returns `None` if the system was not
+    /// replaced.
     pub async fn read(host: &Host) -> HostResult<Option<Self>> {
         let path = Self::path(&host.layout);
         let Some(json) = host.files.read(&path).await? else {

@@ -25,8 +25,8 @@ pub struct Resources {
     /// This machine's key for decrypting the credentials with which it joins the cluster. `None` if
     /// the agent could not store a key.
     pub invitation_key: Option<SecretKey>,
-    /// The settings under `[signing]`: who must sign a plan, and to which cluster this machine may
-    /// belong.
+    /// The settings under `[signing]`. They say who must sign a plan, and which cluster this
+    /// machine may belong to.
     pub signing: Arc<Signing>,
     /// The SHA-256 of each package that the current plan may install. An empty list allows all
     /// packages.

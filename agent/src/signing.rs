@@ -36,7 +36,8 @@ impl TryFrom<Words> for Signing {
 
     fn try_from(Words { keys, required, cluster_ca }: Words) -> Result<Self, String> {
         let read = |(number, line): (usize, &String)| {
-            // The parser would read a second key on the line as the comment of the first key.
+            // Refuse a line with several keys. The parser would accept it, and treat the second key
+            // as the comment of the first.
             if line.matches(" AAAA").count() > 1 {
                 return Err(format!(
                     "entry {number} of `keys` has several keys: put each key in its own string"

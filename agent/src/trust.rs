@@ -1,4 +1,4 @@
-//! Checks that only root can have written a file.
+//! Checks that no user other than root can write to a file.
 
 use camino::Utf8Path;
 
@@ -76,7 +76,8 @@ mod tests {
             permit(path, right);
             assert!(refused.contains(at(path).as_str().trim_end_matches('/')), "{path:?}: {refused}");
         }
-        // In a folder such as /tmp, users cannot rename the files of other users.
+        // A folder with the sticky bit, such as /tmp, is trusted, because users cannot rename other
+        // users' files in it.
         permit("", 0o1777);
         assert_eq!(why(file).await, "");
         symlink("/etc/passwd", at("offline/kubelet")).unwrap();

@@ -5,8 +5,9 @@ use std::panic::resume_unwind;
 
 use tokio::task::spawn_blocking;
 
-/// Runs `work` to its end on a thread that may block, even if the caller no longer waits. If `work`
-/// panics, the caller panics too, because it must not continue as if `work` were done.
+/// Runs `work` on a thread that may block. `work` runs to its end even if the caller stops waiting
+/// for it. If `work` panics, the caller panics too, so that the caller does not continue as if
+/// `work` had succeeded.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
         Ok(done) => done,

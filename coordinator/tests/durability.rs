@@ -119,7 +119,7 @@ fn written_files_are_synced_before_a_commit_is_acknowledged() {
 
 // Invariant: CRASH-6
 #[test]
-fn tracing_system_calls_detects_a_store_that_never_syncs_its_files() {
+fn syscall_trace_detects_a_store_that_never_syncs_its_files() {
     let trace = follow("flush-only");
     assert_eq!(trace.acknowledgements, COMMITS);
     let found = trace.unsynced.get("db").copied().unwrap_or(0);
@@ -156,7 +156,7 @@ fn acknowledged_commits_survive_kill_9() {
 }
 
 #[test]
-fn full_disk_is_reported_and_loses_no_acknowledged_commit() {
+fn full_disk_causes_an_error_without_losing_acknowledged_commits() {
     let folder = tempfile::tempdir().unwrap();
     let store = folder.path().join("store");
     let output = start("full", &store, Stdio::piped()).wait_with_output().unwrap();
@@ -272,14 +272,16 @@ fn note(trace: &mut Trace, store: &Path, number: u64, path: &Path) {
 #[expect(unsafe_code, reason = "the kernel returns a union")]
 fn entry(call: &libc::ptrace_syscall_info) -> (u64, u64) {
     assert_eq!(call.op, libc::PTRACE_SYSCALL_INFO_ENTRY);
-    // SAFETY: the kernel fills this arm of the union when `op` says entry.
+    // SAFETY: the kernel fills the union's field `entry` when `op` is `PTRACE_SYSCALL_INFO_ENTRY`,
+    // which the assertion above has checked.
     let entry = unsafe { call.u.entry };
     (entry.nr, entry.args[0])
 }
 
-/// Returns whether the system call from which the traced process is returning has succeeded.
+/// Returns whether the traced process has just finished a system call successfully.
 #[expect(unsafe_code, reason = "the kernel returns a union")]
 fn succeeded(call: &libc::ptrace_syscall_info) -> bool {
-    // SAFETY: the kernel fills this arm of the union when `op` says exit.
+    // SAFETY: if `op` is `PTRACE_SYSCALL_INFO_EXIT`, the kernel has filled the field `exit` of the
+    // union.
     call.op == libc::PTRACE_SYSCALL_INFO_EXIT && unsafe { call.u.exit }.is_error == 0
 }

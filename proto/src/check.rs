@@ -14,7 +14,8 @@ impl Check {
         Self::new(name, CheckResult::Warning, finding.into(), fix.into())
     }
 
-    /// A check that found a problem which stops Liftlock, or will stop the next upgrade.
+    /// Creates the result of a failed check. The problem stops Liftlock from working now, or will
+    /// stop the next upgrade.
     pub fn failed(name: &str, finding: impl Into<String>, fix: impl Into<String>) -> Self {
         Self::new(name, CheckResult::Failed, finding.into(), fix.into())
     }

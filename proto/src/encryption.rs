@@ -89,7 +89,7 @@ impl SecretKey {
         Self::Classic(x25519::Identity::generate())
     }
 
-    /// Reads all keys in a key file of age. Fails if it has none.
+    /// Reads all keys from the text of an `age` key file. Fails if the file contains no key.
     pub fn all_in(text: &str) -> Result<Vec<Self>, &'static str> {
         let others = key_lines(text).skip(1).filter_map(|line| line.parse().ok());
         Ok([text.parse()?].into_iter().chain(others).collect())

@@ -162,7 +162,8 @@ pub enum EnrollmentError {
 pub enum Trust {
     /// The client knows the hash of the coordinator's CA from its join token.
     CaSha256(String),
-    /// The client trusts the CAs that it has stored, PEM.
+    /// The client trusts the CA certificates that it has stored. The string contains them in PEM
+    /// format.
     CaPem(String),
 }
 

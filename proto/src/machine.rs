@@ -4,8 +4,8 @@
 
 use sha2::{Digest as _, Sha256};
 
-/// A constant text that is hashed together with the machine-id. So the result differs from the
-/// hashes that other programs make of the same machine-id.
+/// A constant text that is hashed together with the machine-id. It makes Liftlock's hash differ
+/// from other programs' hashes of the same machine-id.
 const WORD: &[u8] = b"liftlock.dev/machine\n";
 
 /// The file with the machine-id. The id changes only when the system is installed again.

@@ -61,7 +61,8 @@ pub struct Policy {
     pub drain_timeout_seconds: u32,
     /// When a node is drained, delete pods that no controller would start again.
     pub delete_unmanaged_pods: bool,
-    /// When a node is drained, delete pods with emptyDir volumes, whose data is lost.
+    /// When a node is drained, also delete pods that have emptyDir volumes. The data in these
+    /// volumes is lost.
     pub delete_empty_dir_data: bool,
     /// Names of kubeadm preflight checks whose errors are ignored.
     pub ignore_preflight_errors: Vec<String>,
@@ -73,8 +74,9 @@ pub struct Policy {
     /// then does not install the kubelet and kubectl packages.
     #[serde(skip_serializing_if = "is_default")]
     pub redeploy: bool,
-    /// On a path, upgrade workers only at the last stop. Workers are also upgraded at an earlier
-    /// stop if their kubelets would otherwise become too old for the control plane.
+    /// In an upgrade over several minor versions, upgrade workers only at the last stop. The
+    /// exception is an earlier stop at which their kubelets would become too old for the control
+    /// plane: workers are upgraded there too.
     #[serde(skip_serializing_if = "is_default")]
     pub workers_skip_stops: bool,
     /// How workers are upgraded.
@@ -100,8 +102,8 @@ pub struct Policy {
 pub struct Replacement {
     /// The node that leaves the cluster.
     pub old: NodeName,
-    /// The machine that joins the cluster. Its agent must already be enrolled, so that `liftlock
-    /// nodes` lists the machine as "not joined".
+    /// The machine that joins the cluster. Enrol its agent first. `liftlock nodes` then lists the
+    /// machine as "not joined", because it is not in the cluster yet.
     pub with: NodeName,
 }
 

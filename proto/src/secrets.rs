@@ -22,13 +22,13 @@ const PATHS: [&str; 4] = ["file", "path", "dir", "folder"];
 /// a static pod manifest. Any such value can be a secret, so these fields are always masked.
 const VALUES: [&str; 2] = ["value", "instead"];
 
-/// In an error, the output of a failed command follows these words.
+/// In an error message, this prefix comes before the output of a failed command.
 const OUTPUT: &str = "last output: ";
 
 /// The start of every JSON Web Token: the first characters of a JSON object in Base64.
 const JSON_WEB_TOKEN: &str = "eyJ";
 
-/// The first words of an error that quotes lines of a configuration file.
+/// The start of a TOML error message. Such a message quotes lines of the configuration file.
 const QUOTES: &str = "TOML parse error at line ";
 
 /// Describes a configuration file for a bug report: its settings as JSON, without their secrets.
@@ -63,12 +63,12 @@ pub fn cleaned(name: &str, value: Value) -> Value {
     }
 }
 
-/// Returns whether `words` is a command that an operator has configured, and has at least one
-/// argument. `words` is the value of the JSON field `name`.
+/// Returns whether `words` is an operator's command with at least one argument. `words` is the
+/// value of the JSON field `name`.
 ///
-/// The field `command` always holds an operator's command. The field `commands` can also contain
-/// Liftlock's own commands. These start with the bare name of a program, whereas an operator's
-/// command starts with a path.
+/// The field `command` always holds a command that an operator has configured. The field `commands`
+/// can also contain Liftlock's own commands. Liftlock's commands start with the bare name of a
+/// program, whereas an operator's command starts with an absolute path.
 fn is_own_command(name: &str, words: &[Value]) -> bool {
     let Some(program) = words.first().and_then(Value::as_str) else { return false };
     words.len() > 1 && (name == "command" || (name == "commands" && is_operators_own(program)))
@@ -143,9 +143,8 @@ fn without_quoted_lines(message: &str) -> String {
     format!("{before}{QUOTES}{position} {MASK}")
 }
 
-/// Masks the arguments and the output of commands that an operator has configured. The function
-/// recognises such a command in a message by its form: it is in backquotes and starts with the path
-/// of a program.
+/// Masks the arguments and the output of operator-configured commands in `message`. Any text in
+/// backticks that starts with `/` counts as such a command.
 fn without_own_commands(message: &str) -> String {
     let mut parts = message.split('`');
     let mut shown = parts.next().unwrap_or_default().to_owned();

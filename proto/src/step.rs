@@ -37,11 +37,11 @@ pub enum Step {
         /// The role of the node. Workers need fewer images.
         role: Role,
     },
-    /// Pulls an image of etcd from the registry in kubeadm-config. The step does not disrupt the
-    /// node.
+    /// Pulls an etcd image from the registry that kubeadm-config names. The step does not disrupt
+    /// the node.
     PullEtcdImage {
-        /// The Kubernetes version that the cluster runs. The file names of image archives contain
-        /// this version.
+        /// The Kubernetes version that the cluster runs. It is needed because it is part of the
+        /// file names of image archives.
         version: KubernetesVersion,
         /// The release of etcd, which determines the image's tag.
         release: EtcdRelease,
@@ -206,7 +206,7 @@ pub enum Step {
     RunHooks {
         /// Whether the hooks run before or after the upgrade of the node.
         moment: NodeMoment,
-        /// The hooks in the order of their calls.
+        /// The hooks, in the order in which they are called.
         hooks: Vec<NodeHook>,
         /// The version that the upgrade starts from.
         from_version: KubernetesVersion,

@@ -36,7 +36,7 @@ pub struct Workers {
     /// The pools in the order of their upgrade. Workers that no pool selects come last.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pools: Vec<Pool>,
-    /// Settings for single workers.
+    /// Settings for individual workers.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<NodePolicy>,
     /// Whether workers are upgraded in place or replaced with other machines.

@@ -1,9 +1,9 @@
 //! Temporary folders that are deleted when they are dropped. They are in memory if the machine has
 //! room for them.
 //!
-//! The tests write whole clusters there, and sync every record of every journal. Only
-//! [`powercut`](crate::powercut) tests what a disk keeps after a power cut, and it records the
-//! system calls for that. For all other tests a real disk is only slower.
+//! The tests write whole clusters there, and sync every record of every journal. Only the tests in
+//! [`powercut`](crate::powercut) check what a disk keeps after a power cut. They do so by recording
+//! system calls. A real disk would only slow down the other tests.
 
 use std::env;
 use std::fs;
@@ -20,8 +20,8 @@ const MEMORY: &str = "/dev/shm";
 /// several hundred MiB before it is upgraded, and containers often have only 64 MiB.
 const ROOM: u64 = 2 << 30;
 
-/// Creates a temporary folder, in `TMPDIR` if this variable is set. Its contents need not survive a
-/// crash.
+/// Creates a temporary folder for files that need not survive a crash. If `TMPDIR` is set, the
+/// folder is created there.
 pub fn folder() -> Result<TempDir> {
     let mut named = Builder::new();
     named.prefix("liftlock-");

@@ -1,4 +1,5 @@
-//! `liftlock apply` follows a rollout even if the coordinator restarts, and stops at Ctrl-C.
+//! Tests that `liftlock apply` keeps following a rollout when the coordinator restarts, and that
+//! Ctrl-C ends the command.
 
 #![expect(clippy::disallowed_methods, reason = "a test reads what a program printed")]
 

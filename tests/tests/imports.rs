@@ -154,7 +154,7 @@ fn circle(source: &Utf8Path) -> Result<Vec<String>> {
 }
 
 #[test]
-fn no_folder_is_part_of_a_circle_of_imports() {
+fn no_folder_is_part_of_an_import_cycle() {
     let top = Utf8Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     for package in ["proto", "coordinator", "agent", "tests"] {
         let circle = circle(&top.join(package).join("src")).unwrap().join("\n");
@@ -176,7 +176,7 @@ fn circle_of(files: &[(&str, &str)]) -> Result<Vec<String>> {
 }
 
 #[test]
-fn circle_of_imports_between_two_folders_is_found() {
+fn import_cycle_between_two_folders_is_detected() {
     let found = circle_of(&[
         ("lib.rs", "mod a; mod b;"),
         ("a/mod.rs", "mod x;"),
@@ -188,7 +188,7 @@ fn circle_of_imports_between_two_folders_is_found() {
 }
 
 #[test]
-fn circle_of_imports_between_files_of_one_folder_is_allowed() {
+fn circular_imports_between_files_of_one_folder_are_allowed() {
     let found = circle_of(&[
         ("lib.rs", "mod a;"),
         ("a/mod.rs", "mod x; mod y;"),

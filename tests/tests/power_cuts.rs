@@ -69,7 +69,7 @@ fn not_a_test_but_a_child_process() {
     }
 }
 
-/// Starts a child process, and records what it writes into a new folder.
+/// Runs a child process that writes to a new folder, and records these writes.
 fn recorded(kind: &str) -> Recording {
     let scratch = scratch::folder().unwrap();
     let folder = scratch.path().join("disk");
@@ -208,8 +208,8 @@ fn check_journals(state: &State) {
 // Invariant: CRASH-3
 #[test]
 fn journal_records_and_fencing_tokens_survive_a_power_cut() {
-    // `Disk` requires a file system that keeps the order of appended bytes. On any other one, the
-    // journal may report that it is damaged.
+    // `Disk` requires a file system that persists appended bytes in the order in which they were
+    // written. On other file systems, the journal may be reported as damaged.
     let states = Recording { appended_in_order: true, ..recorded("journal") }.states(20, 4000);
     assert!(states.len() > 100, "{} states", states.len());
     states.iter().for_each(check_journals);
@@ -386,8 +386,8 @@ fn furnish(root: &Path) {
     }
 }
 
-/// Returns the root folder of the simulated node. It is a sibling of `folder`, which holds the
-/// node's backups and whose changes the test records.
+/// Returns the root folder of the simulated node, which is next to `folder`. `folder` holds the
+/// node's backups, and the test records the changes to `folder`.
 fn node_of(folder: &Path) -> Utf8PathBuf {
     utf8(folder).with_file_name("node")
 }

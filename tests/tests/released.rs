@@ -152,8 +152,9 @@ async fn liftlock_explains_how_to_upgrade_old_agents_manually() -> Result<()> {
     Ok(())
 }
 
-/// The `liftlock` program of the last release must print the same JSON fields with the current
-/// coordinator as with the released coordinator. Users' programs read these fields.
+/// Runs the last release's `liftlock` CLI against the last release's coordinator, and then against
+/// the current coordinator. The CLI must print the same JSON fields both times, because users'
+/// programs read these fields.
 #[tokio::test]
 #[ignore = "it needs the programs of the last release: run tests/released/run"]
 async fn old_cli_prints_the_same_json_fields_with_a_new_coordinator() -> Result<()> {

@@ -31,8 +31,8 @@ fn strike_each(quiet: &Schedule, misfortune: impl Fn(u64) -> Misfortune) -> u64 
 }
 
 // Invariant: REPLACE-6
-/// The fault hits the machine that joins, the machine that leaves, or the control plane that
-/// removes the old node from the cluster.
+/// The test crashes three machines, one per run: the joining machine, the leaving machine, and the
+/// control plane that removes the old node from the cluster.
 #[test]
 fn node_replacement_succeeds_after_a_crash_at_any_journal_record() {
     let wanted = Wanted::Replacement { old: "cp3".to_owned(), dead: false };

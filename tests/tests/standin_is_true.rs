@@ -65,7 +65,7 @@ async fn recorded_shape() -> RealShape {
     started(Shape::new(3, 1), RECORDED).await
 }
 
-/// Starts a stand-in cluster for the tests of packages in rpm's format. It has one control plane at
+/// Starts a stand-in cluster for the tests of RPM packages. The cluster has one control plane at
 /// v1.30.4, and two later releases are available.
 async fn shape_of_rpms() -> RealShape {
     started(Shape::new(1, 0), [(30, 4), (30, 6), (31, 2)]).await
@@ -258,8 +258,8 @@ async fn fake_kubeadm_and_kubelet_1_35_print_the_same_versions_and_images_as_the
     }
 }
 
-/// The lines in which kubeadm reports a decision. Its progress messages differ from release to
-/// release.
+/// Returns the lines in which kubeadm reports a decision. Leaves out kubeadm's progress messages,
+/// because they differ from release to release.
 fn decisions(said: &str) -> BTreeSet<&str> {
     const DECISIONS: [&str; 7] = [
         "Skipping upgrade of addons",
@@ -313,8 +313,8 @@ async fn fake_kubeadm_1_36_behaves_like_the_real_one() {
         ("cp3", "cp3-node"),
         ("w1", "w1-node"),
     ] {
-        // Use the transcript of cp3 for cp2. On cp2 the real kubeadm ran as a systemd unit, so that
-        // transcript has no output.
+        // For cp2, use the transcript of cp3. The transcript of cp2 has no output, because the real
+        // kubeadm ran there as a systemd unit.
         let recorded = if name == "cp2-node" { "cp3-node" } else { name };
         let recorded = Transcript::read_in("v1.36", &format!("upgrade/{recorded}")).unwrap();
         let (status, stdout, stderr) = real.run(node, &recorded.argv).await;
@@ -512,7 +512,7 @@ async fn fake_apt_waits_for_locks_and_gives_up_like_the_real_one() {
         similar(transcript, &words(&stdout), &words(&recorded.stdout));
         similar(transcript, &words(&stderr), &words(&recorded.stderr));
     }
-    // apt does not wait for the locks of its lists and archives.
+    // apt fails without waiting if its folder of package lists or of downloaded packages is locked.
     for (transcript, folder) in
         [("apt/update-locked", "/var/lib/apt/lists"), ("apt/download-locked", "/var/cache/apt/archives")]
     {
@@ -577,8 +577,8 @@ async fn fake_systemd_handles_units_like_the_real_one() {
             text.lines().filter_map(state).collect()
         };
         let recorded = states(&stdout);
-        // Poll until the unit has the recorded state, because the state changes only after the
-        // unit's process has ended.
+        // The unit's state changes only after its process has ended. So poll until the state
+        // matches the recorded transcript.
         let mut seen = BTreeSet::new();
         for _ in 0..400 {
             seen = states(&real.run("cp1", &argv).await.1);

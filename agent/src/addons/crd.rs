@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 pub fn defines(object: &Value, api_version: &str, kind: &str) -> bool {
     let text = |pointer: &str| object.pointer(pointer).and_then(Value::as_str);
     let Some((group, version)) = api_version.split_once('/') else { return false };
-    // Before apiextensions/v1 a definition may name a single version in `spec.version` instead of
-    // `spec.versions`.
+    // In API versions older than apiextensions/v1, a CRD may name a single version in
+    // `spec.version` instead of listing versions in `spec.versions`.
     let versions = object.pointer("/spec/versions").and_then(Value::as_array);
     let has = versions.is_some_and(|versions| versions.iter().any(|one| one["name"] == version))
         || text("/spec/version") == Some(version);

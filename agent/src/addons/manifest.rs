@@ -28,7 +28,7 @@ pub fn parse(file: &str, text: &str) -> Result<Vec<Manifest>, String> {
         let place = format!("{file}, document {number}");
         let kind = document.get("kind").and_then(Value::as_str).unwrap_or_default();
         let items = document.get("items").and_then(Value::as_array);
-        // A list, as `kubectl get -o yaml` writes it.
+        // The document is a `List` of objects, as `kubectl get -o yaml` prints it.
         if let Some(items) = items.filter(|_| kind.ends_with("List")) {
             for item in items {
                 manifests.push(manifest(file, &place, item.clone())?);
@@ -107,7 +107,8 @@ fn name(place: &str, object: &Value) -> Result<ObjectName, String> {
 mod tests {
     use super::*;
 
-    /// The objects in a manifest file may be separate YAML documents, or the items of a `List`.
+    /// The parser labels every object in a manifest file, whether the object is a separate YAML
+    /// document or an item of a `List`.
     #[test]
     fn parser_adds_the_liftlock_label_to_every_object() {
         let text = "# a comment\n---\napiVersion: v1\nkind: ConfigMap\nmetadata: {name: a, namespace: kube-system}\n\

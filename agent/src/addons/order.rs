@@ -28,7 +28,7 @@ const FIRST: [&str; 20] = [
 /// such as webhooks. Until those servers run, the API server might refuse other objects.
 const LAST: [&str; 3] = ["APIService", "MutatingWebhookConfiguration", "ValidatingWebhookConfiguration"];
 
-/// The position of a kind in the order in which kinds are applied.
+/// Objects are applied in a fixed order of kinds. Returns the position of `kind` in this order.
 pub fn rank(kind: &str) -> usize {
     let first = FIRST.iter().position(|one| *one == kind);
     let last = || LAST.iter().position(|one| *one == kind).map(|at| FIRST.len() + 1 + at);

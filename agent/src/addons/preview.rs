@@ -15,16 +15,16 @@ use super::{is_left, is_ours, live, uid};
 use crate::host::objects::{Applied, ObjectName};
 use crate::host::{Host, HostResult};
 
-/// The largest number of changed fields that are named for each object.
+/// The preview lists at most this many changed fields for each object.
 const FIELDS: usize = 6;
 /// The largest number of characters in a field's path (`LONGEST_FIELD`) and in a message
 /// (`LONGEST_MESSAGE`). Longer texts are cut, because all changes are sent in one gRPC message.
 const LONGEST_FIELD: usize = 120;
 const LONGEST_MESSAGE: usize = 600;
 
-/// Returns the changes that the add-on set for a version would make, or why the set cannot be
-/// applied. `digest` is the digest of the set in the plan. Only asks the API server and changes
-/// nothing.
+/// Returns the changes that would result from applying the add-on set of `version`, or the reason
+/// why the set cannot be applied. `digest` is the set's digest as recorded in the plan. This
+/// function only queries the API server and changes nothing.
 pub async fn preview(
     host: &Host,
     addons: &Addons,

@@ -62,7 +62,7 @@ mod tests {
 
     /// The agent does not wait for a `DaemonSet` whose update strategy is `OnDelete`.
     #[test]
-    fn agent_waits_for_a_daemon_set_only_during_a_rolling_update() {
+    fn agent_waits_for_a_daemon_set_only_if_its_update_strategy_is_rolling_update() {
         let set = |strategy: &str, updated: u8| {
             missing(&json!({
                 "kind": "DaemonSet", "metadata": {"generation": 1}, "spec": {"updateStrategy": {"type": strategy}},

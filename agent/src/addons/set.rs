@@ -23,7 +23,7 @@ const MOST: usize = 500;
 /// The extensions of manifest files. Files with other extensions are ignored.
 const ENDINGS: [&str; 3] = [".yaml", ".yml", ".json"];
 
-/// The manifests for one version.
+/// The manifests of the add-ons for one Kubernetes version.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Set {
     /// The folder's name: `v1.20.2`, or `v1.20` for all releases of a minor.
@@ -129,7 +129,8 @@ impl Set {
     }
 }
 
-/// The names of the add-on sets on this node. Each is a folder named after a release or a minor.
+/// The names of the add-on sets on this node. Each set is a folder whose name is a Kubernetes
+/// release or minor version.
 pub async fn names(host: &Host, addons: &Addons) -> HostResult<Vec<String>> {
     let mut names = host.files.list(&directory(host, addons)).await?;
     names.retain(|name| is_name(name));

@@ -27,8 +27,8 @@ const BUCKET_HEADER: usize = 16;
 const BRANCH: u16 = 0x01;
 const LEAF: u16 = 0x02;
 const IS_BUCKET: u32 = 0x01;
-/// The largest accepted depth of a B+ tree in the database. No valid tree is this deep: even 2^64
-/// pages with four children each have a depth of only 32.
+/// The largest accepted depth of a B+ tree in the database. No valid tree is this deep: with four
+/// children for each branch page, even a tree of 2^64 pages has a depth of only 32.
 const DEEPEST: usize = 40;
 /// The largest accepted size of a page with its overflow pages, in bytes. Valid pages are much
 /// smaller, because by default a request to etcd has at most 1.5 MiB.
@@ -44,8 +44,8 @@ pub struct Contents {
 }
 
 /// Reads the whole etcd database, and returns its revision and number of keys. If the database is
-/// invalid or incomplete, the error says why. The error's text does not name the file: it calls the
-/// database "it", or starts with the number of a page.
+/// invalid or incomplete, the error says why. The error does not include the file's name. It has a
+/// form such as "it has no bucket …" or "page 7: …".
 pub fn contents(file: &mut dyn RandomAccess) -> Result<Contents, String> {
     let mut store = Store::default();
     let mut database = Database::open(file)?;
@@ -66,12 +66,13 @@ pub fn contents(file: &mut dyn RandomAccess) -> Result<Contents, String> {
     Ok(store.contents())
 }
 
-/// The latest revision and the keys of an etcd database. The reader updates both with each change
-/// that it reads. It must read the changes in the order of their revisions.
+/// The latest revision and the keys of an etcd database. Each change that is read from the database
+/// updates both fields. The changes must be read in the order of their revisions.
 #[derive(Default)]
 struct Store {
     last: u64,
-    /// The digest of each key, and whether the key exists.
+    /// Maps the digest of each key to whether the key still exists (false if its last change
+    /// deleted it).
     keys: HashMap<[u8; 16], bool>,
 }
 
@@ -392,8 +393,8 @@ mod tests {
 
     #[test]
     fn truncated_database_is_never_accepted() {
-        // Always cut off more than the last 32 bytes. These bytes are the snapshot's digest, and
-        // the database is still complete without them.
+        // Always cut off more than 32 bytes. The last 32 bytes are only the snapshot's digest, and
+        // the database is complete without them.
         for kept in (0..REAL.len() - 32).step_by(509) {
             assert!(contents(&mut REAL[..kept].to_vec()).is_err(), "{kept} bytes were accepted");
         }

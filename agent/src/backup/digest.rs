@@ -182,7 +182,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn complete_snapshot_is_accepted_in_chunks_of_any_size(sectors in 1_usize..8, chunk in 1_usize..700) {
+        fn complete_snapshot_is_accepted_whatever_the_size_of_the_chunks_in_which_it_is_read(sectors in 1_usize..8, chunk in 1_usize..700) {
             let bytes = snapshot(sectors);
             prop_assert_eq!(prove(&bytes, chunk).unwrap().size, bytes.len() as u64);
         }

@@ -18,7 +18,7 @@ pub const NAME: &str = "index.json";
 /// The version of the index's format. It increases when the meaning of a field changes.
 const FORMAT: u32 = 1;
 
-/// The content of a backup.
+/// The index of a backup, which describes the backup and lists its contents.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Index {
@@ -59,8 +59,8 @@ pub struct Entry {
     pub digest: FileDigest,
 }
 
-/// The content of the index file. `sha256` is the digest of the compact JSON of `index`. Equal
-/// fields always produce the same JSON.
+/// The content of the index file. `sha256` is the digest of `index`, serialized as compact JSON.
+/// The digest is reproducible, because the same index always produces the same JSON.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Sealed {

@@ -10,8 +10,9 @@ use super::name::BackupName;
 use super::{CLOSED, Folder, SNAPSHOT};
 use crate::host::{HALF_REMOVED, Host, HostResult};
 
-/// The prefixes of folders that kubeadm creates in /etc/kubernetes/tmp with every upgrade and never
-/// removes (kubernetes/kubernetes, cmd/kubeadm/app/constants and phases/upgrade/staticpods.go).
+/// The name prefixes of the folders that kubeadm creates in /etc/kubernetes/tmp during every
+/// upgrade. kubeadm never removes these folders. Source: kubernetes/kubernetes,
+/// cmd/kubeadm/app/constants and phases/upgrade/staticpods.go.
 const KUBEADM: [&str; 3] =
     ["kubeadm-backup-etcd-", "kubeadm-backup-manifests-", "kubeadm-upgraded-manifests"];
 
@@ -72,7 +73,7 @@ fn is_kubeadms(name: &str) -> bool {
     KUBEADM.iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// The name that a folder had before its removal started.
+/// If `name` marks a half-removed backup folder, returns the folder's original name.
 fn removed_name(name: &str) -> Option<&str> {
     let name = name.strip_prefix('.')?.strip_suffix(HALF_REMOVED)?;
     (is_kubeadms(name) || name.parse::<BackupName>().is_ok()).then_some(name)

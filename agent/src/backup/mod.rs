@@ -63,12 +63,13 @@ pub const PATCHES: &str = "patches";
 
 const CLOSED: &str = "closed";
 
-/// The name of the file with the objects that add-ons change. It is written after the index.
+/// The name of the file that saves the Kubernetes objects that add-ons may change. This file is
+/// written after the backup's index.
 pub const ADDONS: &str = "addons.json";
 
-/// The name prefix of the folders in which the agent saves changed protected files. Before the
-/// agent restores a protected file, it saves the changed version in such a folder. These folders
-/// are inside the backup, and are created after its index is written.
+/// The prefix of the folders that preserve changes to protected files. Before the agent restores a
+/// protected file, it saves the changed version in such a folder. These folders are inside the
+/// backup, and are created after the backup's index is written.
 pub const FOUND: &str = "found-";
 
 /// A backup folder. It may be incomplete.
@@ -107,9 +108,10 @@ impl Folder {
         Ok(names.iter().map(|name| Self { path: backups.join(name) }).collect())
     }
 
-    /// Returns the name of the backup folder for this node and this plan. Uses the newest folder
-    /// again, unless a rollback has marked it as closed. The name of a new folder contains the
-    /// current time. If this name is taken, the time in it is increased until the name is free.
+    /// Returns the name of the backup folder for this node and this plan. Reuses the newest such
+    /// folder that no rollback has marked as closed. If there is none, returns a new name that
+    /// contains the current time. If that name already exists, increases the time until the name is
+    /// unused.
     pub async fn choose(cx: &Context) -> HostResult<String> {
         if let Some(folder) = Self::newest(cx).await? {
             return Ok(folder.name().to_owned());
@@ -125,7 +127,7 @@ impl Folder {
         }
     }
 
-    /// The backup folder with a name that [`Folder::choose`] has returned.
+    /// Returns the backup folder `name`. The name must come from [`Folder::choose`].
     pub fn named(cx: &Context, name: &str) -> HostResult<Self> {
         if is_name_of(cx, name) {
             Ok(Self { path: cx.host.layout.backups().join(name) })

@@ -13,7 +13,7 @@ use crate::host::{Host, HostResult};
 /// A request to remove backups.
 #[derive(Debug, Clone, Copy)]
 pub struct Wish {
-    /// The limits for the backups that stay.
+    /// The limits that determine which backups are kept.
     pub retention: Retention,
     /// Whether the folders that kubeadm left beside the backups are removed too.
     pub kubeadm_leftovers: bool,
@@ -101,9 +101,9 @@ mod tests {
         Retention { keep, age, size: size.map(Size) }
     }
 
-    /// Creates a node with these backups, prunes it, and returns the ages of the backups that stay.
-    /// Each item of `backups` is a backup's age in days, and whether the backup was finished. The
-    /// oldest comes first.
+    /// Creates a node with these backups, prunes them, and returns the ages of the remaining
+    /// backups. `backups` is ordered from oldest to newest. Each item gives a backup's age in days,
+    /// and whether the backup was finished.
     fn left(backups: &[(u64, bool)], retention: Retention, dry_run: bool) -> Vec<u64> {
         let twin = node_with_backups(backups);
         let host = twin.host(NODE);

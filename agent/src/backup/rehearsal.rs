@@ -32,8 +32,9 @@ const RESTORE: Limits = Limits { time: Duration::from_mins(15), silence: Duratio
 pub struct Rehearsal {
     /// The snapshot's revision and number of keys.
     pub contents: Contents,
-    /// The program that restored the snapshot, with its version, such as `etcdctl 3.4.23`. The
-    /// value is `liftlock` if the node has no etcd program that can restore the snapshot.
+    /// The program that restored the snapshot, with its version, such as `etcdctl 3.4.23`. If the
+    /// node has no etcd program that can restore the snapshot, the agent only reads the snapshot
+    /// itself, and the value is `liftlock`.
     pub with: String,
 }
 
@@ -59,9 +60,10 @@ pub async fn rehearse<C: Clearance>(
     let scratch = folder.path().join(SCRATCH);
     let restore = argv::etcd_rehearse(tool.program, path.as_str(), scratch.as_str());
     if host.files.exists(&scratch).await? {
-        // The temporary folder is left over from an interrupted trial restore, whose command may
-        // still run. This call waits for that command before the folder is removed. If the command
-        // no longer runs, the call starts a new one, which fails at once because the folder exists.
+        // An interrupted trial restore has left the temporary folder behind, and its command may
+        // still be running. This call waits for that command, so that the folder can then be
+        // removed. If the command has already ended, the call starts it again. The command then
+        // fails at once, because the folder exists.
         if let Err(error) = host.commands.run_undisturbing(unit, &restore, RESTORE, lines).await {
             tracing::debug!(%error, "could not complete an interrupted trial restore of a snapshot; starting a new one");
         }
@@ -112,7 +114,7 @@ fn malformed(path: &Utf8Path, why: &str) -> HostError {
     HostError::Malformed { what: format!("the etcd snapshot {path}"), why: why.to_owned() }
 }
 
-/// A program of etcd that can restore snapshots.
+/// An etcd tool (etcdutl or etcdctl) that can restore snapshots.
 struct Tool {
     program: &'static str,
     version: String,

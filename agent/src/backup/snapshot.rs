@@ -1,5 +1,6 @@
-//! `etcd-snapshot.json` describes the snapshot in a backup. It is written after the trial restore.
-//! A snapshot without this file counts as untested.
+//! The file `etcd-snapshot.json` describes the etcd snapshot in a backup. The agent writes this
+//! file after it has tested the snapshot with a trial restore. A snapshot without this file counts
+//! as untested.
 
 use camino::Utf8PathBuf;
 use serde::{Deserialize, Serialize};
@@ -18,7 +19,8 @@ pub const FACTS: &str = "etcd-snapshot.json";
 pub struct SnapshotFacts {
     /// The snapshot's size in bytes, including the digest at its end.
     pub size: u64,
-    /// SHA-256 of the snapshot without the digest at its end, in lower-case hexadecimal.
+    /// The snapshot's SHA-256, in lower-case hexadecimal. The digest at the end of the snapshot is
+    /// not part of the hashed data.
     pub sha256: String,
     /// The revision of the last change in the snapshot.
     pub revision: u64,

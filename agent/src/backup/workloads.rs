@@ -5,8 +5,8 @@ use super::Folder;
 use crate::host::{Host, HostResult};
 use crate::kubeadm_addons::{Addon, KUBE_PROXY};
 
-/// The name of the folder in a backup that contains the copies of the `CoreDNS` Deployment and the
-/// kube-proxy `DaemonSet`.
+/// The name of a folder inside a backup. This folder contains the copies of the `CoreDNS`
+/// Deployment and the kube-proxy `DaemonSet`.
 pub const FOLDER: &str = "workloads";
 
 /// The path of the saved copy of an add-on's Deployment or `DaemonSet`, relative to the backup

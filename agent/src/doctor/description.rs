@@ -13,8 +13,8 @@ use crate::host::Host;
 /// The time limit of `journalctl`, which needs a long time for a large journal on a slow disk.
 const READING: Duration = Duration::from_mins(1);
 
-/// The largest part of the log that is sent, in bytes. The coordinator accepts messages of up to
-/// 1 MiB from agents.
+/// The maximum number of bytes of the log that the agent sends. The coordinator accepts messages of
+/// up to 1 MiB from agents.
 const LARGEST: usize = 512 * 1024;
 
 /// Reads the agent's configuration from `file` and the newest part of its log, and masks the
@@ -37,7 +37,7 @@ fn configuration(disk: &dyn Disk, file: &Utf8Path) -> String {
     }
 }
 
-/// The last lines of a log, as many as can be sent.
+/// Returns the last lines of a log, as many as fit into [`LARGEST`] bytes.
 fn newest(log: &str) -> String {
     let mut bytes = 0;
     let fits = |line: &&str| {

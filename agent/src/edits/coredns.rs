@@ -1,6 +1,6 @@
-//! Finds common changes to the Deployment of `CoreDNS`: the resources of its pods, and the fields
-//! that decide on which nodes the pods run. kubeadm overwrites the Deployment, except for the
-//! number of replicas.
+//! Finds common manual edits to the `CoreDNS` Deployment: changes to the resources of its pods, and
+//! to the fields that control where the pods are scheduled. kubeadm overwrites the whole Deployment
+//! except for the number of replicas.
 
 use liftlock_proto::v1::EditFate;
 use serde_json::{Value, json};
@@ -10,9 +10,9 @@ use super::{Compared, Patch, PatchType, edit, pod};
 /// The first minor whose kubeadm can patch the Deployment of `CoreDNS`.
 const PATCHED: u16 = 32;
 
-/// The fields of the `CoreDNS` pod template in which the agent looks for an operator's changes. The
-/// agent skips these fields if kubeadm is too old to patch the Deployment. Such an old kubeadm
-/// writes other values than the agent expects.
+/// The agent looks for an operator's changes in these fields of the `CoreDNS` pod template. It
+/// skips them if kubeadm is too old to patch the Deployment, because an old kubeadm writes values
+/// that the agent does not expect.
 const FIELDS: [&str; 4] = ["affinity", "nodeSelector", "tolerations", "topologySpreadConstraints"];
 
 /// The values that kubeadm writes into the Deployment of `CoreDNS`
@@ -33,9 +33,9 @@ fn made() -> Value {
     })
 }
 
-/// Compares the Deployment of `CoreDNS` with the Deployment that kubeadm writes. `kubeadm` is
-/// kubeadm's minor version. If this version cannot patch the Deployment, an upgrade loses the
-/// operator's changes.
+/// Compares the cluster's `CoreDNS` Deployment with the one that kubeadm writes. The argument
+/// `kubeadm` is the minor version of kubeadm. If that version of kubeadm does not support patches
+/// for this Deployment, an upgrade overwrites the operator's changes.
 pub(super) fn compare(deployment: &Value, kubeadm: u16) -> Compared {
     let pods = deployment.pointer("/spec/template/spec").unwrap_or(&Value::Null);
     let mut containers = pods.get("containers").and_then(Value::as_array).into_iter().flatten();
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn changed_memory_limit_is_lost_if_kubeadm_cannot_patch_coredns() {
+    fn edit_of_the_coredns_memory_limit_is_lost_if_kubeadm_cannot_patch_coredns() {
         let recorded = include_str!("../../../tests/fixtures/real/api/deployment-coredns/stdout");
         let mut found: Value = serde_json::from_str(recorded).unwrap();
         assert!(compare(&found, PATCHED - 1).edits.is_empty());

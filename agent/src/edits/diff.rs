@@ -13,7 +13,7 @@ use crate::host::{CRI_SOCKET, Host, HostError, HostResult};
 /// generates three manifests.
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// The largest number of reported lines for each manifest.
+/// The agent reports at most this many changed lines of each manifest.
 const LINES: usize = 40;
 
 /// A manifest that differs from the one that kubeadm would write.
@@ -118,7 +118,7 @@ mod tests {
 
     /// kubeadm must have the same minor version as the running API server.
     #[test]
-    fn manifests_are_not_compared_if_kubeadm_has_another_minor_version() {
+    fn manifests_are_not_compared_if_kubeadm_and_the_api_server_differ_in_minor_version() {
         let [older, newer] = ["v1.30.4", "v1.31.2"].map(|version| version.parse().unwrap());
         let why = unseen(newer, older).unwrap();
         for part in ["its kubeadm is v1.31.2", "runs v1.30.4", "install kubeadm v1.30 again"] {

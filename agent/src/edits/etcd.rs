@@ -1,4 +1,4 @@
-//! Finds changes in etcd's manifest, which `kubeadm upgrade diff` does not include.
+//! Finds changes in etcd's manifest. `kubeadm upgrade diff` does not compare this manifest.
 
 use liftlock_proto::v1::Edit;
 use serde_json::{Value, json};
@@ -139,8 +139,8 @@ mod tests {
         }
     }
 
-    /// With kubeadm 1.24, Liftlock makes no patches that keep an operator's edits. It must still
-    /// report an edit of etcd's manifest.
+    /// With kubeadm 1.24, Liftlock does not generate patches to preserve an operator's edits. But
+    /// Liftlock must still report an edit of etcd's manifest.
     #[test]
     fn edit_of_the_etcd_manifest_is_reported_even_if_kubeadm_is_too_old_for_patches() {
         let version = "v1.24.9".parse().unwrap();

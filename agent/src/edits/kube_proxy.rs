@@ -1,14 +1,15 @@
-//! Finds common changes to the `DaemonSet` of kube-proxy. kubeadm overwrites the object and cannot
-//! patch it, so the changes are lost. They are reported before the upgrade, and the backup contains
-//! the whole object.
+//! Finds the most common kinds of edits that operators make to the `DaemonSet` of kube-proxy. An
+//! upgrade loses these edits, because kubeadm overwrites the `DaemonSet` and supports no patches
+//! for it. The edits are reported before the upgrade, and the backup contains the whole
+//! `DaemonSet`.
 
 use liftlock_proto::v1::EditFate;
 use serde_json::{Value, json};
 
 use super::{Compared, edit, pod};
 
-/// The values that kubeadm writes into the `DaemonSet` of kube-proxy, with the defaults of the API
-/// server (cmd/kubeadm/app/phases/addons/proxy/manifests.go).
+/// The values that kubeadm writes into the `DaemonSet` of kube-proxy, plus the defaults that the
+/// API server adds. kubeadm's values come from cmd/kubeadm/app/phases/addons/proxy/manifests.go.
 fn made() -> (Value, Value) {
     let name = json!({"fieldRef": {"apiVersion": "v1", "fieldPath": "spec.nodeName"}});
     let pods =
@@ -57,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn edits_of_kube_proxy_are_reported_as_lost() {
+    fn manual_edits_of_kube_proxy_are_reported_as_settings_that_the_upgrade_would_lose() {
         let mut found = real();
         let own = &mut found["spec"]["template"]["spec"]["containers"][0];
         own["resources"] = json!({"requests": {"memory": "64Mi"}});

@@ -9,8 +9,8 @@ use super::{Compared, Patch, PatchType, edit};
 /// The fields that kubeadm sets separately on each node.
 const KUBEADMS: [&str; 3] = ["apiVersion", "containerRuntimeEndpoint", "kind"];
 
-/// The target name in the file names of patches for the kubelet's configuration. kubeadm recognizes
-/// these patches by this name.
+/// kubeadm's name for the kubelet's configuration as the target of a patch. kubeadm recognizes such
+/// a patch by this word in its file name.
 pub(super) const TARGET: &str = "kubeletconfiguration";
 
 /// The field that kubeadm sets if systemd-resolved is running.

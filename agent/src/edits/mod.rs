@@ -27,8 +27,9 @@ pub use rewritten::rewritten;
 
 use diff::Difference;
 
-/// The first minor whose kubeadm can also patch the kubelet's configuration. With an earlier
-/// kubeadm, Liftlock makes no patches, and an upgrade loses the operators' changes.
+/// The first minor version in which kubeadm's patches also cover the kubelet's configuration. With
+/// an earlier kubeadm, Liftlock makes no patches, so an upgrade overwrites the changes that
+/// operators have made.
 pub const FIRST_WITH_PATCHES: u16 = 25;
 
 /// The file to which kubeadm writes the kubelet's configuration.
@@ -322,7 +323,7 @@ fn told(value: &Value) -> String {
 }
 
 /// Removes user names and passwords from URLs, because the plan and the history must not contain
-/// them: `http://…@proxy:3128`.
+/// them. The result looks like `http://…@proxy:3128`.
 fn without_passwords(text: &str) -> String {
     let mut parts = text.split("://");
     let mut told = parts.next().unwrap_or_default().to_owned();

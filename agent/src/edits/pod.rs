@@ -1,5 +1,6 @@
 //! Compares a static pod's manifest with the one that kubeadm would write, and converts the
-//! differences to patches for kubeadm. Differences that no patch can express are lost.
+//! differences to patches for kubeadm. If no patch can express a difference, that setting is lost
+//! in the upgrade.
 
 use std::collections::BTreeMap;
 
@@ -332,8 +333,8 @@ mod tests {
         object
     }
 
-    /// Normalizes an object: the order of `env` does not matter, and empty lists and objects equal
-    /// missing ones.
+    /// Normalizes an object for comparison: sorts `env`, and removes fields that are null, an empty
+    /// list or an empty object.
     fn meaning(mut object: Value) -> Value {
         if let Some(env) = object.get_mut("env").and_then(Value::as_array_mut) {
             env.sort_by_key(|variable| variable["name"].as_str().unwrap().to_owned());

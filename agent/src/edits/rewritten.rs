@@ -52,9 +52,9 @@ fn unknown(why: &str) -> String {
     format!("unknown changes ({why})")
 }
 
-/// Extracts the setting from a line of `kubeadm upgrade diff`. For example, the line `-    - --v=4`
-/// gives `--v=4`. A line that starts with `+` shows a setting that an operator has removed, and
-/// gives a text such as `--v=4 (removed)`.
+/// Extracts the setting from a line of `kubeadm upgrade diff`. For the line `- - --v=4`, it returns
+/// `--v=4`. If the line starts with `+`, kubeadm would add back a setting that an operator has
+/// removed. The result is then a text such as `--v=4 (removed)`.
 fn changed(line: &str) -> Option<String> {
     let setting = |line: &str| line.trim().trim_start_matches("- ").to_owned();
     let removed = line.strip_prefix('+').map(|line| format!("{} (removed)", setting(line)));
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_that_cannot_be_read_are_reported_as_unknown() {
+    fn operator_edits_are_reported_as_unknown_if_the_agent_cannot_read_them() {
         let edits = EditFacts { unread: "the API server hangs".to_owned(), files: Vec::new() };
         assert_eq!(reported(SCHEDULER, Some(&edits), &[]).lost, ["unknown changes (the API server hangs)"]);
     }

@@ -13,14 +13,14 @@ use crate::host::lease::{Lease, LeaseLost, Permit};
 use crate::host::outputs::Origin;
 use crate::host::{Bounds, Host, HostResult, Lines};
 
-/// Receives the output of steps, and how long their commands and waits took. The real reporter
-/// sends the output to the coordinator.
+/// Receives the output of steps, and the time that steps spend on commands and on waiting. The real
+/// reporter sends the output to the coordinator.
 pub trait Reporter: Send + Sync {
     /// Reports a line of output. The line comes from a child process or from the step itself. For
     /// example, a drain lists the pods that it waits for.
     fn line(&self, step: &str, line: &str);
-    /// Reports a line that also appears in the rollout's history, such as what the step is about to
-    /// do.
+    /// Reports a line of output, and also adds it to the rollout's history. For example, a step can
+    /// announce what it is about to do.
     fn remark(&self, step: &str, text: &str) {
         self.line(step, text);
     }
@@ -106,9 +106,9 @@ impl Context {
         Ok(self.running(what).await?.is_some())
     }
 
-    /// If an earlier agent process started the command with the short name `what`, and no agent has
-    /// read its result yet, returns its full command line. Otherwise returns `None`. An argument
-    /// that contains a space is returned as several arguments.
+    /// Returns the full command line of a command that an earlier agent process started. `what` is
+    /// the command's short name. Returns `None` if there is no such command, or if an agent has
+    /// already read its result. An argument that contains a space is returned as several arguments.
     pub async fn running(&self, what: &str) -> HostResult<Option<Argv>> {
         let unit = format!("{}.service", self.unit(what));
         let state = self.timed(TimeSpent::Child, self.host.commands.unit_state(&unit)).await?;

@@ -146,9 +146,10 @@ mod tests {
         assert_eq!(fence.highest(), FencingToken(0));
     }
 
-    // The error suggests a command that overwrites the damaged file instead of removing it. Without
-    // this file, `liftlock-agent redeploy import` would treat the system as newly installed. The
-    // import would then fail if its folder contains only the saved files of other nodes.
+    // The error suggests a command that overwrites the damaged file instead of removing it. If the
+    // file were missing, `liftlock-agent redeploy import` would treat the system as newly
+    // installed. The import would then fail if the folder for saved files contained only the files
+    // of other nodes.
     #[test]
     fn error_explains_how_to_replace_a_damaged_fencing_token_file() {
         let error = FenceError::Damaged(PATH.into()).to_string();

@@ -44,8 +44,8 @@ pub struct Header {
     pub step_list: u32,
     /// The lease's steps, in order.
     pub steps: Vec<Step>,
-    /// The states that steps captured under earlier leases of this plan. Each describes this node
-    /// before the step ran. A step that was rolled back has no entry.
+    /// The states that steps captured under earlier leases of this plan. Each entry describes this
+    /// node as it was before one step ran. A step that was rolled back has no entry.
     pub inherited: Captured,
     /// The time at which the agent received the lease, in milliseconds since the Unix epoch.
     pub granted_at_ms: u64,
@@ -137,8 +137,8 @@ pub enum JournalError {
         /// Why the record is invalid.
         why: String,
     },
-    /// The plan cannot be rolled back, because one of its journals is missing. So the agent does
-    /// not know what the plan changed on this node.
+    /// The plan cannot be rolled back, because one of its journals is missing. Without that
+    /// journal, the agent does not know what the plan changed on this node.
     #[error(
         "cannot roll back this node: {folder} does not have all journals of plan {plan}, so the agent does not know \
          what the plan changed here. If you have a copy, restore the journals and roll back again. Otherwise, repair \

@@ -9,7 +9,8 @@ use std::time::Duration;
 use crate::engine::context::{Reporter, TimeSpent};
 use crate::engine::transition::Spent;
 
-/// A reporter that adds up the times and passes every report on to the real reporter.
+/// A reporter that adds up the time spent on child processes, on waits and on the etcd snapshot. It
+/// passes every report on to the real reporter.
 pub(crate) struct Meter {
     inner: Arc<dyn Reporter>,
     busy: Mutex<BTreeMap<TimeSpent, Moments>>,

@@ -120,9 +120,9 @@ impl Journals {
             Some(entry) => self.resume(entry, &lease)?,
             None => Begun::Run(Box::new(self.create(lease, &entries)?)),
         };
-        // Close the journals of older leases only now, after the journal of this lease exists. If
-        // the power fails earlier, the old journals are still open and show which work the older
-        // leases started.
+        // Close the journals of older leases only after this lease's journal exists. If the power
+        // fails before it exists, the older journals are still open, and show which work their
+        // leases had started.
         for passed in entries.iter().filter(|entry| entry.open && entry.token < token) {
             self.put_away(passed)?;
         }
@@ -153,10 +153,12 @@ impl Journals {
         }
     }
 
-    /// Removes journals of ended leases and returns their paths. The newest `NEWEST_KEPT` journals
-    /// stay. The journals of the plans in `needed` stay too, because these plans can still be
-    /// rolled back. If a plan has an open journal, all journals of that plan stay, because the
-    /// plan's next lease inherits the states in them.
+    /// Removes the journals of ended leases, and returns their paths. Keeps the newest
+    /// `NEWEST_KEPT` of these journals.
+    ///
+    /// Also keeps all journals of a plan in two cases. If the plan is in `needed`, it can still be
+    /// rolled back. If the plan has an open journal, its next lease inherits the states that the
+    /// steps have captured in the plan's journals.
     pub fn prune(&self, _: &Idle, needed: &BTreeSet<PlanId>) -> Result<Vec<Utf8PathBuf>, JournalError> {
         let (open, mut over): (Vec<Entry>, Vec<Entry>) =
             self.entries()?.into_iter().partition(|entry| entry.open);
@@ -176,9 +178,8 @@ impl Journals {
     }
 
     fn create(&self, mut lease: Header, entries: &[Entry]) -> Result<Journal, JournalError> {
-        // An older lease of this plan may have left the node half changed. So the new lease
-        // inherits the state that the older lease captured, because that state shows the node
-        // before any change.
+        // An older lease of this plan may have left the node half changed. The state that the older
+        // lease captured shows the node before any change. So the new lease inherits this state.
         let earlier = entries.iter().filter(|entry| entry.plan == lease.plan && entry.token < lease.token);
         let newest = earlier.max_by_key(|entry| entry.token).map(|entry| self.read(entry)).transpose()?;
         if lease.purpose == Purpose::RollBack && newest.as_ref().is_none_or(lacks_first_lease) {
@@ -269,9 +270,9 @@ impl Journals {
 
 /// Whether the journal of a plan's first lease is lost. The argument is the plan's newest journal.
 ///
-/// The journal counts as lost if the step `back-up-node` found an existing backup, but no journal
-/// records the making of this backup. An earlier lease must have made the backup. The lost journal
-/// of that lease may list more steps that a rollback must undo.
+/// The first journal counts as lost if the step `back-up-node` found an existing backup that no
+/// journal accounts for. An earlier lease must have made this backup. That lease may also have run
+/// other steps that a rollback must undo.
 fn lacks_first_lease(Reading { header, state, .. }: &Reading) -> bool {
     header.steps.iter().enumerate().any(|(index, step)| {
         matches!(step, Step::BackUpNode { .. })
@@ -342,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn new_lease_inherits_the_node_state_that_a_failed_lease_captured_for_a_rollback() {
+    fn new_lease_inherits_the_rollback_data_that_a_failed_lease_captured() {
         let disk = MemoryDisk::default();
         let mut journal = begin(&disk, 7);
         journal.append(1, &started()).unwrap();
@@ -365,7 +366,7 @@ mod tests {
 
     // Invariant: BACK-2
     #[test]
-    fn rollback_is_refused_without_the_journal_of_the_first_lease() {
+    fn rollback_is_refused_if_the_journal_of_the_first_upgrade_attempt_is_lost() {
         for is_lost in [false, true] {
             let disk = MemoryDisk::default();
             let grant = |token, purpose| {
@@ -411,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn newest_lease_continues_if_two_leases_have_not_ended() {
+    fn only_the_newer_of_two_unfinished_leases_is_continued() {
         let disk = MemoryDisk::default();
         begin(&disk, 7);
         let seven = Utf8Path::new("/journal/p-0123456789ab-7.journal");
@@ -424,7 +425,8 @@ mod tests {
         assert!(journals(&disk).held().unwrap().is_none());
     }
 
-    /// Neither the lease of the damaged journal nor the next lease can start.
+    /// The test starts two leases: the one whose journal is damaged, and the next one. Both must
+    /// fail.
     #[test]
     fn lease_cannot_start_while_a_journal_is_damaged() {
         let disk = MemoryDisk::default();

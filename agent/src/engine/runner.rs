@@ -263,7 +263,8 @@ impl Engine {
         Ok(())
     }
 
-    /// How often the step ran under this lease. `None` if it has not started, or if it is done.
+    /// How many runs of the step have started and how many have failed under this lease. `None` if
+    /// the step has not started, or if it is done.
     fn runs(&self, index: usize) -> Option<Runs> {
         match self.journal.state().step_state(index) {
             Some(StepState::Started(runs) | StepState::Failed(runs)) => Some(runs),

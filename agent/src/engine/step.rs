@@ -29,7 +29,7 @@ pub type PreState = serde_json::Value;
 /// How the engine retries a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StepPolicy {
-    /// How often the engine runs the step before the step fails; at least 1.
+    /// The maximum number of times that the engine tries the step; at least 1.
     pub attempts: u32,
     /// How long the engine waits between attempts, so that a temporary problem can pass.
     pub pause: Duration,

@@ -143,7 +143,7 @@ pub enum StepState {
     Adopted,
     /// The step ran and is complete.
     Succeeded,
-    /// The undo started, and the journal does not say how it ended.
+    /// The engine started to undo the step, but the journal records no result.
     Undoing,
     /// The step was undone.
     Undone,

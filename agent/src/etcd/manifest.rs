@@ -30,8 +30,8 @@ pub(super) fn is_loopback(host: &str) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
-/// Turns a URL on which etcd listens into a URL that clients can use: replaces the address for all
-/// interfaces with the loopback address. `None` if the URL is invalid.
+/// Turns a URL on which etcd listens into a URL that clients can use. Replaces a wildcard address
+/// (`0.0.0.0` or `::`) with the loopback address. Returns `None` if the URL is invalid.
 fn reachable(url: &str) -> Option<String> {
     let host = host(url)?;
     Some(match host.as_str() {

@@ -45,7 +45,7 @@ pub struct RealEtcd {
     endpoint: Option<String>,
 }
 
-/// A connection to this node's own member.
+/// A connection to the etcd member on this node.
 struct Local {
     endpoint: String,
     channel: Channel,
@@ -66,8 +66,8 @@ impl RealEtcd {
             return Ok(endpoint.clone());
         }
         let etcd = StaticPod::read(self.files.as_ref(), &self.layout, "etcd").await?;
-        // If kubeadm was interrupted while it replaced etcd's manifest, the manifest is missing.
-        // etcd may still run, so use the default URL.
+        // The manifest is missing if kubeadm was interrupted while it replaced the manifest. etcd
+        // may still be running then, so fall back to the default URL.
         Ok(etcd.as_ref().map_or_else(|| manifest::USUAL.to_owned(), client_url))
     }
 
@@ -83,8 +83,9 @@ impl RealEtcd {
                 why: format!("this file is missing; {cure}"),
             })
         };
-        // The error for a missing CA tells the operator to copy the file. All etcd members share
-        // this CA, and kubeadm could only create a different one.
+        // If the CA is missing, the error tells the operator to copy the file. kubeadm cannot
+        // recreate it: kubeadm would generate a different CA, and all etcd members must use the
+        // same one.
         let ca = "copy it from another control plane, or from a backup in /etc/kubernetes/tmp";
         let ca = read("ca.crt", ca).await?;
         // The suggested fix first removes the certificate and its key, because kubeadm creates a

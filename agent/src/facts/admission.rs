@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kubeadms_health_check_job_cannot_run_if_all_uncordoned_nodes_are_tainted() {
+    fn kubeadm_health_check_job_cannot_run_if_every_schedulable_node_has_a_taint() {
         let node = |unschedulable, dedicated| NodeState {
             ready: true,
             unschedulable,

@@ -20,8 +20,8 @@ async fn ask(host: &Host) -> HostResult<ApiServerFacts> {
     if own.unready.is_empty() {
         match host.kube.deprecated_apis_in_use().await {
             Ok(found) => requested = found,
-            // The API server reports that it is ready but does not answer. This happens shortly
-            // after its etcd stopped.
+            // The API server has passed its readiness check, but does not answer the request for
+            // metrics. This happens shortly after its etcd has stopped.
             Err(error @ HostError::Api { transient: true, .. }) => own.unready = error.to_string(),
             Err(error) => return Err(error),
         }

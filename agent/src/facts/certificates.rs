@@ -10,8 +10,8 @@ use super::told;
 use crate::certificates::{authorities, end, leaves};
 use crate::host::{Host, HostResult};
 
-/// A certificate is reported if it expires within this time: 30 days, in seconds. No upgrade takes
-/// that long.
+/// A certificate is reported if it expires within this many seconds (30 days). Every upgrade takes
+/// less time than that.
 const SOON_SECONDS: i64 = 30 * 24 * 60 * 60;
 
 /// The kubelet's client certificate. The kubelet renews it before 90 % of its lifetime has passed.

@@ -85,7 +85,7 @@ pub(crate) async fn arguments(host: &Host) -> ArgumentFacts {
     told(found, |facts| &mut facts.unread)
 }
 
-/// The etcd release that kubeadm-config names.
+/// The etcd release that is pinned in the `ConfigMap` `kubeadm-config`.
 pub(crate) async fn etcd_pin(host: &Host) -> EtcdPinFacts {
     let found = host.kube.etcd_pin().await.map(|pin| EtcdPinFacts {
         unread: String::new(),

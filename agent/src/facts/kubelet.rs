@@ -23,8 +23,8 @@ const FLAG_FILES: [&str; 3] =
 /// the agent skips /lib if it has already found the kubelet's drop-in files in /usr/lib.
 const UNIT_FOLDERS: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 
-/// The agent reports the source of each kubelet setting, which is usually a file. It reports this
-/// text for a setting that comes from the cluster-wide configuration.
+/// The source that the agent reports for a kubelet setting from the cluster-wide configuration. For
+/// other settings, the source is usually a file.
 const CLUSTERS: &str = "the ConfigMap kubelet-config";
 
 /// Collects facts about the flags and the configuration of this node's kubelet.
@@ -109,8 +109,8 @@ async fn flag_files(host: &Host) -> HostResult<Vec<Utf8PathBuf>> {
     Ok(files)
 }
 
-/// The flags in a file with `NAME="--flag=value …"`, or in a systemd unit: everything that starts
-/// with two dashes, except in comments.
+/// Extracts the flags from a systemd unit, or from a file with lines such as `NAME="--flag=value
+/// …"`. Everything that starts with two dashes counts as a flag, unless it is in a comment.
 fn flags_in(text: &str) -> Vec<(String, String)> {
     let mut flags = Vec::new();
     for line in text.lines().map(str::trim).filter(|line| !line.starts_with(['#', ';'])) {
@@ -289,7 +289,7 @@ mod tests {
         }
 
         #[test]
-        fn only_words_with_two_dashes_are_flags(text in "(--|[-= \"'$#\n]|\\PC){0,30}") {
+        fn every_parsed_flag_starts_with_two_dashes(text in "(--|[-= \"'$#\n]|\\PC){0,30}") {
             prop_assert!(flags_in(&text).iter().all(|(name, _)| name.starts_with("--")));
         }
     }

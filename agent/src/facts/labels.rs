@@ -5,14 +5,15 @@ use liftlock_proto::v1::Label;
 
 use crate::host::NodeState;
 
-/// The largest size of one Node's labels, in bytes. A Node in a large cloud has about 40 labels.
+/// The maximum total size of one Node's labels, in bytes. A Node at a large cloud provider has
+/// about 40 labels.
 const OF_A_NODE: usize = 8 * 1024;
 
 /// The largest total size of the labels of all Nodes in a report, in bytes. A report must stay far
 /// below the 1 MiB that the coordinator accepts.
 const OF_ALL: usize = 256 * 1024;
 
-/// The number of bytes that a label needs in a report in addition to its key and value.
+/// The overhead of one label in a report, in bytes. It does not include the label's key and value.
 const FRAME: usize = 8;
 
 /// The labels of each Node, or `None` if they are too large for the report. A Node's labels are

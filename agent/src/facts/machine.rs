@@ -5,8 +5,8 @@ use liftlock_proto::v1::{CgroupFacts, RoomFacts, SwapFacts};
 use super::told;
 use crate::host::{Host, HostError, HostResult};
 
-/// A file that exists only if the machine uses cgroup v2 and not v1. If both versions are mounted,
-/// /sys/fs/cgroup belongs to version 1.
+/// A file that exists only if the machine uses cgroup v2 alone. If v1 and v2 are both mounted,
+/// /sys/fs/cgroup belongs to v1, so this file does not exist.
 const CGROUP_V2: &str = "/sys/fs/cgroup/cgroup.controllers";
 
 /// The kernel's list of swap areas: a heading, and one line for each area.
@@ -57,7 +57,7 @@ pub(crate) async fn room(host: &Host) -> RoomFacts {
     told(found.await, |facts| &mut facts.unread)
 }
 
-/// Reads a number from a file of the kernel. `read` parses its content.
+/// Reads a number from a file that the kernel provides. `read` parses the file's content.
 async fn of_the_kernel(host: &Host, path: &str, read: fn(&str) -> Option<u64>) -> HostResult<u64> {
     let path = host.layout.at(path);
     let text = host.files.read(&path).await?;

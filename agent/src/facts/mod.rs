@@ -29,7 +29,7 @@ mod webhooks;
 pub use json::as_json;
 pub use stored::VANISHING;
 
-/// The errors about facts that could not be read.
+/// The errors that occurred while the agent read its facts.
 #[derive(Default)]
 struct Errors(Vec<String>);
 
@@ -42,8 +42,8 @@ impl Errors {
         })
     }
 
-    /// Returns the value and an empty text on success. On an error, records the error, and returns
-    /// the default value and the error's text.
+    /// If `result` is `Ok`, returns its value and an empty string. Otherwise records the error, and
+    /// returns the default value and the error message.
     fn told<T: Default, E: Display>(&mut self, result: Result<T, E>) -> (T, String) {
         let unread = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
         (self.note(result), unread)

@@ -148,10 +148,10 @@ mod tests {
         assert_eq!(found(), [""; 0], "the webhook does not judge its own pods");
     }
 
-    /// A webhook counts as blocking new pods only if it applies to their creation, its failure
-    /// policy is `Fail`, and it has no match conditions.
+    /// A webhook can block new pods only if it applies to pod creation, has the failure policy
+    /// `Fail`, and has no match conditions.
     #[test]
-    fn only_pod_webhooks_with_failure_policy_fail_can_block_new_pods() {
+    fn webhook_can_block_new_pods_only_if_it_applies_to_pods_and_fails_closed() {
         let webhook = |operation: &str, group: &str, resource: &str| {
             let rule = json!({"operations": [operation], "apiGroups": [group], "resources": [resource]});
             json!({"name": "v.example", "failurePolicy": "Fail", "rules": [rule]})

@@ -10,8 +10,8 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 #[derive(Debug, Clone, Default)]
 pub struct Turn(Arc<Mutex<()>>);
 
-/// The engine's guard for the lock [`Turn`]. The engine keeps this guard until the engine stops. So
-/// housekeeping, such as the removal of old backups, cannot run during a lease.
+/// The guard that the engine holds while it has the lock [`Turn`]. The engine keeps the guard until
+/// it stops. This prevents housekeeping, such as the removal of old backups, during a lease.
 #[derive(Debug)]
 pub struct Busy(#[expect(dead_code, reason = "dropping the guard releases the lock")] OwnedMutexGuard<()>);
 

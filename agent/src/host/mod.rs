@@ -1,9 +1,10 @@
-//! Traits for everything that touches the machine. The rest of the agent uses only these traits.
+//! Traits for everything that touches the machine. The rest of the agent accesses the machine only
+//! through these traits.
 //!
 //! A method that changes the node takes a [`Permit`]. A permit proves that this agent still had the
 //! lease just before the call. Only [`crate::host::lease::Lease::permit`] makes permits, so no step
-//! can forget the check. The agent removes old backups while no lease runs. The methods for this
-//! take an [`Idle`] instead.
+//! can forget the check. The methods that remove old backups take an [`Idle`] instead, because the
+//! agent calls them while it holds no lease.
 //!
 //! `real/` implements the traits, and [`crate::real_host::host`] builds a [`Host`] from them. Tests
 //! use the implementations in `twin/`.
@@ -96,8 +97,8 @@ pub struct Shortcuts {
     /// Whether the agent may delete the mirror pods of the old controller-manager and the old
     /// scheduler after these two have stopped.
     pub delete_outdated_mirror_pods: bool,
-    /// Whether the agent may set the phase `Running` in a mirror pod as soon as all containers of
-    /// the new static pod run.
+    /// Whether the agent may set a mirror pod's phase to `Running` as soon as all containers of the
+    /// new static pod are running.
     pub report_running_static_pods: bool,
 }
 
@@ -233,7 +234,7 @@ pub trait Files: Send + Sync {
 /// A callback that gets an open file and may read it at any offset. See [`inspected`].
 pub type Inspection = Box<dyn FnOnce(&mut dyn RandomAccess) + Send>;
 
-/// A file that can be read at any offset. Calls block.
+/// A file that can be read at any offset. Its methods are blocking.
 pub trait RandomAccess {
     /// The file's size in bytes.
     fn size(&self) -> u64;
@@ -346,7 +347,7 @@ pub struct Limits {
 /// The time limits and the read-only paths of a command that runs under a lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bounds {
-    /// How long the command may run, and how long it may print nothing.
+    /// The time limits for the command's total run time and for a period without output.
     pub limits: Limits,
     /// The paths that are read-only for the command. They are absolute and below the node's root
     /// folder. Paths that do not exist are skipped. The command has its own mount namespace, so
@@ -411,7 +412,7 @@ pub trait Packages: Send + Sync {
     async fn installable(&self, version: KubernetesVersion) -> HostResult<bool>;
     /// The package manager, and where the packages come from.
     async fn source(&self) -> HostResult<PackageSource>;
-    /// Updates only the package lists of the sources in these files.
+    /// Updates the package lists, but only for the package sources that these files define.
     async fn refresh_from(&self, permit: &Permit, files: &[Utf8PathBuf], lines: &dyn Lines)
     -> HostResult<()>;
     /// The packages that are on hold.
@@ -526,10 +527,10 @@ pub trait Kube: Send + Sync {
     /// Returns whether this happened within the time limit. Returns true at once if the `DaemonSet`
     /// does not exist, or if it runs on more than `few` nodes. Needs admin.conf.
     async fn wait_for_kube_proxies(&self, few: u32, limit: Duration) -> HostResult<bool>;
-    /// Waits until this node no longer has the taint of a cordon. Returns false if the limit passes
-    /// first. The node controller removes the taint some time after the node was uncordoned
-    /// (pkg/controller/nodelifecycle, `doNoScheduleTaintingPass`). Before that, no pod is scheduled
-    /// on the node.
+    /// Waits until the taint `node.kubernetes.io/unschedulable` is removed from this node. Returns
+    /// false if this takes longer than `limit`. The node controller removes the taint some time
+    /// after the node was uncordoned (pkg/controller/nodelifecycle, `doNoScheduleTaintingPass`).
+    /// Until the taint is removed, no pod is scheduled on the node.
     async fn wait_until_open(&self, limit: Duration) -> HostResult<bool>;
     /// The Deployment of the cluster's DNS, which has kubeadm's label `k8s-app: kube-dns`; `None`
     /// if it does not exist. Needs admin.conf.
@@ -545,8 +546,9 @@ pub trait Kube: Send + Sync {
     /// Kubernetes that removes it, or with 0 if the server does not report that version. Needs
     /// admin.conf.
     async fn deprecated_apis_in_use(&self) -> HostResult<Vec<(String, u16)>>;
-    /// Deployments and `DaemonSets` of kube-system with fewer ready pods than they want, such as
-    /// `DaemonSet kube-proxy`. Does not include the cluster's DNS. Needs admin.conf.
+    /// The Deployments and `DaemonSets` in kube-system that have fewer ready pods than desired.
+    /// Each name includes the kind, as in `DaemonSet kube-proxy`. Does not include the cluster's
+    /// DNS. Needs admin.conf.
     async fn unready_system_workloads(&self) -> HostResult<Vec<(String, Replicas)>>;
     /// A lower bound for the number of objects in the collection at this API path
     /// (`/apis/policy/v1beta1/…`); 0 if the API server does not serve it. Needs admin.conf.
@@ -596,7 +598,7 @@ pub struct EtcdPin {
 pub struct Marked {
     /// The Nodes that received the taint `liftlock.dev/not-raised`.
     pub added: Vec<String>,
-    /// The Nodes that lost the taint `liftlock.dev/not-raised`.
+    /// The Nodes from which the taint `liftlock.dev/not-raised` was removed.
     pub removed: Vec<String>,
 }
 
@@ -654,7 +656,8 @@ pub struct NodeState {
     /// Whether the Node has a `NoSchedule` or `NoExecute` taint. The taint of a cordon and
     /// kubeadm's control-plane taint do not count.
     pub dedicated: bool,
-    /// Whether the Node has the control-plane label, or the master label before 1.20.
+    /// Whether the Node has the label `node-role.kubernetes.io/control-plane`, or
+    /// `node-role.kubernetes.io/master` as in Kubernetes before 1.20.
     pub control_plane: bool,
     /// The container runtime that the Node's kubelet reports: `containerd://1.4.4`.
     pub container_runtime: String,
@@ -724,7 +727,7 @@ pub enum Eviction {
 /// etcd's own API.
 #[async_trait]
 pub trait Etcd: Send + Sync {
-    /// The version and revision of this node's member.
+    /// The version and revision of the etcd member on this node.
     async fn head(&self) -> HostResult<EtcdHead>;
     /// The number of keys in etcd at a revision, as this node's member reports it.
     async fn keys(&self, revision: u64) -> HostResult<u64>;
@@ -797,8 +800,8 @@ pub trait ContainerRuntime: Send + Sync {
     /// Stops a running container, and kills it after the grace period. A running kubelet may start
     /// it again.
     async fn stop(&self, permit: &Permit, id: &str, grace: Duration) -> HostResult<()>;
-    /// Stops all running containers, and kills each one after the grace period. A running kubelet
-    /// starts them again.
+    /// Stops all running containers, and kills those that still run after the grace period. If the
+    /// kubelet is running, it starts the containers again.
     async fn stop_all(&self, permit: &Permit, grace: Duration) -> HostResult<()>;
     /// Whether the node has the image.
     async fn has_image(&self, image: &str) -> HostResult<bool>;
@@ -854,7 +857,8 @@ pub trait Clock: Send + Sync {
     /// Time since a fixed moment. It never runs backwards, and it counts while the machine is
     /// suspended (`CLOCK_BOOTTIME`).
     fn monotonic(&self) -> Duration;
-    /// Milliseconds since the Unix epoch, for people and file names.
+    /// The time in milliseconds since the Unix epoch. Use it for times that people read, and in
+    /// file names.
     fn unix_ms(&self) -> u64;
     /// Waits for this duration.
     async fn sleep(&self, duration: Duration);

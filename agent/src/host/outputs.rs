@@ -22,7 +22,7 @@ const PAGE: u64 = 256 * 1024;
 /// commands.
 const LISTED: usize = 500;
 
-/// The step that runs a command.
+/// Identifies the step that started a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Origin {
     /// The plan that the step belongs to.

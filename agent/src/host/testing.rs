@@ -22,8 +22,9 @@ use super::outputs::Origin;
 use super::real::{RealClock, RealFiles};
 use super::{Bounds, Commands, HostResult, Layout, Limits, Lines, Silent, UnitState};
 
-/// The recorded output of a command on a real node, such as `apt/update`. The optional second
-/// argument names a file of the recording. The default is `stdout`.
+/// Expands to the output of a command that was recorded on a real node. The first argument names
+/// the recording, such as `apt/update`. The optional second argument selects a file of this
+/// recording; the default is `stdout`.
 macro_rules! recorded {
     ($name:literal) => {
         $crate::host::testing::recorded!($name, "stdout")
@@ -63,7 +64,7 @@ impl NodeFolder {
     }
 }
 
-/// A permit of a lease that never ends.
+/// Returns a permit whose lease never expires.
 pub(crate) fn permit() -> Permit {
     Lease::new(FencingToken(1), Duration::MAX).permit(&RealClock).unwrap()
 }

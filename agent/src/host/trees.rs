@@ -1,9 +1,9 @@
-//! Surveys folders that an upgrade must not change. A survey describes everything in a folder, so
-//! that a later survey can be compared with it.
+//! Scans folders that an upgrade must not change. Such a scan is called a survey. It records
+//! everything in a folder, so that a later survey can detect changes.
 //!
-//! A survey follows no symbolic link and crosses no mount. If a folder is renamed during a survey,
-//! the survey still stays in the same tree. Names are bytes, as in the kernel, so they need not be
-//! UTF-8.
+//! A survey does not follow symbolic links or cross mount points. It never leaves the folder tree
+//! in which it started, even if a folder is renamed during the survey. File names are stored as
+//! bytes, as in the kernel, so they need not be UTF-8.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -17,11 +17,11 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{ChunkSink, Clearance, HostResult};
 
-/// Surveys whole folders, and restores single files and folders in them.
+/// Scans whole folder trees, and restores individual files and folders in them.
 #[async_trait]
 pub trait Trees: Send + Sync {
-    /// Describes the file or folder at a path, and everything below it. A file is not read if its
-    /// metadata are the same as in the earlier survey [`Survey::known`].
+    /// Scans the file or folder at a path, and describes it and everything below it. Does not read
+    /// a file whose metadata are the same as in the result of the earlier scan, [`Survey::known`].
     async fn survey(&self, survey: Survey) -> HostResult<Tree>;
     /// Sends a regular file to `sink` in chunks. False if the file does not exist.
     async fn read(&self, place: &Place, sink: &mut dyn ChunkSink) -> HostResult<bool>;
@@ -35,12 +35,12 @@ pub trait Trees: Send + Sync {
         entry: &Entry,
         content: Content,
     ) -> HostResult<()>;
-    /// Creates a hard link at `place` that points to the existing file `of`. Both paths are
-    /// relative to the same surveyed folder. The link is put in place atomically, and survives a
-    /// crash.
+    /// Creates a hard link at `place` to the existing file `of`. Both `place.path` and `of` are
+    /// relative to `place.root`. The link is created atomically, and survives a crash.
     async fn link(&self, by: &dyn Clearance, place: &Place, of: &Name) -> HostResult<()>;
-    /// Moves the file or folder at `place` to `to`, and creates the folder of `to` (0700). Succeeds
-    /// if nothing exists at `place`. A folder can only be moved within its file system.
+    /// Moves the file or folder at `place` to `to`. Creates the parent folder of `to` with
+    /// mode 0700. If nothing exists at `place`, this is not an error. A folder can be moved only
+    /// within its file system.
     async fn set_aside(&self, by: &dyn Clearance, place: &Place, to: &Utf8Path) -> HostResult<()>;
 }
 
@@ -54,7 +54,7 @@ pub enum Content {
     /// The content is a range of bytes in another file, and may be too large for memory. If these
     /// bytes are damaged, the restore fails.
     Part {
-        /// The file that contains the part.
+        /// The file that contains the range of bytes.
         file: Utf8PathBuf,
         /// The key that decrypts `file`. `None` if `file` is not encrypted.
         key: Option<SecretKey>,
@@ -70,20 +70,20 @@ pub enum Content {
 /// The parameters of a survey, which lists a folder's files with their metadata and digests.
 #[derive(Debug, Clone)]
 pub struct Survey {
-    /// The file or folder to survey. The path is absolute, and below the root folder of the node.
+    /// The file or folder to scan. The path is absolute, and lies below the node's root folder.
     pub path: Utf8PathBuf,
-    /// How deep the survey goes.
+    /// How deep the scan descends below `path`.
     pub depth: Depth,
-    /// The paths that the survey skips, together with everything below them. They are relative to
-    /// `path`.
+    /// The scan skips these paths and everything below them. The paths are relative to `path`.
     pub leave_out: Vec<Name>,
-    /// The result of an earlier survey. Files that have not changed since then are not read again.
+    /// The result of an earlier scan of this path. Files that have not changed since then are not
+    /// read again.
     pub known: Option<Arc<Tree>>,
 }
 
 impl Survey {
-    /// A survey that describes only the file or folder at `path`. It reads no file content and
-    /// lists no folder.
+    /// Returns the parameters for reading only the metadata of the file or folder at `path`. The
+    /// content of a file is not read, and a folder is not listed.
     pub fn at(path: impl Into<Utf8PathBuf>) -> Self {
         Self { path: path.into(), depth: Depth::Root, leave_out: Vec::new(), known: None }
     }
@@ -92,20 +92,22 @@ impl Survey {
 /// How deep a survey goes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Depth {
-    /// The survey describes everything below the path, and reads the content of every file.
+    /// Scan everything below the path, and read the content of every file.
     Whole,
-    /// The survey describes only the path itself, and does not read a file's content. If a folder
-    /// above the path is a symbolic link, the survey follows the link.
+    /// Only the path itself is described. If it is a file, its content is not read. If a folder
+    /// above the path is a symbolic link, the link is followed.
     Root,
-    /// The survey describes only the path itself, as with [`Depth::Root`]. If the path is a file,
-    /// the survey also reads its content.
+    /// Describes only the path itself, as [`Depth::Root`] does. If the path is a file, also reads
+    /// its content.
     Content,
 }
 
-/// The location of a file or folder, given as a surveyed root folder and a path relative to it.
+/// The location of a file or folder: the root folder of a [`Survey`], and a path relative to that
+/// folder.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Place {
-    /// The surveyed folder. The path is absolute, and below the node's root folder.
+    /// The absolute path of the folder that was scanned. This folder is below the node's root
+    /// folder.
     pub root: Utf8PathBuf,
     /// The path of the file or folder, relative to `root`. Empty for `root` itself.
     pub path: Name,
@@ -126,24 +128,26 @@ impl Place {
 /// is in the same folder as the restored file.
 pub const PART: &str = ".liftlock-part";
 
-/// A description of a folder and everything in it, as one survey found it.
+/// A description of a folder and everything in it. It is the result of one scan by
+/// [`Trees::survey`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Tree {
-    /// The time at which the survey started. Timestamps can be so coarse that two changes give a
-    /// file the same timestamps. So the next survey rereads every file that changed less than two
-    /// seconds before this time.
+    /// The time at which the scan of the folder started. Timestamps can be so coarse that a second
+    /// change to a file leaves its timestamps the same. So the next scan rereads every file that
+    /// changed less than two seconds before this time.
     pub began: Moment,
-    /// The file system that contains the surveyed folder. `None` if this folder does not exist.
+    /// The file system that contains the root folder of this tree. `None` if this folder does not
+    /// exist.
     pub mount: Option<Mount>,
-    /// The entry of the surveyed folder itself. `None` if this folder does not exist.
+    /// The entry for the scanned folder itself. `None` if this folder does not exist.
     pub root: Option<Entry>,
     /// The content of each folder, by its path relative to the root. The root's own path is empty.
     pub folders: BTreeMap<Name, Arc<Listing>>,
 }
 
-/// The entries of a folder, by name. If nothing in a folder has changed, a new survey shares this
-/// map with the previous survey.
+/// The entries of a folder, by name. If the folder has not changed between two scans ([`Survey`]),
+/// their results share this map.
 pub type Listing = BTreeMap<Name, Entry>;
 
 /// A mounted file system. Device numbers are not stored, because they may change at a reboot.
@@ -156,7 +160,8 @@ pub struct Mount {
     pub kind: String,
     /// The mounted device: `/dev/sda1`.
     pub source: String,
-    /// The folder within the file system that is mounted at the mount point. This is usually `/`.
+    /// Which folder of the file system appears at the mount point. This is usually its root folder,
+    /// `/`.
     pub root: String,
 }
 
@@ -175,7 +180,7 @@ pub struct Entry {
     pub gid: u32,
     /// The number of hard links to the file, including links outside the surveyed folder.
     pub links: u64,
-    /// The metadata that show whether the entry was changed.
+    /// The metadata used to detect a change to the entry, such as its size and timestamps.
     pub stamp: Stamp,
     /// Extended attributes of files and folders, including POSIX ACLs and capabilities.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -197,7 +202,7 @@ pub enum Kind {
     Folder,
     /// A symbolic link and its target.
     Link(Name),
-    /// A mount point. The survey does not enter it.
+    /// A mount point. [`Trees::survey`] does not descend into it.
     MountPoint,
     /// A named pipe.
     Pipe,
@@ -207,8 +212,8 @@ pub enum Kind {
     BlockDevice(u64),
 }
 
-/// The metadata that show whether a file was changed. If two surveys find the same values for a
-/// file, the file was not changed between the surveys.
+/// The metadata that show whether a file was changed. If two scans find the same values for a file,
+/// the file was not changed between the scans.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Stamp {
@@ -277,7 +282,7 @@ impl Name {
         Self(path)
     }
 
-    /// Splits a path into its parent folder and its last name. `None` for the root of a tree.
+    /// Splits a path into its parent folder and its last component. `None` for the root of a tree.
     pub fn split(&self) -> Option<(Self, Self)> {
         if self.0.is_empty() {
             return None;

@@ -93,7 +93,7 @@ impl Objects for RealKube {
             "apiVersion": "v1",
             "kind": "DeleteOptions",
             "propagationPolicy": "Background",
-            // With the uid as a precondition, a newer object with the same name is not deleted.
+            // The uid precondition prevents the deletion of a newer object with the same name.
             "preconditions": {"uid": uid},
         });
         let request = with_body(Method::DELETE, &resource.path(name), "application/json", &options)?;

@@ -250,18 +250,20 @@ struct Alike {
     claims: Vec<String>,
 }
 
-/// The objects that are collected for a forecast of drains. They must be added in this order:
-/// disruption budgets, Nodes, pods, volumes.
+/// Collects the objects that a forecast of drains needs. Add them in this order: disruption
+/// budgets, Nodes, pods, volumes.
 #[derive(Default)]
 pub(super) struct Evictable {
     budgets: Vec<(Option<Selector>, v1::DisruptionBudget)>,
     taints: Vec<Taint>,
     nodes: BTreeMap<String, (v1::NodeRoom, BTreeMap<String, String>)>,
-    /// The names of Nodes by their hostname label.
+    /// Maps each value of the hostname label to the names of the Nodes with that value.
     hostnames: BTreeMap<String, BTreeSet<String>>,
-    /// Maps each group of similar pods to the nodes of these pods, with one entry for each pod.
+    /// For each group of similar pods, the nodes on which the pods run. A node is listed once for
+    /// each of its pods in the group.
     pods: BTreeMap<Alike, Vec<String>>,
-    /// The nodes where the volume of a claim is available, by the claim's namespace and name.
+    /// For each persistent volume claim: the nodes where its volume is available. The key is the
+    /// claim's namespace and name.
     volumes: BTreeMap<(String, String), Bounds>,
 }
 
@@ -372,8 +374,8 @@ impl Evictable {
         self.pods.entry(alike).or_default().push(spec.node_name);
     }
 
-    /// The nodes that the pod's node selector and node affinity allow. This function evaluates only
-    /// the rules that select nodes by name or hostname.
+    /// Returns the nodes on which the pod may run, according to its node selector and node
+    /// affinity. Considers only the rules that select nodes by name or hostname.
     fn named_by(&self, spec: &PodSpec) -> Bounds {
         let hostname = spec.node_selector.get(HOSTNAME);
         let named = |hostname| self.hostnames.get(hostname).cloned().unwrap_or_default();
@@ -383,7 +385,7 @@ impl Evictable {
         selected.and(ruled)
     }
 
-    /// Whether some pods have persistent volumes, so that the volumes must be read too.
+    /// Whether any pod uses a persistent volume. If so, the volumes must be read too.
     pub(super) fn asks_for_volumes(&self) -> bool {
         self.pods.keys().any(|alike| !alike.claims.is_empty())
     }
@@ -394,7 +396,7 @@ impl Evictable {
         }
     }
 
-    /// Restricts the pods with volumes to the nodes where all their volumes are available.
+    /// Restricts each pod that has volumes to the nodes on which all its volumes are available.
     fn bind(&mut self) {
         for (mut alike, on) in std::mem::take(&mut self.pods) {
             let own = Bounds { only_on: alike.only_on.take(), otherwise: alike.bound_otherwise };
@@ -479,8 +481,8 @@ impl Alike {
     }
 }
 
-/// The pod's workload: `Deployment shop` for a pod of the `ReplicaSet` `shop-66d5f5c67f`. Empty if
-/// nothing would start the pod again.
+/// The name of the pod's workload, such as `Deployment shop` for a pod of the `ReplicaSet`
+/// `shop-66d5f5c67f`. Empty if the pod has no controller that would recreate it.
 fn workload(metadata: &ObjectMeta) -> String {
     let Some(owner) = metadata.controller() else { return String::new() };
     let template = metadata.labels.get("pod-template-hash");

@@ -22,7 +22,8 @@ pub(super) fn refused(status: &Status, pod: &PodState) -> Option<Eviction> {
     }
     match status.code {
         404 => Some(Eviction::Accepted),
-        // The uid differs, so the requested pod no longer exists.
+        // The pod with this name now has another uid, so the pod that was to be evicted no longer
+        // exists.
         409 if status.message.contains("UID") => Some(Eviction::Accepted),
         // Another client changed the pod at the same time.
         409 => blocked(in_words(status)),
@@ -30,8 +31,8 @@ pub(super) fn refused(status: &Status, pod: &PodState) -> Option<Eviction> {
     }
 }
 
-/// Whether the API server does not know evictions of policy/v1. API servers before 1.22 say this
-/// with the code 400 instead of 404.
+/// Whether the error means that the API server does not support the policy/v1 `Eviction`. API
+/// servers before 1.22 report this with the code 400 instead of 404.
 pub(super) fn knows_no_such_eviction(status: &Status) -> bool {
     status.code == 400 && status.message.contains("no kind \"Eviction\" is registered")
 }
@@ -77,7 +78,8 @@ mod tests {
 
     use super::*;
 
-    /// Interprets a refusal for a pod of the namespace `shop`.
+    /// Builds the API server's refusal to evict a pod in the namespace `shop`, and passes it to
+    /// `refused`.
     fn said(code: u16, message: &str, details: &serde_json::Value) -> Option<Eviction> {
         let status = json!({"status": "Failure", "message": message, "code": code, "details": details});
         let pod = PodState { namespace: "shop".to_owned(), ..PodState::default() };

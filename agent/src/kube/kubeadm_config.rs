@@ -1,8 +1,8 @@
 //! Reads the cluster's Kubernetes version and the tag of etcd's image from kubeadm-config. Can also
 //! override this tag (`etcd.local.imageTag`) temporarily.
 //!
-//! An annotation keeps the operator's tag. One patch writes the annotation and the new tag, so the
-//! operator's tag can always be restored.
+//! During an override, an annotation stores the tag that the operator had set. The annotation and
+//! the new tag are written in the same patch, so the operator's tag can always be restored.
 
 use liftlock_proto::version::{KubernetesVersion, VersionError};
 use serde_json::{Value, json};
@@ -41,9 +41,10 @@ pub(super) fn etcd_pin(map: &Value) -> HostResult<EtcdPin> {
     Ok(EtcdPin { registry: registry.to_owned(), image_tag, replaced_by })
 }
 
-/// The merge patch that sets the tag of etcd's image in kubeadm-config. If `tag` is `None`, the
-/// patch restores the operator's tag. Returns `None` if nothing has to change. The API server
-/// refuses the patch (409) if the `ConfigMap` was changed after the agent read it.
+/// Returns the merge patch that sets the tag of etcd's image in kubeadm-config, or `None` if
+/// nothing has to change. If `tag` is `None`, the patch restores the tag that the operator had
+/// configured. The API server refuses the patch (409) if the `ConfigMap` was changed after the
+/// agent read it.
 pub(super) fn pin_etcd(map: &Value, tag: Option<&str>) -> HostResult<Option<Value>> {
     let pin = etcd_pin(map)?;
     if pin.replaced_by.as_deref() == tag {
@@ -134,7 +135,8 @@ mod tests {
         let pinned = patched(&map, Some("3.5.32-0"));
         let pin = etcd_pin(&pinned).unwrap();
         assert_eq!((pin.registry.as_str(), pin.image_tag.as_str()), ("mirror:5000/k8s", "3.6.8-0"));
-        // After an interrupted plan, Liftlock may replace its own tag with another tag.
+        // After an interrupted plan, Liftlock may set a second image tag in place of its first one.
+        // The operator's original tag must still be restored.
         let again = patched(&pinned, Some("3.5.33-0"));
         assert_eq!(etcd_pin(&again).unwrap().image_tag, "3.6.8-0");
         assert_eq!(configuration(&patched(&again, None)).unwrap(), configuration(&map).unwrap());

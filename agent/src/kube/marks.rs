@@ -61,7 +61,7 @@ fn takes_our_place(taint: &Value) -> bool {
     text(taint, "key") == KEY && text(taint, "effect") == EFFECT
 }
 
-/// Whether this is Liftlock's own taint, which has no value.
+/// Whether this is Liftlock's own taint: it has Liftlock's key and effect, and an empty value.
 fn is_ours(taint: &Value) -> bool {
     takes_our_place(taint) && text(taint, "value").is_empty()
 }
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn liftlock_taint_is_added_once_and_removed() {
+    fn node_is_patched_only_if_the_liftlock_taint_must_be_added_or_removed() {
         let bare: Taints = serde_json::from_value(json!({"metadata": {"name": "w1"}})).unwrap();
         assert_eq!(bare.patch(true).unwrap()["spec"], json!({"taints": [ours()]}));
         assert_eq!(bare.patch(false), None);

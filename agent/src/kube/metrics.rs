@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deprecated_api_is_read_from_the_metrics_with_its_removal_version() {
+    fn deprecated_api_and_its_removal_version_are_read_from_the_metrics() {
         let line = "apiserver_requested_deprecated_apis{group=\"policy\",removed_release=\"1.25\",\
                     resource=\"podsecuritypolicies\",subresource=\"\",version=\"v1beta1\"} 1";
         assert_eq!(deprecated_api(line), Some(("policy/v1beta1/podsecuritypolicies".to_owned(), 25)));

@@ -69,7 +69,8 @@ const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases
 const KUBE_PROXIES: &str = "/apis/apps/v1/namespaces/kube-system/daemonsets\
                             ?fieldSelector=metadata.name%3Dkube-proxy";
 
-/// The API path of the cluster's DNS: `CoreDNS`, or kube-dns in older clusters.
+/// The API path that lists the Deployment of the cluster's DNS server: `CoreDNS`, or kube-dns in
+/// older clusters.
 const CLUSTER_DNS: &str = "/apis/apps/v1/namespaces/kube-system/deployments?labelSelector=k8s-app%3Dkube-dns";
 
 /// The workloads of kube-system that are not static pods.
@@ -238,9 +239,9 @@ impl Kube for RealKube {
     }
 
     async fn evict(&self, _: &Permit, pod: &PodState) -> HostResult<Eviction> {
-        // During an upgrade a load balancer may send each request to an API server of another
-        // version. So the newer API is always tried first, and the older one only if the newer one
-        // is missing.
+        // During an upgrade, the API servers behind a load balancer can have different versions,
+        // and any of them may get this request. So always try the newer API first. Use the older
+        // API only if the server does not have the newer one.
         let mut answer = self.try_evict("policy/v1", pod).await;
         if matches!(&answer, Err(Refusal::Status(status)) if knows_no_such_eviction(status)) {
             answer = self.try_evict("policy/v1beta1", pod).await;
@@ -524,8 +525,8 @@ impl RealKube {
         }
     }
 
-    /// Adds Liftlock's taint to a Node, or removes it. The parameter `is` is true if the Node must
-    /// have the taint. `node` is the Node's last known state.
+    /// Adds Liftlock's taint to a Node if the parameter `is` is true, and otherwise removes the
+    /// taint. `node` is the Node's last known state.
     async fn mark(&self, mut node: Taints, is: bool) -> HostResult<()> {
         let path = format!("/api/v1/nodes/{}", node.name());
         let what = format!("cannot change the taints of the Node {}", node.name());

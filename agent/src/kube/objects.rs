@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn every_type_of_empty_dir_is_detected() {
+    fn empty_dir_volume_is_detected_with_any_storage_medium() {
         let pod = |volumes: &str| -> PodState {
             let text = format!(r#"{{"metadata": {{"name": "p"}}, "spec": {{"volumes": {volumes}}}}}"#);
             serde_json::from_str::<Pod>(&text).unwrap().into()

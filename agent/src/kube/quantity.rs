@@ -38,7 +38,8 @@ impl Quantity {
     }
 }
 
-/// The exponents of ten and of two for a suffix: (3, 0) for `k`, and (0, 10) for `Ki`.
+/// Converts a suffix to `(a, b)`, where the suffix stands for the factor 10^a × 2^b. For example,
+/// `k` gives (3, 0) and `Ki` gives (0, 10).
 fn scale(suffix: &str) -> Option<(i32, u32)> {
     Some(match suffix {
         "" => (0, 0),
@@ -114,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_quantities_are_refused_and_large_ones_do_not_overflow() {
+    fn invalid_or_huge_quantities_are_handled_without_overflow() {
         for text in ["", ".", "-1", "1.2.3", "1Zi", "Mi", "e3", "1e99", "1e-2147483648", &"9".repeat(40)] {
             assert_eq!(thousandths(text), None, "{text}");
         }

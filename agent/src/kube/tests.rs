@@ -39,8 +39,8 @@ fn replay(recorded: &str) -> Answer {
     (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
 }
 
-/// The answer with a list of API objects, or with one page of it. `next` is the token for the next
-/// page, and empty for the last page.
+/// Makes an answer that contains a list of API objects, or one page of such a list. `next` is the
+/// `continue` token for the next page. On the last page, `next` is empty.
 fn page(next: &str, items: &[Value]) -> Answer {
     ok(json!({"metadata": {"resourceVersion": "10", "continue": next}, "items": items}))
 }
@@ -49,7 +49,7 @@ fn list(items: &[Value]) -> Answer {
     page("", items)
 }
 
-/// The answer to a watch, from pairs of an event's type and its object.
+/// Builds the response to a watch request. Each item of `events` is an event's type and its object.
 fn events(events: &[(&str, Value)]) -> Answer {
     let line = |(kind, object): &(&str, Value)| format!("{}\n", json!({"type": kind, "object": object}));
     ok(events.iter().map(line).collect::<String>())
@@ -95,7 +95,7 @@ impl Server {
         server
     }
 
-    /// A server for a node that has admin.conf.
+    /// Starts a server, and gives the test node an admin.conf for it.
     async fn of_admin(answers: impl IntoIterator<Item = Answer>) -> Self {
         let server = Self::start(answers).await;
         server.put("admin.conf", "admin");
@@ -178,7 +178,7 @@ async fn evict(answers: impl IntoIterator<Item = Answer>) -> (HostResult<Evictio
 }
 
 #[tokio::test]
-async fn pods_that_the_kubelet_runs_are_read_through_the_api_server() {
+async fn pod_list_of_the_kubelet_is_read_through_the_api_server() {
     let pod = json!({
         "metadata": {
             "name": "etcd-w1", "namespace": "kube-system", "uid": "0b5f",
@@ -256,7 +256,7 @@ async fn old_api_server_gets_a_v1beta1_eviction() {
 }
 
 #[tokio::test]
-async fn refused_eviction_names_the_budget_and_is_not_repeated() {
+async fn eviction_blocked_by_a_disruption_budget_is_reported_without_a_retry() {
     let (eviction, asked) = evict([replay(recorded!("api/eviction-refused-by-budget"))]).await;
     let Eviction::Blocked { message } = eviction.unwrap() else { panic!("accepted") };
     assert!(
@@ -310,7 +310,7 @@ async fn cordon_and_uncordon_need_one_patch_each() {
 }
 
 #[tokio::test]
-async fn check_for_the_node_object_returns_false_and_no_error_if_the_object_is_missing() {
+async fn has_node_returns_false_instead_of_an_error_if_the_node_object_is_missing() {
     let server = Server::start([refusal(404, ""), replay(recorded!("api/cordon-self"))]).await;
     let kube = server.kube();
     assert!(!kube.has_node().await.unwrap());
@@ -373,7 +373,7 @@ fn pod(uid: &str) -> Value {
 
 /// `wait_for_pods_gone` returns the pods that still exist.
 #[tokio::test]
-async fn waiting_for_pod_deletions_ends_when_one_pod_is_gone() {
+async fn wait_for_pods_gone_returns_as_soon_as_one_of_the_pods_is_deleted() {
     let uids = ["a".to_owned(), "b".to_owned()];
     let changes = [("MODIFIED", pod("a")), ("DELETED", pod("c")), ("DELETED", pod("b"))];
     let server = Server::start([list(&["a", "b", "c"].map(pod)), events(&changes)]).await;
@@ -543,8 +543,8 @@ fn budget_of(selector: &Value) -> Value {
     })
 }
 
-/// Calls `workloads` of the client, while the server gives these answers. Returns the result, and
-/// the requests that the server got.
+/// Calls the client's method `workloads` against a test server that replies with `answers`. Returns
+/// the result, and the requests that the server received.
 async fn workloads(
     answers: impl IntoIterator<Item = Answer>,
 ) -> (HostResult<WorkloadDescription>, Vec<Asked>) {

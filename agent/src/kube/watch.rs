@@ -83,7 +83,9 @@ where
     }
 }
 
-/// Lists the objects once, and then watches them once. `None` if the watch ended without a result.
+/// Lists the objects and then watches them for changes, without retrying. Passes the list and each
+/// change to `decide`, and returns its first result. Returns `None` if the watch ends before
+/// `decide` gives a result.
 async fn once<T, R>(
     access: &Access,
     what: &str,

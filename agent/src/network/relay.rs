@@ -32,7 +32,8 @@ use crate::session::{Heard, Line, LineError, jitter};
 const SILENT: &str =
     "the agent's network half has stopped answering: see `systemctl status liftlock-agent-network`";
 
-/// How long the root half waits before it asks a restarted network half to serve metrics.
+/// How long the root half waits before it asks the network half again to serve metrics, for example
+/// after the network half has restarted.
 const AGAIN: Duration = Duration::from_secs(5);
 
 /// The socket of the network half.

@@ -16,7 +16,7 @@ use super::minor::{SplitFile, led_to, minors_of};
 use crate::host::real::scratch::Folder;
 use crate::host::{HostResult, Lines};
 
-/// The path that apt gets in place of a source file or folder that it must not read.
+/// To keep apt from reading a source file or folder, the agent passes this path instead.
 const NOTHING: &str = "/dev/null";
 
 /// The folder with apt's source files and package lists for later minor versions.
@@ -49,7 +49,8 @@ impl Ahead {
         Self { machine, folder }
     }
 
-    /// The folder with apt's source files for the later minors that were found.
+    /// The folder with an apt source file for each repository that the method `look` has found.
+    /// These are the repositories of later Kubernetes minor versions.
     fn offers(&self) -> Folder {
         self.folder.below("offers")
     }
@@ -58,7 +59,8 @@ impl Ahead {
         self.folder.below("lists")
     }
 
-    /// Package sources for apt that consist only of the source file `list`.
+    /// Returns a set of package sources for apt. The file `list` is the only source file in this
+    /// set.
     fn view_of(&self, list: Utf8PathBuf) -> View {
         View { list, parts: NOTHING.into(), lists: self.lists().path().to_owned() }
     }
@@ -91,8 +93,8 @@ impl Ahead {
         Ok(())
     }
 
-    /// The package sources for the later Kubernetes minor versions that the method `look` has
-    /// found. `None` if it has found none.
+    /// Returns the package sources that the method `look` has found for later Kubernetes minor
+    /// versions. `None` if it has found none.
     pub(super) async fn known(&self) -> HostResult<Option<View>> {
         let offers = self.offers().path().to_owned();
         if self.machine.files.list(&offers).await?.is_empty() {
@@ -101,9 +103,9 @@ impl Ahead {
         Ok(Some(View { parts: offers, ..self.view_of(NOTHING.into()) }))
     }
 
-    /// Returns the node's package sources as they will be after a switch to the minor of `version`.
-    /// Returns `None` if no switch is needed, because the sources already point to this minor or
-    /// are not split by minor.
+    /// Returns the node's package sources as they will be after a switch to the minor release of
+    /// `version`. Returns `None` if no switch is needed: either the sources already point to this
+    /// minor release, or they have no separate repository for each minor release.
     pub(super) async fn view(&self, version: KubernetesVersion) -> HostResult<Option<View>> {
         let Machine { layout, files, .. } = &*self.machine;
         let led = led_to(&self.machine.split().await?, version.minor);
@@ -117,8 +119,8 @@ impl Ahead {
             Some(file) => self.folder.write("sources.list", &file.content)?,
             None => own,
         };
-        // The existing lists of all other sources are linked, so that they are not downloaded
-        // again.
+        // Create symbolic links to apt's existing package lists, so that apt does not download the
+        // lists of the unchanged sources again.
         let known = layout.at("/var/lib/apt/lists");
         for name in files.list(&known).await? {
             if name != "lock" && name != "partial" && name != "auxfiles" {

@@ -1,9 +1,10 @@
 //! Installs kubeadm, kubelet and kubectl with apt.
 //!
-//! With `--allow-change-held-packages` apt removes the hold of the packages that it changes (seen
-//! with apt 2.6, fixture `upgrade/cp1-showhold-after`). So the agent lists the held packages in a
-//! file, and sets them on hold again after the installation. After a crash, the packages that are
-//! still in this file do not count as installed. The agent then repeats the installation.
+//! With `--allow-change-held-packages`, apt removes the hold from the packages that it changes
+//! (seen with apt 2.6, fixture `upgrade/cp1-showhold-after`). So the agent first writes the names
+//! of the held packages to a file. After the installation, it puts these packages on hold again and
+//! removes the file. If the file still exists after a crash, the packages in it do not count as
+//! installed, and the agent repeats the installation.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -76,8 +77,8 @@ impl Apt {
         self.hold(permit, lines).await
     }
 
-    /// Reads the packages that the file [`Self::note`] lists, and sets them on hold. Then removes
-    /// the file.
+    /// Puts the packages that are listed in the file at [`Self::note`] on hold again. Then removes
+    /// this file.
     async fn hold(&self, permit: &Permit, lines: &dyn Lines) -> HostResult<()> {
         let held = self.noted().await?;
         if held.is_empty() {
@@ -178,7 +179,8 @@ impl Manager for Apt {
     async fn downloaded(&self, name: &str, version: KubernetesVersion) -> HostResult<Utf8PathBuf> {
         let argv = self.looking_for(version, argv::apt_print_uris(name, version)).await?;
         let package = output::package_file(&self.machine.ask(&argv).await?)?;
-        // apt does not copy packages from `file:` repositories.
+        // A package from a `file:` repository stays in that repository. apt puts all other packages
+        // into its archive folder.
         let archives = self.machine.layout.at("/var/cache/apt/archives");
         let path = package.local.unwrap_or_else(|| archives.join(&package.name));
         let malformed = |why: String| HostError::Malformed { what: format!("the package {path}"), why };

@@ -92,8 +92,9 @@ impl NodePackages {
             Some(manager) => *manager,
             None => match self.detected().await? {
                 Some(manager) => *self.manager.get_or_init(|| manager),
-                // Detection failed, because the Kubernetes programs are not installed, or only some
-                // of them are. Use the default package manager, which reports the details.
+                // Detection failed, because some or all of the Kubernetes programs are not
+                // installed. Use the default package manager, which reports the details of this
+                // problem.
                 None => PackageManager::default(),
             },
         };
@@ -106,9 +107,8 @@ impl NodePackages {
         Ok(chosen)
     }
 
-    /// Detects which package manager installed kubeadm or the kubelet. Returns
-    /// `PackageManager::Files` if the kubelet exists although no package manager installed either
-    /// program.
+    /// Detects which package manager installed kubeadm or the kubelet. If no package manager
+    /// installed either program but the kubelet exists, returns `PackageManager::Files`.
     async fn detected(&self) -> HostResult<Option<PackageManager>> {
         if self.lists_ours(&argv::dpkg_query("kube*")).await {
             return Ok(Some(PackageManager::Apt));

@@ -438,7 +438,8 @@ mod tests {
         );
     }
 
-    /// A rollback uses the exact build that was installed before the upgrade.
+    /// An upgrade uses the newest build of a package. A rollback instead uses the exact build that
+    /// was installed before the upgrade.
     // Invariant: PKG-4
     #[test]
     fn upgrade_uses_the_newest_build_of_a_package() {
@@ -462,7 +463,7 @@ mod tests {
 
     // Invariant: PKG-2
     #[test]
-    fn error_for_a_missing_or_changed_file_names_its_checksum() {
+    fn error_for_a_missing_or_changed_package_file_shows_the_expected_checksum() {
         let (twin, directory) = with_packages();
         let (file, expected) = (format!("{FOLDER}/{KUBEADM}"), sha256("kubeadm 1.31.2"));
         put(&twin, KUBEADM, "another");
@@ -513,8 +514,8 @@ mod tests {
     // Invariant: PKG-6
     #[test]
     fn copying_packages_can_be_retried_after_the_disk_was_full() {
-        // The agent copies five files: `SHA256SUMS` and four packages. Each round makes a different
-        // copy fail.
+        // The agent copies five files: `SHA256SUMS` and four packages. In each round, copying fails
+        // for a different file.
         for nth in 1..=5 {
             let (twin, directory) = with_packages();
             twin.inject("cp1", nth, Fault::Fails);

@@ -1,10 +1,12 @@
 //! Supports dnf 4 and 5.
 //!
-//! Kubernetes' documentation recommends `exclude=kubelet kubeadm kubectl …` in the repository's
-//! file, to prevent accidental upgrades. Liftlock passes dnf an option to ignore this setting, so
-//! the file does not change. dnf stores its data about a repository under the repository's URL. So
-//! when the node's source files are switched to another minor, dnf finds the data that it
-//! downloaded before the switch.
+//! Kubernetes' documentation recommends `exclude=kubelet kubeadm kubectl …` in the repository file,
+//! to prevent accidental upgrades. Liftlock does not remove this setting from the file. Instead it
+//! passes an option that makes dnf ignore the setting.
+//!
+//! dnf caches a repository's metadata by the repository's URL. So metadata that was downloaded in
+//! advance for another minor is still found after the node's repository files are switched to that
+//! minor.
 
 use liftlock_proto::argv;
 use liftlock_proto::packages::PackageManager;

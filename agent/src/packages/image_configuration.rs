@@ -44,8 +44,8 @@ struct Image {
 struct Etcd {
     #[serde(skip_serializing_if = "Option::is_none")]
     local: Option<Image>,
-    /// The endpoints of an external etcd. kubeadm requires them, although it then uses no etcd
-    /// image.
+    /// The endpoints of an external etcd. With an external etcd, kubeadm needs no etcd image, but
+    /// it still requires these endpoints.
     #[serde(skip_serializing_if = "Option::is_none")]
     external: Option<External>,
 }

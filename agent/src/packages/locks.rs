@@ -1,8 +1,9 @@
-//! Waits while another process has a lock of the package manager.
+//! Waits while another process holds one of the package manager's locks.
 //!
-//! apt waits only for dpkg's lock (`DPkg::Lock::Timeout`). In every version up to 3.1 it fails at
-//! once if the lock of its lists or archives is taken. dpkg and zypper fail at once too, and dnf
-//! waits. `apt-daily` takes these locks twice a day.
+//! apt itself waits only for dpkg's lock (`DPkg::Lock::Timeout`). Every version of apt up to 3.1
+//! fails at once if another process has locked its package lists or archives. `apt-daily` takes
+//! these locks twice a day. dpkg and zypper also fail at once if their lock is taken. dnf waits for
+//! its lock.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -249,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn every_message_about_a_taken_lock_is_recognized() {
+    fn every_error_that_says_the_package_manager_is_locked_is_recognized() {
         let lock = |output: &str| {
             let (argv, status) = (Vec::new(), String::new());
             held::<()>(&Err(HostError::Command { argv, status, output: output.to_owned() }))

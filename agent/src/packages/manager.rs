@@ -31,8 +31,8 @@ pub(super) const INSTALL: Limits = Limits { time: Duration::from_mins(20), silen
 /// The time limit for queries.
 pub(super) const ASKING: Duration = Duration::from_mins(1);
 
-/// The largest number of later Kubernetes minor versions for which the agent looks for a
-/// repository. The search starts after the newest minor in the node's package sources. Kubernetes
+/// The agent looks for the package repositories of at most this many later Kubernetes minor
+/// versions. The search starts after the newest minor in the node's package sources. Kubernetes
 /// releases about three minors a year.
 pub(super) const FURTHEST: u16 = 8;
 
@@ -57,7 +57,7 @@ pub(super) trait Manager: Send + Sync {
     async fn held(&self) -> HostResult<Vec<String>> {
         Ok(Vec::new())
     }
-    /// The versions in the current package lists, without asking a repository.
+    /// Returns the versions in the node's current package lists. Does not contact a repository.
     async fn known(&self) -> HostResult<Vec<KubernetesVersion>> {
         Err(no_directory())
     }
@@ -66,7 +66,8 @@ pub(super) trait Manager: Send + Sync {
     async fn known_ahead(&self) -> HostResult<Vec<KubernetesVersion>> {
         Err(no_directory())
     }
-    /// Updates the package lists, and checks which later minors exist.
+    /// Updates the package lists, and checks which later Kubernetes minor versions have a
+    /// repository.
     async fn refresh(&self, _: &dyn Lines) -> HostResult<()> {
         Err(no_directory())
     }
@@ -80,7 +81,8 @@ pub(super) trait Manager: Send + Sync {
     async fn downloaded(&self, _package: &str, _: KubernetesVersion) -> HostResult<Utf8PathBuf> {
         Err(no_directory())
     }
-    /// Unpacks a package of kubeadm without installing it, and returns the program.
+    /// Unpacks the kubeadm package without installing it, and returns the path of the kubeadm
+    /// binary.
     async fn unpack(&self, package: &Utf8Path, into: &Scratch) -> HostResult<Utf8PathBuf>;
     async fn repair(&self, _: &Permit, _: &dyn Lines) -> HostResult<()> {
         Ok(())
@@ -178,16 +180,17 @@ impl Machine {
         Ok(rules.bounds(Program::PackageManager, &self.layout, INSTALL))
     }
 
-    /// The node's package source files that name a repository with only one Kubernetes minor.
+    /// Finds the node's package source files that point to a repository for a single Kubernetes
+    /// minor version.
     pub(super) async fn split(&self) -> HostResult<Vec<SplitFile>> {
         split_files(self.files.as_ref(), &self.layout).await
     }
 
     /// Fills the folder `to` with package source files for another Kubernetes minor.
     ///
-    /// `from` is the node's folder with the original files. `led` lists the files that must change
-    /// for the other minor, each with its new content. This function writes these files to `to`. If
-    /// `all` is true, it also adds a link to each remaining file in `from`.
+    /// `from` is the node's folder with the original files. The parameter `led` lists the files
+    /// that must change for the other minor, each with its new content. These files are written to
+    /// `to`. If `all` is true, `to` also gets a link to each remaining file in `from`.
     pub(super) async fn copy_sources(
         &self,
         from: &str,

@@ -1,8 +1,8 @@
-//! Package repositories that are split by minor: `https://pkgs.k8s.io/core:/stable:/v1.30/deb/` and
-//! its mirrors.
+//! Package repositories that hold only one Kubernetes minor version each, such as
+//! `https://pkgs.k8s.io/core:/stable:/v1.30/deb/` and its mirrors.
 //!
-//! The URL in the node's source files decides which minor can be installed. Liftlock changes only
-//! the minor in this URL.
+//! The repository URL in the node's package source files decides which minor version can be
+//! installed. Liftlock changes only the minor version in this URL.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -15,18 +15,18 @@ use crate::host::{Files, HostResult, Layout};
 /// every URL on this server as a repository for a single minor, whatever the URL's path is.
 const HOST: &str = "pkgs.k8s.io";
 
-/// apt's own source file, in addition to the files in [`FOLDERS`].
+/// apt's main source file. apt reads it in addition to its files in [`FOLDERS`].
 const APT_LIST: &str = "/etc/apt/sources.list";
 
-/// The folders with the source files of apt, dnf and zypper, and the file extensions that they
-/// read.
+/// The folders in which apt, dnf and zypper look for repository definitions. Each folder is listed
+/// with the file extensions that its package manager reads.
 const FOLDERS: [(&str, &[&str]); 3] = [
     ("/etc/apt/sources.list.d", &["list", "sources"]),
     ("/etc/yum.repos.d", &["repo"]),
     ("/etc/zypp/repos.d", &["repo"]),
 ];
 
-/// A package source file that names a repository with only one Kubernetes minor.
+/// A package source file that refers to a repository for a single Kubernetes minor version.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SplitFile {
     /// The file's path on this machine.
@@ -35,8 +35,8 @@ pub struct SplitFile {
     pub content: String,
 }
 
-/// Finds the node's package source files that name a repository with only one Kubernetes minor.
-/// Empty if all minors are in one repository.
+/// Finds the node's package source files that refer to a repository for a single Kubernetes minor
+/// version. The result is empty if one repository has all minor versions.
 pub async fn split_files(files: &dyn Files, layout: &Layout) -> HostResult<Vec<SplitFile>> {
     let mut paths = vec![layout.at(APT_LIST)];
     for (folder, endings) in FOLDERS {
@@ -64,9 +64,9 @@ pub fn minors_of(files: &[SplitFile]) -> BTreeSet<u16> {
     files.iter().flat_map(|file| minors(&file.content)).collect()
 }
 
-/// Switches package source files to `minor` in memory, and returns the changed files with their new
-/// content. If `files` point to several minors, only the URLs of the newest of these minors are
-/// changed. The result is empty if a file already points to `minor`.
+/// Switches package source files to the minor version `minor`, in memory only. Returns the changed
+/// files with their new content. If `files` point to several minor versions, changes only the URLs
+/// that point to the newest one. The result is empty if a file already points to `minor`.
 pub fn led_to(files: &[SplitFile], minor: u16) -> Vec<SplitFile> {
     let there = minors_of(files);
     let Some(newest) = there.last().copied().filter(|_| !there.contains(&minor)) else { return Vec::new() };
@@ -94,8 +94,9 @@ fn led(content: &str, from: u16, to: u16) -> String {
     words(content).map(lead).collect()
 }
 
-/// Splits a package source file into words. Returns each word with the separator that follows it,
-/// and whether its line is active: not commented out and not disabled.
+/// Splits a package source file into words. Each item is a word, including the separator after it,
+/// and a flag that says whether the word's line is active. A line is active unless it is commented
+/// out or disabled.
 fn words(content: &str) -> impl Iterator<Item = (&str, bool)> {
     lines(content)
         .into_iter()

@@ -1,4 +1,4 @@
-//! The packages with kubeadm, kubelet and kubectl.
+//! Manages the packages that contain kubeadm, kubelet and kubectl.
 
 mod ahead;
 mod apt;

@@ -39,8 +39,9 @@ fn dpkgs_part(mut one: &str, mut other: &str) -> Ordering {
 }
 
 /// Splits the text of a Debian version into three parts: the characters before its first number,
-/// this number, and the rest. The characters are returned as their ranks in dpkg's order. A tilde
-/// has the lowest rank, followed by the end of the text, letters, and all other characters.
+/// this number, and the rest. Each character of the first part is returned as its rank in dpkg's
+/// sort order. From lowest to highest, this order is: a tilde, the end of the first part, letters,
+/// all other characters.
 fn dpkgs_next(text: &str) -> ((Vec<i64>, Number<'_>), &str) {
     let weight = |letter| match letter {
         '~' => -1,
@@ -109,7 +110,7 @@ impl<'a> Number<'a> {
     }
 }
 
-/// Splits off the leading characters that satisfy `so`.
+/// Splits `text` before the first character for which the predicate `so` is false.
 fn leading(text: &str, so: impl Fn(char) -> bool) -> (&str, &str) {
     let end = text.find(|letter| !so(letter)).unwrap_or(text.len());
     text.split_at_checked(end).unwrap_or((text, ""))
@@ -134,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn debian_package_versions_are_ordered_by_debians_policy() {
+    fn debian_package_versions_are_ordered_as_debian_policy_specifies() {
         for order in [
             "1.30.4-00 < 1.30.4-1.1 < 1.30.4-1.9 < 1.30.4-1.10 < 1.30.4-2.1 < 1.30.10-1.1 < 1:1.0-1",
             // This example is from Debian's policy. The fourth item is the empty string, which

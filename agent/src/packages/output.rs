@@ -188,7 +188,8 @@ mod tests {
         text.parse().unwrap()
     }
 
-    /// A package counts as installed if dpkg has completely installed it, even if it is on hold.
+    /// Only a package that dpkg has completely installed counts as installed. A hold on the package
+    /// makes no difference.
     #[test]
     fn half_installed_packages_do_not_count_as_installed() {
         let expected = PACKAGES.map(|package| (package.to_owned(), "1.19.7-00".to_owned()));
@@ -223,7 +224,7 @@ mod tests {
 
     // Invariant: PKG-7
     #[test]
-    fn older_of_two_installed_versions_of_a_package_is_identified() {
+    fn older_version_is_found_if_rpm_lists_two_versions_of_a_package() {
         let real = recorded!("rpm/query");
         assert_eq!(installed_once(real).get("kubeadm").map(String::as_str), Some("1.30.4-150500.1.1"));
         assert_eq!((installed_once(real).len(), older_of_two(real)), (3, Vec::new()));
@@ -286,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_of_real_programs_are_parsed() {
+    fn recorded_version_output_of_kubeadm_and_kubelet_is_parsed() {
         let kubeadm = binary_version("kubeadm", recorded!("kubeadm/version-short"));
         let kubelet = binary_version("kubelet", recorded!("kubelet/version"));
         assert_eq!((kubeadm.unwrap(), kubelet.unwrap()), (version("v1.19.7"), version("v1.19.7")));

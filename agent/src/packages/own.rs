@@ -45,9 +45,9 @@ pub async fn describe(host: &Host, wanted: &DescribeAgentPackage) -> HostResult<
     Ok(AgentPackage { installed: own.version, offered })
 }
 
-/// Installs a version of the agent's package that [`describe`] has offered. A successful
-/// installation restarts the agent before the package manager exits. So this function returns only
-/// if something fails.
+/// Installs a version of the agent's package. The version is one that [`describe`] has found. A
+/// successful installation restarts the agent before the package manager exits. So this function
+/// returns only if something fails.
 pub async fn upgrade(host: &Host, idle: &Idle, version: &str) -> HostError {
     match install(host, idle, version).await {
         Err(error) => error,
@@ -60,7 +60,7 @@ pub async fn upgrade(host: &Host, idle: &Idle, version: &str) -> HostError {
 
 async fn install(host: &Host, idle: &Idle, version: &str) -> HostResult<()> {
     let own = Own::find(host).await?;
-    // Only a version that the package manager itself has listed becomes part of a command.
+    // Pass the version to a command only if the package manager itself lists this version.
     let Some(version) = own.offered(version).await? else {
         return Err(malformed(&format!("the package manager no longer offers version {version}")));
     };
@@ -80,7 +80,8 @@ impl Own {
     /// Finds the agent's installed package, and the package manager that has installed it.
     async fn find(host: &Host) -> HostResult<Self> {
         let commands = WaitingForLocks::briefly(Arc::clone(&host.commands));
-        // A query fails if its program is not installed, or if dpkg does not know the package.
+        // Treat a failed query as "not installed by this package manager". A query fails if dpkg or
+        // rpm is missing, or if dpkg does not know the package.
         let by_dpkg = commands.read(&argv::dpkg_query(NAME), ASKING).await.unwrap_or_default();
         let by_rpm = if by_dpkg.is_empty() {
             commands.read(&argv::rpm_query(NAME), ASKING).await.unwrap_or_default()
@@ -138,8 +139,8 @@ impl Own {
         Ok(newer)
     }
 
-    /// Whether the agent's package is on hold. apt offers newer versions of such a package, and
-    /// refuses only their installation.
+    /// Whether the agent's package is on hold. apt still lists newer versions of a held package,
+    /// but refuses to install them.
     async fn is_held(&self) -> HostResult<bool> {
         if self.installer.is_some() {
             return Ok(false);
@@ -235,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn allowed_versions_start_with_the_version_that_apt_prefers() {
+    fn version_that_apt_prefers_is_first_in_the_list_of_allowed_versions() {
         let versions = allowed_by_apt(recorded!("apt/policy-kubeadm"));
         assert_eq!(versions, ["1.20.2-00", "1.20.2-00", "1.19.7-00"]);
         assert_eq!(allowed_by_apt("x:\n  Installed: 1\n  Candidate: (none)\n  Version table:\n"), [""; 0]);

@@ -49,8 +49,8 @@ impl PlainFiles {
         Ok(None)
     }
 
-    /// Refuses programs that are symbolic links. The copy for a rollback would only be the link,
-    /// and its target may change or be removed.
+    /// Refuses programs that are symbolic links. The copy that the agent keeps for a rollback would
+    /// contain only the link, and the link's target could later change or be removed.
     async fn refuse_links(&self) -> HostResult<()> {
         for program in KUBERNETES_PACKAGES {
             if let Some(place) = self.place(program).await?
@@ -89,8 +89,8 @@ impl PlainFiles {
             if !files.exists(&kept).await? {
                 let folder = kept.parent().unwrap_or(&kept);
                 files.create_dir(cx.permit, folder, 0o700).await?;
-                // Create the copy in one rename. Otherwise a crash could leave an incomplete copy,
-                // and a rollback would install it.
+                // Create the copy atomically, by renaming a temporary file. Otherwise a crash could
+                // leave an incomplete copy, and a rollback would install it.
                 files.restore_file(cx.permit, &place, &kept).await?;
             }
         }
@@ -121,8 +121,8 @@ impl Manager for PlainFiles {
 
     async fn download(&self, version: KubernetesVersion, lines: &dyn Lines) -> HostResult<()> {
         self.refuse_links().await?;
-        // Pass `false`, so that no files for a rollback are copied from the package folder. A
-        // rollback uses the agent's copies of the replaced programs.
+        // Pass `false`, because a rollback needs no files from the package folder. It uses the
+        // agent's own copies of the programs that the upgrade has replaced.
         for file in self.required()?.prepare(&self.installed().await?, version, false).await? {
             lines.line(&format!("{file} has the checksum that SHA256SUMS lists"));
         }
@@ -223,7 +223,7 @@ mod tests {
         assert_eq!(before.len(), 3);
         run(&twin, programs.download(TO, &Silent)).unwrap();
         for nth in 1.. {
-            // The agent dies before each change, restarts and continues.
+            // Kill the agent before its `nth` change. The agent then restarts and continues.
             twin.inject("cp1", nth, Fault::AgentDies);
             let permit = permit();
             match twin.drive(programs.install(&permit, &KUBERNETES_PACKAGES, TO, &[], &Silent)) {

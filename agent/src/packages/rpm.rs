@@ -21,7 +21,8 @@ use crate::host::{HostError, HostResult, Lines};
 /// The folder for downloaded packages, inside the state folder.
 pub(super) const RPMS: &str = "rpms";
 
-/// The file with the versions that the repositories of later minors offer, one on each line.
+/// The file that lists the versions available in the repositories of later Kubernetes minors. It
+/// has one version on each line.
 const OFFERS: &str = "offers";
 
 /// A package manager that installs rpm packages.
@@ -30,18 +31,18 @@ pub(super) struct Installer {
     pub(super) commands: &'static dyn RpmCommands,
     /// The folder with the package manager's repository files.
     pub(super) repositories: &'static str,
-    /// Whether the package manager gets all of the node's repositories when it downloads a package
-    /// of a later Kubernetes minor. If false, it gets only the repository files that are switched
-    /// to this minor. This is false for zypper, which would otherwise download the metadata of all
-    /// other repositories again.
+    /// Whether the package manager uses all of the node's repositories when it downloads a package
+    /// of a later Kubernetes minor. If false, it uses only the repository files that were switched
+    /// to that minor. The value is false for zypper, which would otherwise download the metadata of
+    /// all other repositories again.
     pub(super) looks_at_all: bool,
     /// Refuses a version of the package manager that Liftlock does not support.
     pub(super) admit: fn(version: &str) -> HostResult<()>,
     /// Parses the names and versions of packages in the output of the command
     /// [`RpmCommands::query`].
     pub(super) rows: fn(answer: HostResult<String>) -> HostResult<Rows>,
-    /// Checks the result of a command that installed or changed packages. The function converts a
-    /// harmless error to `Ok`.
+    /// Takes the result of a command that installed or changed packages. Returns this result, but
+    /// replaces a harmless error with `Ok`.
     pub(super) end: fn(ended: HostResult<()>, lines: &dyn Lines) -> HostResult<()>,
 }
 
@@ -67,15 +68,16 @@ impl Rpm {
         Ok(output::offered_by_all(&rows, &KUBERNETES_PACKAGES))
     }
 
-    /// Changes a command so that it uses the repositories of one minor.
+    /// Changes a command so that it uses the repository files in `folder`, and a separate cache for
+    /// Kubernetes 1.`minor`.
     fn looking_at(&self, argv: Argv, folder: &Utf8Path, minor: u16) -> Argv {
         let cache = self.ahead.below(&format!("cache-v1.{minor}"));
         self.installer.commands.with_repositories(argv, folder.as_str(), cache.path().as_str())
     }
 
-    /// Creates a folder with copies of the node's repository files, switched to the repositories of
-    /// `minor`. If `all` is true, the folder also contains the files that need no switch. Returns
-    /// `None` if the node's own files can be used unchanged.
+    /// Copies the node's repository files into a separate folder, and changes the copies to point
+    /// to the repositories of `minor`. Files that need no change are copied only if `all` is true.
+    /// Returns the folder, or `None` if the node's own files can be used unchanged.
     async fn led(&self, found: &[SplitFile], minor: u16, all: bool) -> HostResult<Option<Utf8PathBuf>> {
         let led = led_to(found, minor);
         if led.is_empty() {
@@ -133,7 +135,8 @@ impl Manager for Rpm {
     }
 
     /// The installed version of each package. Leaves out packages that are installed in two
-    /// versions, because their transaction was interrupted before the old version was removed.
+    /// versions. A package has two versions if its transaction was interrupted before the old
+    /// version was removed.
     async fn installed(&self) -> HostResult<BTreeMap<String, String>> {
         Ok(output::installed_once(&self.machine.ask(&argv::rpm_query("kube*")).await?))
     }
@@ -165,9 +168,9 @@ impl Manager for Rpm {
         }
         let names: Vec<&str> =
             KUBERNETES_PACKAGES.into_iter().filter(|name| installed.contains_key(*name)).collect();
-        // The agent needs the downloaded kubeadm to list the images. So it downloads the packages
-        // even if this version is already installed. It does not reuse an existing package file,
-        // which may come from another repository.
+        // Download the packages even if this version is already installed, because the agent needs
+        // the downloaded kubeadm to list the images. Do not reuse an existing package file, because
+        // it may come from another repository.
         let into = self.machine.layout.state_dir.join(RPMS);
         let mut argv = self.installer.commands.fetch(&names, version, into.as_str());
         let led = {

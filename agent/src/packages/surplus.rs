@@ -1,8 +1,8 @@
 //! Removes packages and programs that earlier upgrades left on a node.
 //!
-//! A file stays while its version is installed or a kept backup needs this version. So every
-//! rollback finds its packages. The number of files depends on the number of backups, not on the
-//! number of upgrades.
+//! A file is kept as long as its version is installed, or one of the node's backups needs this
+//! version. So the packages for a rollback are always available. The number of files depends on the
+//! number of backups, not on the number of upgrades.
 
 use std::collections::BTreeSet;
 
@@ -25,8 +25,9 @@ const APT_ARCHIVES: &str = "/var/cache/apt/archives";
 
 const FORMATS: [PackageFormat; 3] = [PackageFormat::Deb, PackageFormat::Rpm, PackageFormat::Program];
 
-/// Removes the package files and program files that no upgrade and no rollback needs. Returns their
-/// paths. Removes nothing if a complete backup has no list of its packages.
+/// Removes the package files and program files that are not needed for an upgrade or a rollback,
+/// and returns their paths. Removes nothing if any complete backup lacks its package list, because
+/// the needed versions are then unknown.
 pub async fn remove(host: &Host, node: &NodeName, idle: &Idle) -> HostResult<Vec<Utf8PathBuf>> {
     let Some(needed) = needed(host, node).await? else {
         return Ok(Vec::new());
@@ -172,7 +173,7 @@ mod tests {
         let twin = node_with_backups(&[(9, true)]);
         put_all(&twin, &["1.26.0"]);
         assert_eq!(removed(&twin), 0);
-        // An unfinished backup needs no packages.
+        // The cleanup keeps no package files for an unfinished backup.
         let twin = node_with_backups(&[(9, false)]);
         put_all(&twin, &["1.26.0"]);
         assert_eq!(removed(&twin), 5 + 1);

@@ -22,7 +22,8 @@ pub(super) static ZYPPER: Installer = Installer {
 
 const NOTHING_FOUND: &str = "exit status 104";
 
-/// Exit codes with which zypper reports success and an additional note.
+/// zypper's exit codes that mean success with a caveat. Each is paired with a description of the
+/// caveat.
 const DONE: [(&str, &str); 4] = [
     ("exit status 102", "the machine should be restarted"),
     ("exit status 103", "zypper itself should be restarted"),

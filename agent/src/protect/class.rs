@@ -29,9 +29,9 @@ pub const KUBERNETES: &str = "/etc/kubernetes";
 pub const LOGS: &str = "/var/log";
 
 /// The paths that are protected by default. The list is based on the paths that Jelastic's
-/// Kubernetes keeps when it replaces a node. It adds the equivalent paths of containerd and of
-/// Debian's kubelet package. Missing paths are ignored. Some files in /root are not protected,
-/// because a login as root changes them.
+/// Kubernetes distribution keeps when it replaces a node. The list also has the equivalent paths of
+/// containerd and of Debian's kubelet package. Paths that do not exist on a node are ignored. Some
+/// files in /root are not protected, because they change when someone logs in as root.
 pub const DEFAULTS: [(&str, Class); 27] = [
     ("/data", Class::Live),
     ("/etc/cni", Class::Sealed),

@@ -1,4 +1,5 @@
-//! Compares the earlier state of a protected path with its current state, as its class requires.
+//! Compares the earlier state of a protected path with its current state. The path's protection
+//! class determines which differences count as changes.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
@@ -22,7 +23,8 @@ pub enum Difference {
     Owner,
     /// The file or folder has other permission bits.
     Mode,
-    /// The file or folder has other extended attributes, which include POSIX ACLs and capabilities.
+    /// The extended attributes of the file or folder have changed. POSIX ACLs and capabilities
+    /// count as extended attributes.
     Attributes,
     /// The file has another modification time. Times of folders are not compared.
     Time,
@@ -59,8 +61,9 @@ impl fmt::Display for Difference {
 /// The differences of each changed file or folder, by its path relative to the protected path.
 pub type Differences = BTreeMap<Name, BTreeSet<Difference>>;
 
-/// Returns all differences between two states of a protected path that must not change. Ignores
-/// every path for which `skip` returns true. Lists a new folder without its content.
+/// Compares two states of a protected path that must not change, and returns all differences.
+/// Ignores every path for which `skip` returns true. For a new folder, reports only the folder
+/// itself and not its content.
 pub fn sealed(before: &Tree, now: &Tree, skip: impl Fn(&Name) -> bool) -> Differences {
     let mut differences = Differences::new();
     let (links_before, links_now) = (first_names(before), first_names(now));
@@ -284,7 +287,7 @@ mod tests {
     /// `live` is the class of protected paths whose content may change. Such a path must not be
     /// removed, replaced, or moved to another mount.
     #[test]
-    fn protected_path_of_class_live_counts_as_changed_if_it_is_replaced_or_removed() {
+    fn live_protected_path_counts_as_changed_if_it_is_replaced_or_removed() {
         let mount = |source: &str| Mount {
             point: "/var/lib/etcd".to_owned(),
             kind: "ext4".to_owned(),

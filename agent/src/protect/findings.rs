@@ -22,7 +22,8 @@ pub struct Finding {
     /// The absolute path, without the root folder of a simulated node. It is for messages; use
     /// `place` to open the file.
     pub path: Utf8PathBuf,
-    /// The location of the file or folder inside its protected path.
+    /// The location of the file or folder, given as the protected path that contains it and a path
+    /// relative to that one.
     pub place: Place,
     /// How the file or folder differs from its earlier state.
     pub differences: BTreeSet<Difference>,
@@ -43,8 +44,9 @@ pub enum Cure {
     Link(Name),
     /// Move the file or folder to the backup folder, because it did not exist before the upgrade.
     Aside,
-    /// Do nothing. The file's content is intact, and only its hard links have changed. The agent
-    /// recreates these hard links when it restores the file's other paths.
+    /// Do nothing for this path. The file's content is intact, and only its hard links have
+    /// changed. The agent recreates the links when it restores the other paths that were linked to
+    /// this file.
     Follows,
     /// The file or folder cannot be restored. The field gives the reason.
     None(&'static str),
@@ -86,12 +88,13 @@ impl Finding {
     }
 }
 
-/// Compares every protected path with its earlier state, which `manifest` records. The operator may
-/// have added a rule since then, so changes that the current rules allow are ignored.
+/// Compares every protected path with the earlier state that is recorded in `manifest`. Ignores
+/// changes that the current rules allow, because the operator may have added a rule since the state
+/// was recorded.
 ///
 /// `plan` is the plan whose backup contains `manifest`. If this plan has replaced the node's whole
 /// system, the agent has recreated the saved folders. Such a folder may have a new inode or be on
-/// another mount. This does not count as a change.
+/// another mount, which does not count as a change.
 pub async fn find(
     host: &Host,
     plan: &PlanId,
@@ -111,8 +114,8 @@ pub async fn find(
                     came_back.is_some() || tree.class == Class::Managed || packages_bring_files(&tree.path);
                 findings.extend(sealed(host, rules, manifest, tree, written).await?);
             }
-            // A path that became sealed after the manifest was made is checked like a `live` path,
-            // because its earlier content is unknown.
+            // If a path's class changed to `sealed` or `managed` after its state was recorded, its
+            // earlier content is unknown. So such a path is checked like a `live` path.
             Class::Live | Class::Sealed | Class::Managed => {
                 let moved = came_back.as_ref().is_some_and(|record| record.has(&tree.path));
                 findings.extend(in_use(host, rules, tree, moved).await?);
@@ -132,8 +135,8 @@ async fn sealed(
     written: bool,
 ) -> HostResult<Vec<Finding>> {
     let now = look(host, rules, &tree.path, tree.class, Some(Arc::clone(&tree.tree))).await?;
-    // Collect the nested paths that have their own rules now, or had them when the manifest was
-    // made. This comparison skips these paths.
+    // Collect the nested paths that have their own rules. Include those that had their own rules
+    // when the earlier state (`manifest`) was recorded. The comparison below skips all of them.
     let mut others = rules.below(&tree.path);
     others.extend(below(&tree.path, manifest.trees.iter().map(|other| other.path.as_path())));
     let skip = |path: &Name| {
@@ -211,9 +214,9 @@ impl Cures<'_> {
         let names = compare::first_names(&self.tree.tree);
         if let Some(first) = names.get(path) {
             let mut group = names.iter().filter(|(_, its)| *its == first).map(|(name, _)| name);
-            // The file has several hard links. Choose the path to which the others are linked
-            // again: a path whose content is unchanged, if there is one. Otherwise choose the first
-            // path, whose content is restored from the copy.
+            // Several paths are hard links to this file. Choose one path as the source, so that the
+            // other paths can be linked to it again. Prefer a path whose content is unchanged. If
+            // there is none, choose the first path and restore its content from the backup.
             let source = group.find(|name| self.is_intact(name)).unwrap_or(first);
             if source == path && self.is_intact(path) {
                 return Cure::Follows;

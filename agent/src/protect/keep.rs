@@ -1,9 +1,9 @@
 //! `protected.pack` contains copies of the protected files of the class `sealed`. All copies are in
 //! this one file, so that one sync makes them durable.
 //!
-//! The files with a node's identity and configuration are small. A protected path with more than
-//! [`TREE_LIMIT`] bytes, such as a large /root, is compared but not copied. A copy would delay the
-//! upgrade and could fill the disk.
+//! The files that hold a node's identity and configuration are small enough to copy. A protected
+//! path with more than [`TREE_LIMIT`] bytes, such as a large /root, is checked for changes but not
+//! copied. Copying it would delay the upgrade and could fill the disk.
 
 use std::collections::BTreeMap;
 
@@ -18,11 +18,12 @@ use crate::engine::step::StepFailure;
 use crate::host::trees::{Hash, Kind, Place};
 use crate::host::{HostError, HostResult};
 
-/// The file in the backup folder that contains the copies of sealed files.
+/// The name of the file that holds the copies of protected files of the class `sealed`. This file
+/// is in the backup folder.
 pub const NAME: &str = "protected.pack";
 
-/// The size limit for copying a protected path, in bytes. The agent does not copy the files of a
-/// larger path.
+/// The maximum size of a protected path whose files the agent copies, in bytes. If the files at a
+/// path are larger in total, the agent does not copy them.
 pub const TREE_LIMIT: u64 = 16 << 20;
 
 /// The largest total size of the copies of protected files, in bytes. The agent reads all copies
@@ -33,8 +34,9 @@ pub const LIMIT: u64 = 64 << 20;
 /// the same disk and must not run out of space.
 const MARGIN: u64 = 64 << 20;
 
-/// Copies the files of each protected path that is small enough into `protected.pack`. Stores the
-/// positions of the copies in `manifest`. Fails if a file changes while it is copied.
+/// Copies the files under the protected paths into `protected.pack`. Skips a protected path if its
+/// files are too large in total. Records the position of each copy in `manifest`, the description
+/// of the protected paths. Fails if a file changes while it is copied.
 pub async fn pack(cx: &Context, folder: &Folder, manifest: &mut Manifest) -> Result<FileDigest, StepFailure> {
     choose(manifest);
     require_space(cx, folder, manifest).await?;
@@ -86,8 +88,8 @@ impl Contents {
         Ok(Self(bytes))
     }
 
-    /// Returns the copied file content at `slice`. `None` if the copy is missing or does not have
-    /// the hash `hash`.
+    /// Returns the copy of a protected file that is stored at `slice`. Returns `None` if the copy
+    /// is missing or its hash differs from `hash`.
     pub fn get(&self, slice: Slice, hash: Hash) -> Option<Vec<u8>> {
         let start = usize::try_from(slice.offset).ok()?;
         let end = start.checked_add(usize::try_from(slice.length).ok()?)?;

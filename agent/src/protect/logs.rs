@@ -10,10 +10,13 @@ use crate::host::{ChunkSink, Host, HostResult};
 /// The extensions of compressed logs. Their content is not checked.
 const PACKED: [&str; 4] = ["bz2", "gz", "xz", "zst"];
 
-/// Whether a log's earlier content still exists. `size` is the length of this content in bytes, and
-/// `hash` is its hash. Returns true if the log at `path` or one of its rotated files begins with
-/// this content. Also returns true if a rotated file is compressed. On a simulated node, `path`
-/// includes the node's root folder.
+/// Checks that a log still has the content that it had earlier. `size` (in bytes) and `hash`
+/// describe this content.
+///
+/// Returns true if the log at `path`, or a rotated file of this log, begins with this content. Also
+/// returns true if any rotated file is compressed, because compressed files are not checked.
+///
+/// On a simulated node, `path` includes the node's root folder.
 pub(super) async fn hold(host: &Host, path: &Utf8Path, size: u64, hash: Hash) -> HostResult<bool> {
     let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
         return Ok(false);

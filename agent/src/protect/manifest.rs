@@ -27,7 +27,7 @@ const FORMAT: u32 = 1;
 #[serde(deny_unknown_fields)]
 pub struct Manifest {
     format: u32,
-    /// One entry for each path, sorted.
+    /// One entry for each protected path, sorted by path.
     pub trees: Vec<Protected>,
     /// The folder with kubeadm's certificates. Older agents did not store this field. Without it,
     /// kubeadm's default folder is used.

@@ -24,8 +24,8 @@ impl Pack {
         Self { file, hasher: blake3::Hasher::new(), length: 0 }
     }
 
-    /// Adds a file and returns its position in the pack. `None` if the file no longer exists or has
-    /// another hash.
+    /// Adds a file and returns its position in the pack. Returns `None` if the file no longer
+    /// exists or its content does not match `hash`.
     pub async fn add(&mut self, cx: &Context, place: &Place, hash: Hash) -> HostResult<Option<Slice>> {
         let offset = self.length;
         self.hasher.reset();

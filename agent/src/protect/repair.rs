@@ -4,8 +4,9 @@
 //! The agent restores only files that the upgrade could have written. If any other file has
 //! changed, somebody else changed it, and restoring an old copy would destroy that work.
 //!
-//! A person or a network add-on may also change a file that the upgrade can write. So the rollout's
-//! status names every restored file, and the place of its newer version.
+//! Even a file that the upgrade can write may have been changed on purpose, by a person or a
+//! network add-on. So the rollout's status names every restored file, and says where its changed
+//! version is kept.
 
 use std::collections::BTreeSet;
 
@@ -23,9 +24,9 @@ use crate::engine::step::StepFailure;
 use crate::host::trees::{Content, Kind, Place};
 use crate::host::{ChunkSink, HostResult, NewFile};
 
-/// The largest number of rounds in a restore. Each round compares all protected paths and restores
-/// the changed ones. One round may not be enough: after a file with hard links is restored, the
-/// next round may find other names that must be linked to this file.
+/// The maximum number of rounds in a restore. Each round checks all protected paths and restores
+/// the changed ones. One round may not be enough: after a file is restored, the next round may find
+/// other paths that must be hard links to this file.
 const ROUNDS: usize = 3;
 
 /// The largest number of paths in an error message. The log contains all of them.
@@ -120,7 +121,7 @@ fn named(findings: &[&Finding]) -> String {
 struct Repair<'a> {
     cx: &'a Context,
     manifest: &'a Manifest,
-    /// The folder that keeps the changed version of each file that the agent restores.
+    /// The folder in which the agent saves each changed file before it restores the original.
     aside: &'a Utf8Path,
     contents: Contents,
 }

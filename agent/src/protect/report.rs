@@ -1,5 +1,5 @@
-//! Reports to operators which paths are protected on this node, and which of them changed. It
-//! changes nothing.
+//! Reports to operators which paths are protected on this node, and which of them have changed.
+//! This module only reads, and changes nothing on the node.
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::v1;

@@ -24,10 +24,11 @@ pub const FOLDER: &str = "/etc/liftlock/protect.d";
 /// The file in which Jelastic's add-on lists the paths to keep, one on each line.
 pub const REDEPLOY: &str = "/etc/jelastic/redeploy.conf";
 
-/// The folders in which the package manager may write to paths of the class `sealed`, because
-/// Kubernetes packages install files there. `/etc/default` and `/etc/sysconfig` contain
-/// configuration files of these packages. dpkg replaces such a file with a rename, so it needs
-/// write access to the folder. `/etc/cni` is needed only for old packages of the network plugins.
+/// The folders in which the package manager may write even to paths of the class `sealed`.
+/// Kubernetes packages install files in these folders. `/etc/default` and `/etc/sysconfig` contain
+/// their configuration files. dpkg replaces a configuration file by renaming a new file over it, so
+/// dpkg needs write access to the whole folder. `/etc/cni` is needed only for old packages of the
+/// network plugins.
 const OF_PACKAGES: [&str; 3] = ["/etc/cni", "/etc/default", "/etc/sysconfig"];
 
 /// A protected path and its class.
@@ -50,7 +51,7 @@ pub struct Rules(Vec<Rule>);
 pub enum Program {
     /// kubeadm, which must not write to any path of the class `sealed`.
     Kubeadm,
-    /// The package manager. It may install files in some sealed paths.
+    /// The package manager. It may install files in some paths of the class `sealed`.
     PackageManager,
 }
 
@@ -108,7 +109,8 @@ impl Rules {
             }
         }
         for rule in redeploy.map_or(Ok(Vec::new()), |content| parse(REDEPLOY, content))? {
-            // redeploy.conf contains no classes, so a path from the default list keeps its class.
+            // redeploy.conf lists paths without protection classes. If a path is already in the
+            // default list, keep the class that it has there.
             if !rules.iter().any(|there| there.path == rule.path) {
                 rules.push(rule);
             }
@@ -158,7 +160,8 @@ impl Rules {
         below(path, self.0.iter().map(|rule| rule.path.as_path()))
     }
 
-    /// The restrictions that prevent a program from writing to sealed paths.
+    /// Returns the restrictions that prevent `program` from writing to protected paths of the class
+    /// `sealed`.
     pub fn bounds(&self, program: Program, layout: &Layout, limits: Limits) -> Bounds {
         let is_shut = |rule: &&Rule| {
             rule.class == Class::Sealed
@@ -272,7 +275,8 @@ mod tests {
         assert!(kubeadm.read_write.contains(&"/srv/etcd".into()), "{kubeadm:?}");
     }
 
-    /// A path that is already protected by default keeps its class.
+    /// If `redeploy.conf` lists a path that is already protected by default, the path keeps its
+    /// default protection class.
     #[test]
     fn paths_listed_in_jelastic_redeploy_conf_are_protected() {
         let rules = read(Some("/etc/kubernetes\n/var/lib/etcd\n/srv/x\n"), &[]).unwrap();
@@ -311,11 +315,12 @@ mod tests {
         Limits { time: Duration::from_secs(1), silence: Duration::from_secs(1) }
     }
 
-    /// Protected paths of the class `sealed` must not change, so kubeadm cannot write to them. The
-    /// package manager may write to some of them, such as `/etc/default/kubelet`.
+    /// Protected paths of the class `sealed` are read-only for kubeadm, because kubeadm must not
+    /// change them. The package manager is allowed to write to some of them, such as
+    /// `/etc/default/kubelet`.
     // Invariant: PROTECT-5
     #[test]
-    fn protected_paths_of_class_sealed_are_read_only_for_kubeadm() {
+    fn sealed_protected_paths_are_read_only_for_kubeadm() {
         let rules = read(None, &[("a.conf", "/srv\nlive /srv/spool\n")]).unwrap();
         let layout = Layout { root: "/node".into(), state_dir: "/node/var/lib/liftlock".into() };
         let kubeadm = rules.bounds(Program::Kubeadm, &layout, limits());

@@ -23,14 +23,15 @@ use crate::protect::pack::Pack;
 use crate::protect::rules::{REDEPLOY, Rules};
 
 /// Two paths that the agent always saves before the node's system is replaced: the agent's
-/// configuration, and Jelastic's list of protected paths.
+/// configuration folder, and the file in which the hosting platform Jelastic lists the paths to
+/// keep.
 const OURS: [&str; 2] = ["/etc/liftlock", REDEPLOY];
 
 /// The space that an export needs in addition to the saved files, in bytes. It is for the export's
 /// index.
 const MARGIN: u64 = 64 << 20;
 
-/// The space that encryption needs: it adds one byte for every `AGE_OVERHEAD` bytes of data.
+/// Encryption adds one byte of overhead for every `AGE_OVERHEAD` bytes of data.
 const AGE_OVERHEAD: u64 = 4096;
 
 /// Saves all protected paths for the new system, and the agent's own state and configuration.

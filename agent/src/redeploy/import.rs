@@ -1,11 +1,12 @@
-//! Restores the saved files of a replaced system on the new system. This is called an import.
+//! Restores the files that were saved before a node's operating system was replaced. This is called
+//! an import.
 //!
-//! The files were saved under a lease. If a system has already seen that lease or a newer one, the
-//! system is not new, and the import changes nothing.
+//! The files were saved under a lease. If the current system has already seen that lease or a newer
+//! one, it is not a new system, and the import changes nothing.
 //!
 //! The import writes the fencing token last, so an interrupted import starts again from the
-//! beginning. It writes the kubelet's kubeconfig second to last. No kubelet can start without this
-//! file, so no etcd runs on incomplete data.
+//! beginning. Just before the token, it writes the kubelet's kubeconfig. The kubelet cannot start
+//! without this file, so it cannot start etcd while etcd's data is incomplete.
 
 use std::mem::discriminant;
 
@@ -23,19 +24,19 @@ use crate::protect::compare::first_names;
 use crate::replaced_system::Record;
 use crate::trust::distrust;
 
-/// The file with the fencing token in the agent's state folder.
+/// The name of the file that stores the fencing token. The file is in the agent's state folder.
 const FENCE: &str = "fence";
 
-/// The folder with the journals in the agent's state folder.
+/// The name of the journals' folder, which is inside the agent's state folder.
 const JOURNALS: &str = "journal";
 
-/// If a file of the new system is in the way of a saved file, the import renames it with this
-/// suffix.
+/// The suffix for a file of the new system that is in the way of a saved file. The import renames
+/// the new system's file and adds this suffix.
 const FOUND: &str = ".liftlock-found";
 
-/// Proof that this node's operating system is freshly installed, so restoring the saved files
-/// overwrites no newer data. The files were saved under a lease. The system counts as fresh if it
-/// has seen neither this lease nor a newer one.
+/// Proof that this node's operating system is freshly installed, so that restoring the saved files
+/// cannot overwrite newer data. The system counts as fresh if it has no record of the lease under
+/// which the files were saved, or of any newer lease.
 struct Bare(());
 
 impl Clearance for Bare {}
@@ -70,7 +71,8 @@ pub enum ImportError {
          files"
     )]
     NoStore(Utf8PathBuf),
-    /// The folder for the saved files of a replaced system contains only the files of other nodes.
+    /// The folder in which a replaced system saves its files contains files from other nodes, but
+    /// none from this node.
     #[error(
         "the folder {store} contains saved files of {others} but none of {node}. Nothing was changed. If this \
          machine is {node}, mount the folder with its saved files at {store}. Otherwise give this machine's name: \
@@ -148,8 +150,8 @@ pub async fn import(
     let Some(export) = whole.iter().rfind(|export| export.node == *node) else {
         let others: Vec<&str> = whole.iter().map(|export| export.node.as_str()).collect();
         // The store has no export of this node. This is an error only if the system is new and the
-        // store contains exports of other nodes. A system that has a file with a fencing token has
-        // seen a lease, so it is not new.
+        // store contains exports of other nodes. If the system has a stored fencing token, it has
+        // had a lease before, so it is not new.
         if others.is_empty() || fence.is_some() {
             return Ok(Imported::Nothing(format!("the folder {store} contains no saved files of {node}")));
         }
@@ -189,14 +191,12 @@ pub async fn import(
     Import { host, export, index: &index, key, by: Bare(()) }.all().await
 }
 
-/// Checks whether this system has already seen the lease under which the files were saved, or a
-/// newer lease. Such a lease proves that the system is not new. `fence` is the content of the file
-/// with the fencing token. If this file is missing or damaged, the function searches the journals
-/// instead.
+/// Checks whether this system has already seen the lease that exported the files, or a newer lease.
+/// If it has, the system is not new. `fence` is the content of the fencing token file. If that file
+/// is missing or damaged, the function searches the journals instead.
 ///
-/// An interrupted import may have restored the open journal of the lease that saved the files, but
-/// not yet the file with the token. So if that file is missing, the function ignores this open
-/// journal.
+/// An interrupted import may have restored the open journal of the exporting lease, but not yet the
+/// fencing token file. So if the token file is missing, the function ignores this open journal.
 async fn seen_since(
     host: &Host,
     export: &Export,
@@ -266,8 +266,8 @@ impl Import<'_> {
         let damaged = || ImportError::Damaged { folder: self.export.folder.clone(), path: place.display() };
         let content = match &entry.kind {
             Kind::MountPoint if self.host.files.exists(&place.display()).await? => return Ok(()),
-            // The import creates only the folder. The file system is mounted there in the same way
-            // as before the replacement.
+            // The import creates only the mount point's folder, and mounts nothing. Whatever
+            // mounted the file system before the replacement must mount it again.
             Kind::MountPoint => {
                 let folder = Entry { kind: Kind::Folder, ..entry.clone() };
                 return Ok(self.put(&place, &folder, Content::Present).await?);
@@ -292,7 +292,8 @@ impl Import<'_> {
         }
     }
 
-    /// Restores the folders' metadata, because their times changed when files were written.
+    /// Restores the folders' metadata. This is needed because writing a file changes the
+    /// modification time of its folder.
     async fn folders(&self, exported: &Exported) -> HostResult<()> {
         let folders: Vec<(Name, &Entry)> =
             exported.tree.entries().filter(|(_, entry)| entry.kind == Kind::Folder).collect();
@@ -308,8 +309,7 @@ impl Import<'_> {
         let root = Record::path(&self.host.layout);
         let json = serde_json::to_vec(&record)
             .map_err(|error| HostError::Malformed { what: root.to_string(), why: error.to_string() })?;
-        // The file that records the system's replacement gets the same owner as the agent's state
-        // folder.
+        // Give the record of the system's replacement the same owner as the agent's state folder.
         let folders = self.index.trees.iter().filter_map(|exported| {
             let below = root.parent()?.strip_prefix(self.host.layout.at(exported.path.as_str())).ok()?;
             exported.tree.entry(&below.as_str().into())
@@ -331,8 +331,8 @@ impl Import<'_> {
         }
     }
 
-    /// Moves the file or folder at `place` aside if it has another type than `entry`, the saved
-    /// entry that will replace it. Returns whether something was moved.
+    /// `entry` is the saved entry that will replace the file or folder at `place`. If the two have
+    /// different file types, moves the existing one aside. Returns whether something was moved.
     async fn gave_way(&self, place: &Place, entry: &Entry) -> HostResult<bool> {
         let path = place.display();
         let there = self.host.trees.survey(Survey::at(&*path)).await?.root;

@@ -15,10 +15,11 @@ use crate::host::trees::{Entry, Hash, Tree};
 use crate::host::{Host, HostError, HostResult};
 use crate::protect::manifest::Slice;
 
-/// The file in the folder of an export that lists the content of the export.
+/// The name of the file that lists the content of an export. The file is in the export's folder.
 pub const NAME: &str = "index.json";
 
-/// The file in the folder of an export that contains the contents of all exported files.
+/// The name of the file that stores the contents of all exported files. This file is in the
+/// export's folder.
 pub const PACK: &str = "content.pack";
 
 /// The format version. It increases when the meaning of a field changes.

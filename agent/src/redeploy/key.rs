@@ -19,8 +19,8 @@ use secrecy::ExposeSecret as _;
 use crate::host::{Host, HostError, HostResult, NewFile};
 use crate::trust::distrust;
 
-/// Reads the age key that protects a node's saved files. `path` is absolute and does not include
-/// the root folder of a simulated node.
+/// Reads the age key that protects a node's saved files. `path` is absolute. On a simulated node,
+/// it does not have the node's root folder as a prefix.
 pub(super) async fn read(host: &Host, path: &Utf8Path) -> HostResult<SecretKey> {
     let path = host.layout.at(path.as_str());
     let unusable =

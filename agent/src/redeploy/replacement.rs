@@ -19,8 +19,8 @@ use crate::trust::distrust;
 /// The default time limit of the command that replaces the system.
 const TIME: Duration = Duration::from_hours(1);
 
-/// The default time for which the command that replaces the system may print nothing. The command
-/// may unpack an image for a long time without any output.
+/// The default limit on how long the command that replaces the system may run without printing
+/// anything. Unpacking an image can take a long time and produce no output.
 const SILENCE: Duration = Duration::from_mins(30);
 
 /// The settings for replacing the whole system of this node.
@@ -91,14 +91,15 @@ impl Replacement {
         layout.at(self.store.as_str())
     }
 
-    /// Whether `keeps` contains the path or a folder above it.
+    /// Whether `path` or one of its ancestor folders is listed in the field `keeps`.
     pub fn keeps(&self, path: &Utf8Path) -> bool {
         self.keeps.iter().any(|kept| path.starts_with(kept))
     }
 
-    /// Whether a path survives the replacement of the system. Paths in `keeps` survive. Paths on
-    /// the same mount as the folder for the saved files survive too, unless this mount is the root
-    /// file system. `path` is absolute and does not include the root folder of a simulated node.
+    /// Whether a path survives the replacement of the system. Paths in `keeps` survive. A path also
+    /// survives if it is on the mount where the agent saves the node's files, unless this mount is
+    /// the root file system. `path` is absolute and does not include the root folder of a simulated
+    /// node.
     pub async fn outlives(&self, host: &Host, path: &Utf8Path) -> HostResult<bool> {
         if self.keeps(path) {
             return Ok(true);
@@ -172,7 +173,8 @@ impl Replacement {
         Ok(None)
     }
 
-    /// Collects the facts about a replacement of this node's system, for the coordinator.
+    /// Collects the facts that the coordinator needs to plan the replacement of this node's
+    /// operating system.
     pub async fn facts(&self, host: &Host) -> HostResult<RedeployFacts> {
         Ok(RedeployFacts {
             command: self.command.clone(),
@@ -201,10 +203,11 @@ fn is_part(mount: &Mount, of: &Mount) -> bool {
 mod tests {
     use super::*;
 
-    /// A mount inside the volume for the saved files survives when the host's system is replaced.
+    /// One volume holds the saved files and survives the replacement of the host's system. A mount
+    /// of a folder in this volume survives too.
     // Invariant: HOST-1
     #[test]
-    fn mount_counts_as_part_of_a_volume_only_if_it_mounts_the_volume_or_a_folder_in_it() {
+    fn mount_is_part_of_a_volume_only_if_its_root_is_the_volume_or_a_folder_in_it() {
         let mount = |root: &str| Mount {
             point: "/x".to_owned(),
             kind: "ext4".to_owned(),

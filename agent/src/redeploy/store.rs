@@ -1,5 +1,5 @@
-//! The exports in the store, the folder that survives when a node's system is replaced. Each export
-//! is a folder with the name `<node>-<token>`.
+//! The store is the folder that survives when a node's system is replaced. This module handles the
+//! exports in the store. Each export is a subfolder named `<node>-<token>`.
 
 use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_proto::name::{FencingToken, NodeName};
@@ -21,7 +21,7 @@ pub struct Export {
 }
 
 impl Export {
-    /// The export that a node makes under the lease with this fencing token.
+    /// Identifies the export of files that `node` makes during the lease with this fencing token.
     pub fn of(store: &Utf8Path, node: &NodeName, token: FencingToken) -> Self {
         Self { node: node.clone(), token, folder: store.join(format!("{node}-{token}")) }
     }

@@ -174,7 +174,7 @@ async fn restored_files_keep_their_metadata() {
 }
 
 #[tokio::test]
-async fn saved_files_are_private_and_duplicates_are_stored_once() {
+async fn saved_files_are_stored_in_a_private_deduplicated_pack() {
     let bench = Bench::new();
     bench.put("data/one", &"x".repeat(100_000));
     bench.put("data/two", &"x".repeat(100_000));
@@ -191,7 +191,7 @@ async fn saved_files_are_private_and_duplicates_are_stored_once() {
 
 // Invariant: HOST-1
 #[tokio::test]
-async fn restoring_moves_aside_an_existing_file_of_another_type() {
+async fn restore_renames_an_existing_entry_if_it_has_the_wrong_file_type() {
     let bench = Bench::new();
     bench.put("data/file", "ours");
     fs::create_dir_all(bench.at("data/folder")).unwrap();
@@ -247,7 +247,7 @@ async fn redeploy_is_refused_if_the_agents_state_folder_would_survive_it() {
 
 // Invariant: HOST-4
 #[tokio::test]
-async fn world_writable_folder_is_refused_as_the_store_for_saved_files() {
+async fn world_writable_folder_is_refused_as_the_location_for_saved_files() {
     let bench = Bench::new();
     bench.export().await;
     bench.replace();
@@ -301,13 +301,13 @@ async fn restore_of_saved_files_ignores_unknown_files_and_incomplete_copies() {
 }
 
 #[tokio::test]
-async fn finding_no_saved_files_is_an_error_only_after_the_hosts_system_was_replaced() {
+async fn import_without_saved_files_fails_only_on_a_newly_installed_system() {
     let bench = Bench::new();
     bench.export().await;
     let store = bench.replacement.store(&bench.host.layout);
     let other = "w2".parse().unwrap();
-    // The token 0 must also count as a used system, because an operator writes 0 to repair a
-    // damaged file with the fencing token.
+    // A system with a fencing token file is not new, even if the token is 0. The reason is that an
+    // operator repairs a damaged file by writing the token 0.
     for token in [7, 0] {
         bench.put("var/lib/liftlock/fence", &fence::encode(FencingToken(token)));
         let imported = import(&bench.host, &other, &store, None).await.unwrap();
@@ -317,8 +317,8 @@ async fn finding_no_saved_files_is_an_error_only_after_the_hosts_system_was_repl
         );
     }
     bench.replace();
-    // On a new system the same import fails, because missing files there may mean that the wrong
-    // store is mounted.
+    // On a new system, the same import fails. The store has no saved files of this node, which may
+    // mean that the wrong store is mounted.
     let refused = import(&bench.host, &other, &store, None).await;
     assert!(matches!(refused, Err(ImportError::OtherNodes { .. })), "{refused:?}");
 }

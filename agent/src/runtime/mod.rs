@@ -49,7 +49,7 @@ pub struct RealRuntime {
     files: Arc<dyn Files>,
     /// The configured socket; `None` if it must be detected.
     endpoint: Option<String>,
-    /// Whether the runtime does not support v1.
+    /// True if the client uses CRI v1alpha2, because the runtime does not support CRI v1.
     v1alpha2: AtomicBool,
 }
 
@@ -236,8 +236,8 @@ fn transient(status: &Status) -> bool {
 fn in_our_words(container: &Container, images: &[Image]) -> RunningContainer {
     let label = |key: &str| container.labels.get(key).cloned().unwrap_or_default();
     let asked_for = container.image.as_ref().map(|image| image.image.clone()).unwrap_or_default();
-    // containerd refers to the image by its id, and CRI-O by a digest. In both cases the pod may
-    // have requested a tag.
+    // In a container's image reference, containerd gives the image's id and CRI-O gives a digest.
+    // They do so even if the pod has requested the image by a tag.
     let is_it = |image: &&Image| {
         let names = || std::iter::once(&image.id).chain(&image.repo_digests);
         names().any(|name| *name == container.image_ref || *name == asked_for)

@@ -15,9 +15,9 @@ const KNOWN: [&str; 3] =
 const FLAGS: &str = "/var/lib/kubelet/kubeadm-flags.env";
 const CONFIGURATION: &str = "/var/lib/kubelet/config.yaml";
 
-/// Finds the runtime's socket. Uses the first of these sources that contains one: Liftlock's
-/// configuration, the kubelet's flags (written by kubeadm until 1.26), the kubelet's configuration
-/// (since 1.27), the default sockets.
+/// Finds the container runtime's socket. Looks in these places, in this order: Liftlock's
+/// configuration, the kubelet's flags (where kubeadm writes it until 1.26), the kubelet's
+/// configuration (since 1.27), and the default socket paths.
 pub(super) async fn find(
     layout: &Layout,
     files: &dyn Files,

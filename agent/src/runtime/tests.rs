@@ -132,8 +132,8 @@ fn start(version: &'static str) -> (NodeFolder, Stub, RealRuntime) {
     let listener = UnixListener::bind(&socket).unwrap();
     let stub = Stub::default();
     let asked = Arc::clone(&stub.asked);
-    // The generated gRPC services serve only paths in `runtime.v1`. So requests for the CRI version
-    // `version` are rewritten to these paths, and all other requests to an unknown path.
+    // The generated gRPC services serve only paths in `runtime.v1`. Rewrite requests that use this
+    // stub's CRI version (`version`) to those paths. Rewrite all other requests to an unknown path.
     let rename = move |mut request: http::Request<tonic::body::Body>| {
         let path = request.uri().path().to_owned();
         asked.lock().unwrap().push(path.clone());

@@ -72,7 +72,8 @@ pub(crate) struct Admitted {
     /// The SHA-256 of each package that may be installed. If the list is empty, any package is
     /// allowed.
     pub(crate) package_digests: Vec<String>,
-    /// The CA of the cluster that this machine may join. Empty if any cluster is allowed.
+    /// This machine may join only the cluster whose CA certificates have these hashes. If the list
+    /// is empty, any cluster is allowed.
     pub(crate) cluster_ca: Vec<String>,
     /// Whether this node has already completed the lease's steps under the same signed plan. If so,
     /// it does not run them again.
@@ -271,7 +272,8 @@ async fn pin_cluster(place: &Workplace, lease: &Header, share: Option<&Share>) -
     if cluster.is_empty() { Ok(()) } else { write(place, PINNED_CA, &cluster) }
 }
 
-/// The CA of the cluster that this machine may join under the lease.
+/// Returns the pinned cluster CA: under this lease, the machine may join only a cluster with this
+/// CA. The result is empty if the lease has no join step, or if no CA is pinned.
 fn pinned(place: &Workplace, lease: &Header) -> Result<Vec<String>, Refused> {
     let joins = lease.steps.iter().any(|step| matches!(step, Step::KubeadmJoin { .. }));
     Ok(if joins { read(place, PINNED_CA)?.unwrap_or_default() } else { Vec::new() })

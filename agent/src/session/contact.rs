@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 #[derive(Debug, Default)]
 pub struct Contact {
     connected: AtomicBool,
-    /// The end of the last connection, in milliseconds since the Unix epoch; 0 if no connection has
-    /// ended yet.
+    /// The time at which the last connection ended, in milliseconds since the Unix epoch; 0 if no
+    /// connection has ended yet.
     ended_at_ms: AtomicU64,
 }
 

@@ -25,9 +25,9 @@ use crate::session::{Agent, StartError};
 /// How long to wait for the coordinator's `Welcome`.
 const WELCOME: Duration = Duration::from_secs(15);
 
-/// The capacity of the channel between the agent's queue of outgoing messages and the network. The
-/// capacity is small for two reasons: the agent cannot drop a message that is in the channel, and a
-/// lease renewal must wait behind all these messages.
+/// The capacity of the channel from the agent's queue of outgoing messages to the network. The
+/// capacity is small for two reasons. The agent can no longer discard a message once it is in the
+/// channel. And a lease renewal must wait behind all messages in the channel.
 const IN_FLIGHT: usize = 4;
 
 /// How long to wait for a new certificate before requesting it again.
@@ -73,7 +73,7 @@ enum Due {
     Message(Box<Message>),
 }
 
-/// The state of one stream.
+/// The state of one gRPC stream to the coordinator.
 struct Talk {
     welcomed: bool,
     /// The unanswered requests to renew a lease, oldest first. Each entry has the lease's token and
@@ -119,7 +119,8 @@ impl Agent {
             // message could be lost while it waits for a slot.
             let speak = async {
                 let Ok(place) = say.reserve().await else {
-                    // The stream is closing. The last message that arrives says why.
+                    // The stream is closing. Keep receiving, because the last incoming message
+                    // gives the reason.
                     return std::future::pending().await;
                 };
                 tokio::select! {

@@ -67,8 +67,8 @@ pub struct Workplace {
     pub retention: Retention,
 }
 
-/// The pause after the agent has failed to find out whether the commands of a revoked lease still
-/// run. After this pause, the agent tries again.
+/// How long the agent waits before it retries a failed check. The check finds out whether the
+/// commands of a revoked lease are still running.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 /// All work in progress.
@@ -105,8 +105,9 @@ enum Stage {
     Open,
     /// An engine runs the lease.
     Running(Running),
-    /// The coordinator revoked the lease while no engine ran it. Commands of the lease, such as
-    /// kubeadm, may still run. The journal is closed as soon as they have ended.
+    /// The coordinator revoked the lease while no engine was running it. Commands that started
+    /// under the lease, such as kubeadm, may still be running. The agent closes the journal as soon
+    /// as these commands have ended.
     AwaitingCommands(Task<()>),
     /// The lease ended on this node. The agent reports this until the coordinator confirms it.
     Ended(v1::LeaseEnd),
@@ -126,8 +127,8 @@ struct Granted {
     ttl: Duration,
     /// The time at which the lease expires, on the monotonic clock.
     deadline: Duration,
-    /// The files that kubeadm will overwrite, in the state that the agent reported before the lease
-    /// was granted.
+    /// The files that kubeadm will overwrite. Each entry describes a file as the agent reported it
+    /// before the lease was granted.
     known: Vec<v1::RewrittenFile>,
     approval: Option<v1::Approval>,
 }
@@ -156,8 +157,8 @@ pub(crate) enum Done {
     /// The session has nothing to do, because the task's result is already in the queue of messages
     /// for the coordinator.
     Told,
-    /// Connect again. The lease expired before the coordinator renewed it, and the coordinator
-    /// grants it again only after a new `Hello`.
+    /// The session must reconnect. The lease expired before the coordinator renewed it. The
+    /// coordinator grants this lease again only after a new `Hello`.
     LeaseLapsed,
 }
 
@@ -197,9 +198,9 @@ impl Duties {
         };
         if let Some(held) = &held {
             tracing::info!(plan = %held.plan, token = %held.token, "this node holds a lease that had not ended when the agent stopped");
-            // The journal may show a successful lease whose success is not stored yet for the
-            // checks of later signed leases. This happens if the agent died between the two writes,
-            // so store the success now.
+            // The success of a lease is written twice: first to the journal, and then to a record
+            // that the agent uses to check later signed leases. The agent may have died between the
+            // two writes, so write the record now.
             if matches!(&held.stage, Stage::Ended(end) if end.failure.is_empty()) {
                 record_success(&place, held.token);
             }
@@ -280,9 +281,9 @@ impl Duties {
         }
     }
 
-    /// Starts a new session with the coordinator. Facts that the previous session requested do not
-    /// count as an answer in the new session. The agent also sends its step reports again, because
-    /// the coordinator may have missed them.
+    /// Starts a new session with the coordinator. Facts that were requested in the previous session
+    /// do not answer any request in the new session. The agent also sends its step reports again,
+    /// because the coordinator may have missed them.
     pub(crate) fn of_another_session(&mut self) {
         self.inquiry.of_another_session();
         self.outbox.forget_what_facts_answer();
@@ -373,9 +374,9 @@ impl Duties {
         }
     }
 
-    /// Handles the coordinator's message that a lease is over, because the coordinator revoked the
-    /// lease or recorded its end. The agent starts no further step of the lease and closes its
-    /// journal.
+    /// Handles the coordinator's message that a lease is over. The coordinator sends this message
+    /// when it has revoked the lease or recorded its end. The agent starts no further step of the
+    /// lease, and closes the lease's journal.
     pub(crate) async fn over(&mut self, token: FencingToken, why: &str) -> Result<(), StartError> {
         match &mut self.held {
             Some(Held { token: held, stage: Stage::Running(running), .. }) if *held == token => {
@@ -531,9 +532,10 @@ impl Duties {
 }
 
 impl Stage {
-    /// Waits until all commands that an earlier process of the agent started have ended. If the
-    /// agent cannot find out whether they still run, it keeps waiting. This wait has no time limit,
-    /// so the agent reports the command that it waits for, in case the command hangs.
+    /// Waits for the end of all commands that an earlier agent process started. If the agent cannot
+    /// find out whether they still run, it keeps waiting. The wait has no time limit. The agent
+    /// reports which command it is waiting for, so that an operator can identify a command that
+    /// hangs.
     fn awaiting_commands(place: &Workplace, outbox: &Arc<Outbox>) -> Self {
         let (host, outbox) = (place.host.clone(), Arc::clone(outbox));
         let commands = async move {
@@ -570,7 +572,8 @@ impl Held {
     }
 }
 
-/// Records the success of a lease for the checks of later signed leases.
+/// Records that a lease has succeeded. The agent uses this record when it checks later signed
+/// leases.
 fn record_success(place: &Workplace, token: FencingToken) {
     if let Err(error) = admission::succeeded(place, token) {
         tracing::warn!(%error, "cannot record that this node has completed the signed plan");
@@ -595,8 +598,8 @@ fn idle(turn: &Turn, held: Option<&Held>, unreadable: Option<&str>) -> Idleness 
     }
 }
 
-/// Waits until the engine has stopped, or until the commands of a revoked lease have ended. Waits
-/// forever if neither is running.
+/// Waits until the engine has stopped, or until the commands of a revoked lease have ended. Never
+/// returns if there is no running engine and no such command to wait for.
 async fn engine(held: &mut Option<Held>) -> Result<Outcome, TaskFailed> {
     match held {
         Some(Held { stage: Stage::Running(running), .. }) => (&mut running.engine).await,

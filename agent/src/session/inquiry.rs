@@ -12,14 +12,16 @@ use crate::resources::Resources;
 use crate::session::duties::Workplace;
 use crate::session::tasks::Task;
 
-/// The task that is collecting the node's facts, and the coordinator's next request for facts.
+/// Handles the coordinator's requests for the node's facts. Holds the task for the current request,
+/// and the request that is waiting.
 #[derive(Default)]
 pub(crate) struct Inquiry {
     /// The number of the coordinator's current request for facts, and the task that is collecting
     /// these facts.
     under_way: Option<(u64, Task<NodeFacts>)>,
-    /// A request for facts that arrived while the agent was already reading them. The agent must
-    /// read the facts again for this request, because the current reading started before it.
+    /// A request that arrived while the agent was already collecting facts. The agent must collect
+    /// the facts again for this request, because the running collection started before the request
+    /// arrived.
     again: Option<FactsRequest>,
 }
 
@@ -28,8 +30,8 @@ impl Inquiry {
     /// afterwards, because the coordinator needs facts that are read after its request.
     pub(crate) fn ask(&mut self, place: &Workplace, asked: FactsRequest) {
         if self.under_way.is_some() {
-            // Merge this request with the one that already waits, if any. The merged request gets
-            // the shorter of the two pauses, because an early answer does no harm.
+            // If another request is already queued, merge the two. Use the smaller `pause_ms` (the
+            // delay before facts are collected), because an early answer does no harm.
             self.again = Some(self.again.map_or(asked, |earlier| FactsRequest {
                 refresh_packages: earlier.refresh_packages || asked.refresh_packages,
                 pause_ms: earlier.pause_ms.min(asked.pause_ms),
@@ -81,8 +83,8 @@ async fn read(host: Host, resources: Resources, asked: FactsRequest) -> NodeFact
     facts
 }
 
-/// Writes the output of a command to the debug log, because the output matters only if the command
-/// fails. The field is the log message, which says what the command does.
+/// Writes the output of a command to the log. It uses the debug level, because the output matters
+/// only if the command fails. The string is the log message, and says what the command does.
 pub(crate) struct ToLog(pub(crate) &'static str);
 
 impl Lines for ToLog {

@@ -81,6 +81,6 @@ impl Issuer for TlsLine {
 
 /// A random number for [`Line::jitter`].
 pub fn jitter() -> u32 {
-    // Without randomness, use the longest wait.
+    // If the system provides no random number, return the maximum, which gives the longest wait.
     getrandom::u32().unwrap_or(u32::MAX)
 }

@@ -18,7 +18,7 @@ use crate::session::tasks::Task;
 /// coordinator waits for the answer before it continues.
 const LIMIT: Duration = Duration::from_secs(20);
 
-/// A request from the coordinator that lists the Nodes that must have the taint.
+/// A request from the coordinator. It lists the Nodes that must be tainted as not upgraded yet.
 pub(crate) struct Order {
     /// The number of the request. The answer repeats it.
     pub(crate) id: u64,

@@ -54,7 +54,7 @@ pub enum StartError {
     /// A thread of the agent failed.
     #[error("a thread of the agent failed: {0}")]
     Thread(String),
-    /// The agent failed while a lease was running.
+    /// The engine failed while it was working on a lease.
     #[error("{0}")]
     Engine(String),
 }

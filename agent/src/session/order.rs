@@ -32,7 +32,8 @@ pub(crate) fn known(message: CoordinatorMessage) -> Result<Message, Unreadable> 
     message.message.ok_or_else(|| unreadable("a message")(&"the agent does not know this type of message"))
 }
 
-/// The plan to prepare, and the preparations in the order in which they run.
+/// Parses the coordinator's order to prepare the node. Returns the plan's id, and the preparation
+/// steps in the order in which they run.
 pub(crate) fn preparations(message: Prepare) -> Result<(PlanId, Vec<Step>), Unreadable> {
     let bad = unreadable("an order to prepare the node");
     let plan = message.plan_id.parse().map_err(|error| bad(&error))?;
@@ -46,7 +47,8 @@ pub(crate) fn marks(message: &MarkNodes) -> Result<marking::Order, Unreadable> {
     Ok(marking::Order { id: message.id, nodes, pause: Duration::from_millis(message.pause_ms.into()) })
 }
 
-/// The granted lease with its steps, and how long the lease is valid after this message arrives.
+/// Parses a `Grant` message. Returns the lease with its steps, and the lease's duration, counted
+/// from the arrival of the message.
 pub(crate) fn lease(message: Grant, node: &NodeName) -> Result<(Box<Header>, Duration), Unreadable> {
     let bad = unreadable("a lease");
     let plan: PlanId = message.plan_id.parse().map_err(|error| bad(&error))?;

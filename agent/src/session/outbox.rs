@@ -65,9 +65,9 @@ impl Outbox {
         self.more.notify_one();
     }
 
-    /// Clears the request number in all queued messages with the node's facts. These messages
-    /// answer requests of the previous session. They are still sent, but the coordinator must not
-    /// mistake them for answers to new requests.
+    /// Clears the request number in every queued `Facts` message. These messages answer requests of
+    /// the previous session. The agent still sends them, but the coordinator must not mistake them
+    /// for answers to new requests.
     pub(crate) fn forget_what_facts_answer(&self) {
         for message in &mut self.lock().messages {
             if let Message::Facts(facts) = message {

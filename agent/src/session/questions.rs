@@ -1,5 +1,5 @@
-//! Answers an operator's questions. Each question has its own thread, so a long answer delays no
-//! lease renewal and no other question.
+//! Answers an operator's questions. Each question is answered in its own thread, so a slow answer
+//! does not delay lease renewals or other questions.
 
 use std::collections::BTreeSet;
 
@@ -83,8 +83,8 @@ impl Questions {
             None => Err(NoReply::Refused(format!(
                 "the agent on {node} {UNKNOWN_QUESTION}: install the same version of Liftlock on both machines"
             ))),
-            // The limit does not apply to a request for join credentials. A machine that joins the
-            // cluster must not wait until operators' questions are answered.
+            // The limit `AT_ONCE` does not apply to a request for join credentials. A joining
+            // machine must not have to wait until the agent has answered operators' questions.
             Some(kind) if self.0.len() >= AT_ONCE && !matches!(kind, Kind::Invite(_)) => {
                 Err(NoReply::Refused(format!(
                     "the agent on {node} is already answering {AT_ONCE} other requests: try again later"
@@ -131,7 +131,8 @@ fn needs_idleness(kind: &Kind) -> bool {
     )
 }
 
-/// Answers a question. `idle` is `None` if the question may be answered while a lease runs.
+/// Answers a question. `idle` says whether the node is idle, which means that no lease runs on it.
+/// `idle` is `None` if this kind of question does not require an idle node.
 async fn reply(
     place: &Workplace,
     kind: Kind,

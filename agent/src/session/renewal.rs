@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::session::Agent;
 
-/// The text in an error of rustls that shows that the peer has refused the TLS connection.
+/// If a rustls error contains this text, the peer has refused the TLS connection.
 const TLS_ALERT: &str = "received fatal alert";
 
 impl Agent {

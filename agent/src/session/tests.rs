@@ -373,7 +373,7 @@ impl Bench {
         (stream, hello)
     }
 
-    /// Makes the step of the next lease wait until the guard is dropped.
+    /// Blocks the step in the next lease until the returned guard is dropped.
     async fn hold(&self) -> OwnedMutexGuard<()> {
         Arc::clone(&self.node.hold).lock_owned().await
     }
@@ -452,7 +452,7 @@ async fn new_request_to_taint_nodes_replaces_the_queued_request() {
 }
 
 #[tokio::test]
-async fn lease_end_is_reported_until_the_coordinator_has_recorded_it() {
+async fn agent_reports_the_end_of_a_lease_until_the_coordinator_records_it() {
     let mut bench = Bench::new();
     let agent = bench.start().await;
     let (mut first, hello) = bench.connected().await;
@@ -664,8 +664,8 @@ async fn lease_with_a_lower_fencing_token_is_refused_with_a_reason() {
 #[tokio::test]
 async fn rollback_without_a_journal_succeeds_only_on_an_unchanged_node() {
     let (_bench, agent, mut stream) = connected().await;
-    // The node has kubeadm v1.19.7. So it counts as unchanged by a plan that installs v1.20.2, but
-    // not by a plan that installs v1.19.7.
+    // The node has kubeadm v1.19.7. If the plan installs v1.20.2, the node therefore counts as
+    // unchanged. If the plan installs v1.19.7, the plan may already have changed the node.
     for (token, to, is_unchanged) in [(7, "v1.20.2", true), (8, "v1.19.7", false)] {
         let steps = vec![Step::InstallKubeadm { version: to.parse().unwrap() }.into()];
         let purpose = v1::Purpose::RollBack.into();

@@ -13,8 +13,8 @@ use crate::host::{Host, HostResult};
 
 /// Returns true only if it is certain that the plan of this lease has changed nothing on this node.
 pub(super) async fn is_unchanged(host: &Host, journals: &Journals, lease: &Header) -> bool {
-    // If the agent cannot list its journals, assume that the node has changed. The lease then fails
-    // to start for the same reason, and reports the error.
+    // If the agent cannot list its journals, assume that the node has changed. The error is not
+    // lost: the agent hits it again when it tries to start the lease, and reports it then.
     if journals.has_any_of(&lease.plan).unwrap_or(true) {
         return false;
     }
@@ -99,7 +99,8 @@ mod tests {
         }
     }
 
-    /// A lease leaves no traces if the disk was too full for the agent to write a journal.
+    /// If the disk was too full for the agent to write a journal, the lease has changed nothing on
+    /// the node.
     #[test]
     fn node_counts_as_unchanged_if_it_has_no_journal_and_no_other_sign_of_an_upgrade() {
         assert!(Node::new().is_unchanged());

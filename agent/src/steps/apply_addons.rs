@@ -213,8 +213,8 @@ async fn send(
         .await
 }
 
-/// Waits until an object is ready: a workload must be rolled out, and the API server must serve the
-/// kind that a `CustomResourceDefinition` defines.
+/// Waits until an object is ready. A workload is ready when it is rolled out. A
+/// `CustomResourceDefinition` is ready when the API server serves the kind that it defines.
 async fn wait_for(cx: &Context, name: &ObjectName) -> Result<(), StepFailure> {
     let started = cx.host.clock.monotonic();
     let waiting = async {

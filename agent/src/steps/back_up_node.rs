@@ -41,8 +41,8 @@ struct Chosen {
     folder: String,
 }
 
-/// Chooses the backup folder. Returns its name as the state that the engine writes to the journal
-/// before the step runs.
+/// Chooses the backup folder, and returns its name as a [`PreState`]. The engine writes this state
+/// to the journal before the step runs.
 pub(super) async fn choose_folder(cx: &Context) -> Result<PreState, StepFailure> {
     Ok(serde_json::to_value(Chosen { folder: Folder::choose(cx).await? })?)
 }
@@ -60,7 +60,8 @@ impl BackUpNode {
     pub(super) async fn sources(cx: &Context) -> HostResult<Vec<String>> {
         let (files, layout) = (&cx.host.files, &cx.host.layout);
         let certificates = places::certificates(files.as_ref(), layout).await?;
-        // Resolve a symbolic link, or the copy would only be a link.
+        // Resolve the path. If it is a symbolic link, the backup would otherwise contain only the
+        // link.
         let certificates = files.resolve(&layout.at(certificates.as_str())).await?;
         let mut sources =
             vec!["/etc/kubernetes/manifests".to_owned(), layout.on_node(&certificates).into_string()];
@@ -78,7 +79,7 @@ impl BackUpNode {
             let copied = cx.host.files.copy_tree(&cx.permit()?, &from, &folder.copy_of(&source)).await?;
             let root = Utf8PathBuf::from(format!("files{source}"));
             Ok::<_, HostError>(copied.into_iter().map(move |file| Entry {
-                // The path is empty if the source is a file.
+                // `file.path` is empty if `source` is a file and not a folder.
                 path: if file.path.as_str().is_empty() { root.clone() } else { root.join(&file.path) },
                 digest: FileDigest { size: file.size, sha256: file.sha256 },
             }))

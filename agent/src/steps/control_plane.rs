@@ -120,7 +120,7 @@ pub(super) async fn put_back(cx: &Context, backup: &Backup) -> Result<(), StepFa
 /// kubeconfigs are restored before the manifests, because the manifests start the programs that
 /// read these files. The manifest of etcd is restored before the manifest of the API server.
 pub(super) async fn put_back_files(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
-    // Certificates may be outside of /etc/kubernetes.
+    // Search the backup from `/`, because certificates may be outside of /etc/kubernetes.
     let (manifests, rest): (Vec<_>, Vec<_>) = backup
         .files("/")
         .filter(|(path, _)| !KUBELET_FILES.contains(&path.as_str()))

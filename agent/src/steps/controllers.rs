@@ -25,11 +25,12 @@ const AT_ONCE: Duration = Duration::from_secs(10);
 /// until the API server is back. The kubelet doubles its delay before each restart, up to 5 min.
 const LIMIT: Duration = Duration::from_mins(6);
 
-/// Waits until kube-controller-manager and kube-scheduler have leaders. Without them, Services
-/// still point at evicted pods, and no new pods start in their place. On a worker this returns at
-/// once, because a worker is not allowed to read which instance is the leader. A worker does not
-/// need the wait. Only the upgrade of a control plane can stop a leader, and that upgrade does not
-/// end until there is a leader again.
+/// Waits until kube-controller-manager and kube-scheduler have leaders. Without leaders, Services
+/// still point at evicted pods, and no new pods replace them.
+///
+/// On a worker this function returns at once, because a worker is not allowed to read which
+/// instance is the leader. Skipping the wait there is safe: only the upgrade of a control plane can
+/// stop a leader, and that upgrade does not end until there is a leader again.
 pub(super) async fn wait_until_led(cx: &Context) -> HostResult<()> {
     if are_led(cx).await {
         return Ok(());
@@ -58,19 +59,18 @@ async fn led_within(cx: &Context, limit: Duration) -> HostResult<()> {
     cx.timed(TimeSpent::Wait, try_join_all(leaders)).await.map(drop)
 }
 
-/// The largest cluster, in nodes, in which a drain waits for the new kube-proxy pods. This limit
-/// applies if the drain evicts only pods in `kube-system`, as most drains of control planes do.
-/// Other drains use the higher limit [`FEW_NODES`]. The wait matters less for pods in
-/// `kube-system`: the important ones have a second replica, and DNS clients retry.
+/// If a drain evicts only pods in `kube-system`, it waits for the new kube-proxy pods only in
+/// clusters of at most this many nodes. This applies to most drains of control planes. Other drains
+/// use the higher limit [`FEW_NODES`]. The wait matters less for pods in `kube-system`: the
+/// important ones have a second replica, and DNS clients retry.
 const FEW_NODES_WITHOUT_APPS: u32 = 3;
 
 /// How long the new kube-proxy of one node may take to start. A 1.20 kubelet may delay the start by
 /// a minute, because it deletes the old pod only at its next garbage collection of sandboxes.
 const KUBE_PROXY: Duration = Duration::from_mins(1);
 
-/// Returns the two limits for a drain's wait for the new kube-proxy pods: the largest number of
-/// nodes for which the drain waits at all, and the time limit of the wait. `going` lists the pods
-/// that the drain evicts.
+/// In a small cluster, a drain waits for the new kube-proxy pods. Returns the maximum cluster size
+/// for this wait, in nodes, and the wait's timeout. `going` lists the pods that the drain evicts.
 fn patience(going: &[PodState]) -> (u32, Duration) {
     let apps = going.iter().any(|pod| pod.namespace != "kube-system");
     let few = if apps { FEW_NODES } else { FEW_NODES_WITHOUT_APPS };
@@ -109,7 +109,7 @@ mod tests {
 
     // Invariant: DRAIN-4
     #[test]
-    fn drain_waits_longer_for_kube_proxy_if_it_evicts_pods_outside_kube_system() {
+    fn drain_that_evicts_pods_outside_kube_system_waits_longer_for_kube_proxy() {
         let pod = |namespace: &str| PodState { namespace: namespace.to_owned(), ..PodState::default() };
         assert_eq!(patience(&[pod("kube-system")]), (3, Duration::from_mins(4)));
         assert_eq!(patience(&[pod("kube-system"), pod("shop")]), (10, Duration::from_mins(11)));

@@ -1,4 +1,5 @@
-//! Lets the upgrade of a control plane start only if etcd keeps working without this node's member.
+//! Lets the upgrade of a control plane start only if the etcd cluster can keep working without the
+//! etcd member on this node.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -36,8 +37,8 @@ impl EtcdQuorumGate {
         self.judge(&members, &alarms, &etcdctl::command(&cx.host, cx.node.as_str()).await)
     }
 
-    /// Waits until the quorum gate of etcd opens. Stops waiting and fails if only an operator can
-    /// open the gate.
+    /// Waits until the gate for etcd's quorum opens. Fails at once if the gate cannot open without
+    /// an operator's help.
     pub(super) async fn wait(&self, cx: &Context, backup: Option<&Backup>) -> Result<(), StepFailure> {
         let clock = &cx.host.clock;
         let deadline = clock.monotonic() + OPENS_WITHIN;

@@ -9,7 +9,8 @@ use crate::backup::packages::PackageState;
 use crate::engine::context::Context;
 use crate::engine::step::{Observed, PreState, StepFailure, StepPolicy, StepRunner};
 
-/// Installs the packages of kubelet and kubectl. The undo also starts the earlier kubelet.
+/// Installs the packages of kubelet and kubectl. Undoing this step reinstalls the earlier packages
+/// and also starts the earlier kubelet.
 pub(super) struct InstallKubelet(pub(super) InstallPackages);
 
 #[async_trait]
@@ -37,9 +38,9 @@ impl StepRunner for InstallKubelet {
         kubelet::put_back_files(cx, &backup).await?;
         let earlier = before.installed.get("kubelet").and_then(|version| kubernetes_version(version));
         let Some(earlier) = earlier else { return Ok(()) };
-        // Restart the kubelet even if the earlier version runs already. An earlier agent process
-        // may have started a restart too. This call then waits for that restart, and removes the
-        // systemd unit in which it ran.
+        // Restart the kubelet even if it already runs the earlier version, because a previous agent
+        // process may have left a restart unfinished. In that case, this call waits for that
+        // restart, and then removes the systemd unit that ran it.
         kubelet::restart(cx).await?;
         kubelet::wait_until_ready(cx, Some(earlier)).await?;
         if static_pods::are_here(cx).await? {

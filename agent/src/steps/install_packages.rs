@@ -25,7 +25,8 @@ pub(super) struct InstallPackages {
     /// A program from one of the packages. After the installation it must report `version`.
     pub(super) program: &'static str,
     pub(super) version: KubernetesVersion,
-    /// The SHA-256 of each package that the signed plan allows. Empty allows all.
+    /// The SHA-256 digests of the packages that the signed plan allows. If the list is empty, any
+    /// package is allowed.
     pub(super) digests: Vec<String>,
 }
 
@@ -46,7 +47,7 @@ impl StepRunner for InstallPackages {
             && installed.iter().all(at_version)
             && held == before.held_of(&names)
         {
-            // If the program does not run, its package is damaged.
+            // Also run the installed program. If it cannot be run, its package is damaged.
             let reported = cx.host.packages.binary_version(self.program);
             let reported = cx.timed(TimeSpent::Child, reported).await;
             if reported.as_ref().is_ok_and(|reported| *reported == version) {
@@ -79,8 +80,8 @@ impl StepRunner for InstallPackages {
         Ok(serde_json::to_value(self.before(cx).await?)?)
     }
 
-    /// Repairs an interrupted installation, installs the version, and sets the same packages on
-    /// hold as before.
+    /// Repairs any interrupted installation and installs the requested version. Packages that were
+    /// on hold before the step are put on hold again.
     async fn run(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
         Backup::require(cx).await?;
         let before: PackageState = serde_json::from_value(pre.clone())?;

@@ -39,8 +39,9 @@ pub(super) struct Command {
     pub(super) argv: Argv,
 }
 
-/// The kubeadm commands that replace manifests. Each entry has the step's name and the command's
-/// short name. The short name is the last part of the name of the systemd unit.
+/// The kubeadm commands that replace manifests. Each entry has the name of the step that runs the
+/// command, and a short name for the command. The name of the command's systemd unit ends with this
+/// short name.
 const REPLACE_MANIFESTS: [(&str, &str); 5] = [
     ("kubeadm-upgrade-apply", "kubeadm-apply"),
     ("kubeadm-upgrade-apply", "kubeadm-apply-again"),

@@ -69,10 +69,10 @@ pub(super) async fn as_they_are(
     Ok(Command { argv: without_addons(command.argv, version, &absent), ..command })
 }
 
-/// Changes a kubeadm command of a rollback so that it does not replace kube-proxy. [`put_back`] has
-/// already restored kube-proxy, with the operator's changes. A backup from an earlier release of
-/// Liftlock does not contain kube-proxy. With such a backup the command stays unchanged, and
-/// kubeadm replaces kube-proxy.
+/// Changes a kubeadm command so that it does not replace kube-proxy during a rollback. At this
+/// point [`put_back`] has already restored kube-proxy from the backup, including the operator's
+/// changes. If an earlier release of Liftlock made the backup, the backup does not contain
+/// kube-proxy. The command then stays unchanged, and kubeadm replaces kube-proxy.
 pub(super) async fn without_restored(
     cx: &Context,
     backup: &Backup,
@@ -87,9 +87,9 @@ pub(super) async fn without_restored(
 /// because kube-proxy must not be newer than an API server. Also, the earlier kubeadm refuses to
 /// run if the cluster has a newer `CoreDNS` than it would install.
 pub(super) async fn put_back(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
-    // Before 1.32, `kubeadm upgrade apply` cannot skip the add-ons. So it writes both add-ons again
-    // when it rolls the cluster back. The add-ons then have the earlier images, but not the
-    // operator's settings.
+    // Before 1.32, `kubeadm upgrade apply` cannot skip the add-ons, so it overwrites both add-ons
+    // when it rolls the cluster back. The add-ons then use the earlier images again, but have lost
+    // the operator's settings.
     let written_again = Mark::read(cx).await?.is_some_and(|mark| {
         Some(mark.version) == backup.index.cluster_version && mark.version.minor < PHASES
     });
@@ -98,8 +98,9 @@ pub(super) async fn put_back(cx: &Context, backup: &Backup) -> Result<(), StepFa
         let before: Value = serde_json::from_slice(&json)?;
         let Some(now) = patiently(cx, || addon.read(&cx.host)).await? else { continue };
         let is_same = now.pointer("/spec/template") == before.pointer("/spec/template");
-        // Skip an add-on that kubeadm has not replaced. Unchanged images usually show this, and any
-        // other difference is then an operator's change that must stay.
+        // Skip an add-on that kubeadm has not replaced. If the images are unchanged, kubeadm has
+        // not replaced the add-on, except in the case `written_again` above. Any other difference
+        // is then an operator's change, which must stay.
         if is_same || (!written_again && images(&now) == images(&before)) {
             continue;
         }
@@ -107,8 +108,9 @@ pub(super) async fn put_back(cx: &Context, backup: &Backup) -> Result<(), StepFa
             let (resource, name) = addon.config_map();
             replace(cx, &resource, &name, &read_yaml(&name, &yaml)?).await?;
         }
-        // Restore the workload after its `ConfigMap`. If the restore is interrupted between the
-        // two, the workload's newer images show that it must be repeated.
+        // Restore the `ConfigMap` first and the workload last. If the restore is interrupted in
+        // between, the workload still has the newer images. This shows that the restore must be
+        // repeated.
         let (resource, name) = addon.workload();
         replace(cx, &resource, &name, &before).await?;
         cx.reporter.line(

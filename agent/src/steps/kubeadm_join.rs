@@ -142,8 +142,8 @@ impl StepRunner for KubeadmJoin {
         let path = configuration_path(&cx.host.layout);
         let mark = Mark::read(cx).await?.is_some_and(|mark| mark.version == self.version);
         let joined = cx.host.files.exists(&cx.host.layout.kubelet_kubeconfig()).await?;
-        // The step is done only if the file with the join credentials is gone, because no other
-        // step removes this file.
+        // No other step removes the file with the join credentials. So this step counts as done
+        // only after that file is gone.
         let forgotten = !cx.host.files.exists(&path).await?;
         Ok(match (mark && joined && forgotten, has_traces(cx, self.role).await?) {
             (true, _) => Observed::Done,
@@ -154,9 +154,9 @@ impl StepRunner for KubeadmJoin {
 
     async fn capture(&self, cx: &Context) -> Result<PreState, StepFailure> {
         if has_cluster_files(cx).await? {
-            // The error below suggests a command that resets the machine. If etcd's manifest is
-            // missing, kubeadm has installed no etcd here. The command must then not delete etcd's
-            // data, which belongs to an unrelated etcd.
+            // The error message below suggests a command that resets the machine. If etcd's
+            // manifest is missing, kubeadm has installed no etcd here. Any etcd data then belongs
+            // to an unrelated etcd, so the command must not delete it.
             let has_member = cx.host.files.exists(&cx.host.layout.manifests().join("etcd.yaml")).await?;
             let role = if has_member { Role::ControlPlane } else { Role::Worker };
             return Err(StepFailure::Refused(format!(
@@ -195,9 +195,9 @@ impl StepRunner for KubeadmJoin {
         Ok(Mark { version: self.version, seen: [].into() }.write(cx).await?)
     }
 
-    /// Refuses the rollback if the machine has files of a cluster, because the join may then have
-    /// succeeded. The machine may already run pods or a member of etcd, so it must be removed from
-    /// the cluster like any other node.
+    /// Refuses the rollback if the machine has files from a Kubernetes cluster, because these files
+    /// mean that the join may have succeeded. The machine may already run pods or an etcd member,
+    /// so it must be removed from the cluster like any other node.
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         self.command(cx).settle(cx).await?;
         Self::forget_configuration(cx).await?;

@@ -31,8 +31,8 @@ async fn command(cx: &Context, role: Role) -> HostResult<Command> {
     if certificates != places::CERTIFICATES {
         argv.push(format!("--cert-dir={certificates}"));
     }
-    // kubeadm needs `--cri-socket` only if there are several container runtimes. So it is no error
-    // if no runtime is found.
+    // kubeadm needs `--cri-socket` only if there are several container runtimes. If no runtime is
+    // found, omit the option and ignore the error.
     if let Ok(RuntimeEndpoint { url, is_one_of_several: true }) = cx.host.runtime.endpoint().await {
         argv.push(format!("--cri-socket={url}"));
     }

@@ -74,8 +74,9 @@ impl StepRunner for KubeadmUpgradeApply {
         } else if again.is_there(cx).await? || self.check(cx).await? == Observed::Partial {
             again
         } else {
-            // kubeadm first creates a Job as a check. Without a leading controller-manager and
-            // scheduler the Job would not run, and kubeadm before 1.36 waits only 15 s for it.
+            // kubeadm first creates a Job as a health check. The Job can run only if the
+            // controller-manager and the scheduler each have a leader. Before 1.36, kubeadm waits
+            // only 15 s for the Job.
             controllers::wait_until_led(cx).await?;
             plain
         };
@@ -110,14 +111,15 @@ impl StepRunner for KubeadmUpgradeApply {
         {
             // Write a mark to record that the cluster's rollback has started. If this undo is
             // interrupted, the mark tells the next undo to run kubeadm again. The version in
-            // kubeadm-config cannot show this, because kubeadm changes it before everything else.
+            // kubeadm-config does not show whether kubeadm has finished, because kubeadm changes
+            // that version first.
             Mark { version: earlier, seen: [].into() }.write(cx).await?;
             let before = PackageState::before(cx, &backup).await?;
             install_packages::put_back(cx, &before, &["kubeadm"]).await?;
             control_plane::wait_until_kubeadm_can_run(cx, &backup).await?;
-            // Apply the patches with the operator's edits. Without them, etcd would run with its
-            // default quota for a moment. A database that exceeds this quota would raise an alarm,
-            // and the cluster would accept no more writes.
+            // Pass kubeadm the patches that contain the operator's edits. Without them, etcd would
+            // briefly run with its default quota. If the database is larger than this quota, etcd
+            // would raise an alarm, and the cluster would accept no more writes.
             let patches = late_edits::existing(cx, &backup).await?;
             let back = self.back(earlier).patched(patches.as_deref());
             let back = kubeadm_addons::without_restored(cx, &backup, earlier, back).await?;

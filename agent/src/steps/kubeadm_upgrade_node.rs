@@ -1,8 +1,9 @@
 //! Runs `kubeadm upgrade node` on every node except the first control plane.
 //!
-//! The step runs kubeadm only if `kubeadm-config` has the target version and every standard
-//! manifest exists. Otherwise kubeadm reports success and leaves a control plane without an API
-//! server (recorded in tests/fixtures/real).
+//! On a control plane, the step runs kubeadm only if `kubeadm-config` has the target version and
+//! every standard static pod manifest exists. Without these checks, kubeadm could upgrade the node
+//! to another version, or report success although the node has no API server. tests/fixtures/real
+//! has a recording of such a false success.
 
 use std::collections::BTreeMap;
 
@@ -69,8 +70,8 @@ impl StepRunner for ControlPlane {
     }
 
     async fn run(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
-        // If kubeadm runs already, skip these checks. They were made before kubeadm started, and
-        // maybe no API server answers now.
+        // If kubeadm is already running, skip these checks. They were made before kubeadm started,
+        // and the API may be unavailable now.
         if !self.0.command.is_there(cx).await? {
             // Restore missing manifests before the first request to the API. After a crash, this
             // node's etcd may be the reason that the API does not answer.
@@ -80,9 +81,9 @@ impl StepRunner for ControlPlane {
         control_plane::upgrade(cx, self.0.version, &self.0.command, pre).await
     }
 
-    /// Rolls back this node. Does not change kubeadm-config, because it belongs to the whole
-    /// cluster. kubeadm also applies its add-ons when it upgrades the last control plane. So if
-    /// this node is the last control plane, the add-ons are rolled back too.
+    /// Rolls back this node. Leaves kubeadm-config unchanged, because it belongs to the
+    /// whole cluster. If this node was the last control plane to be upgraded, kubeadm has also
+    /// applied its add-ons. They are then rolled back too.
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         let backup = Backup::original(cx).await?;
         self.0.command.settle(cx).await?;

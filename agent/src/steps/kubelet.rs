@@ -20,7 +20,7 @@ const LIMITS: Limits = Limits { time: Duration::from_mins(2), silence: Duration:
 /// (`terminationGracePeriodSeconds`).
 const GRACE: Duration = Duration::from_secs(30);
 
-/// How long a kubelet may take until its Node is Ready and reports its version.
+/// How long the agent waits for the Node to be Ready and to report the kubelet's version.
 const READY_WITHIN: Duration = Duration::from_mins(5);
 
 pub(super) async fn state(cx: &Context) -> HostResult<UnitState> {

@@ -32,7 +32,7 @@ pub(super) async fn patches(cx: &Context, backup: &Backup) -> Result<Option<Utf8
     let mut edited = Vec::new();
     for path in REWRITTEN {
         let Some((_, entry)) = backup.files(path).find(|(copied, _)| copied == path) else { continue };
-        // An earlier run of kubeadm has already used the patches for this file.
+        // Skip the file if an earlier run of kubeadm has already rewritten it, using its patches.
         if static_pods::is_replaced(cx, backup, path).await? {
             continue;
         }
@@ -52,8 +52,8 @@ pub(super) async fn patches(cx: &Context, backup: &Backup) -> Result<Option<Utf8
                     files.create_dir(&cx.permit()?, &folder, 0o700).await?;
                     files.write(&cx.permit()?, &target, patch.content().as_bytes(), 0o600).await?;
                 }
-                // Remove any patch from an earlier attempt, because the operator has undone that
-                // edit since then.
+                // No edit needs this patch now. If an earlier attempt wrote the patch, the operator
+                // has since undone the edit, so remove the file.
                 None => files.remove_file(&cx.permit()?, &target).await?,
             }
         }

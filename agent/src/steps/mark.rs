@@ -1,10 +1,11 @@
-//! Records that a step's command has succeeded, and the state of the machine at that time.
+//! A mark records that a step's command has succeeded. It also records the state of the machine at
+//! that time.
 //!
-//! For some steps the machine does not show whether they have finished. For example, `kubeadm
-//! upgrade` continues with add-ons after the last container has changed, and its end leaves no
-//! trace. So the step writes a mark after its command has succeeded. The step is done as long as
-//! the machine still has the recorded state. If a crash prevents the mark, the step runs again,
-//! which does no harm.
+//! For some steps, the state of the machine does not show whether the step has finished. For
+//! example, `kubeadm upgrade` still works on add-ons after the last container has changed, and
+//! leaves no trace when it ends. So such a step writes a mark after its command has succeeded. The
+//! step counts as done as long as the machine still has the recorded state. After a crash before
+//! the mark is written, the step runs again, which does no harm.
 
 use std::collections::BTreeMap;
 

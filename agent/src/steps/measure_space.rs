@@ -26,10 +26,11 @@ const OUR_COPIES_OF_ETCD: u64 = 2;
 const REHEARSAL: u64 = 64 * MIB;
 /// The space for the manifests, certificates and `ConfigMap`s in a backup, in bytes.
 const BACKUP: u64 = 32 * MIB;
-/// The space that etcd itself needs, in bytes. etcd creates its next write-ahead log file (64 MB)
-/// in advance.
+/// The free space that etcd needs to grow, in bytes. For example, etcd preallocates its next
+/// write-ahead log file (64 MB).
 const ETCD_GROWTH: u64 = 256 * MIB;
-/// The space for downloaded packages, in bytes. The three packages have about 60 MiB, compressed.
+/// The space for downloaded packages, in bytes. The compressed packages of kubelet, kubeadm and
+/// kubectl take about 60 MiB together.
 const DOWNLOADS: u64 = 256 * MIB;
 /// The space for unpacked packages, in bytes. dpkg unpacks new files next to the old ones.
 /// Together, kubelet, kubeadm and kubectl take about 230 MiB.
@@ -67,16 +68,18 @@ impl MeasureSpace {
             PackageManager::Zypper => {
                 needs.push(Need { path: layout.at("/var/cache/zypp"), bytes: DOWNLOADS });
             }
-            // The agent keeps the programs that it replaces.
+            // The agent keeps a copy of each program that it replaces, so its state folder needs
+            // space.
             PackageManager::Files => needs.push(Need { path: layout.state_dir.clone(), bytes: UNPACKING }),
         }
         let mut backups = BACKUP + keep::LIMIT;
         let files = &host.files;
         let etcd = layout.at(places::etcd_data(files.as_ref(), layout).await?.as_str());
-        // An external etcd may run on the same machine, but nothing copies its data.
+        // Count etcd's data only if etcd runs as a static pod. An external etcd may run on the same
+        // machine, but neither kubeadm nor the agent copies its data.
         let is_local = files.exists(&layout.manifests().join("etcd.yaml")).await?;
         if self.role.is_control_plane() && is_local && files.exists(&etcd).await? {
-            // If the folder is a symbolic link, kubeadm copies only the link.
+            // If etcd's data folder is a symbolic link, kubeadm copies only the link.
             backups += KUBEADMS_COPIES_OF_ETCD * files.size_of_tree(&etcd).await?;
             let etcd = files.resolve(&etcd).await?;
             backups += OUR_COPIES_OF_ETCD * files.size_of_tree(&etcd).await? + REHEARSAL;
@@ -93,8 +96,8 @@ pub(crate) async fn missing_space(host: &Host, role: Role) -> HostResult<Vec<Str
 }
 
 /// The disk space that is needed to download the packages before a lease. Empty if the packages
-/// come from a local folder. That case needs no check in advance, because copying the packages
-/// fails if the disk is full.
+/// come from a local folder. No advance check is needed in that case, because a full disk simply
+/// makes the copying fail.
 pub(super) async fn room_for_downloads(cx: &PrepareContext) -> HostResult<Vec<Need>> {
     let PackageSource { manager, directory, .. } = cx.host.packages.source().await?;
     let into = match (manager, directory) {

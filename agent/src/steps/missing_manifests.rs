@@ -1,9 +1,10 @@
-//! Restores manifests of static pods that are missing because kubeadm was interrupted.
+//! Restores static pod manifests that are missing because kubeadm was interrupted.
 //!
-//! kubeadm moves the old manifest into its backup folder and then the new one into place. After a
-//! crash between these two moves, the node has no `kube-apiserver.yaml`, for example. `kubeadm
-//! upgrade node` then treats the node as a worker and reports success. So the agent calls
-//! [`put_back`] before every kubeadm command.
+//! kubeadm first moves the old manifest into its backup folder, and then moves the new one into
+//! place. A crash between these two moves leaves the node without the manifest. If
+//! `kube-apiserver.yaml` is missing, for example, `kubeadm upgrade node` treats the node as a
+//! worker and reports success. To prevent this, the agent calls [`put_back`] before every kubeadm
+//! command.
 
 use std::time::Duration;
 
@@ -18,13 +19,15 @@ use crate::engine::step::StepFailure;
 use crate::host::{HostError, HostResult};
 
 /// How long the agent waits for the kubelet to stop a static pod. The kubelet notices an invalid
-/// manifest within 20 s (`fileCheckFrequency`), and its containers have 30 s to stop.
+/// manifest within 20 s (`fileCheckFrequency`). The pod's containers then have 30 s to stop.
 const STOPS_WITHIN: Duration = Duration::from_mins(2);
 
-/// Restores the standard manifests that are missing or invalid. Returns whether there were any.
+/// Restores the standard static pod manifests that are missing or invalid. Returns whether it
+/// restored any.
 ///
-/// Each manifest comes from the newest copy that kubeadm made during this plan, because that copy
-/// was in use last. If kubeadm made no copy, the manifest comes from Liftlock's own backup.
+/// Each manifest comes from the newest backup copy that kubeadm made during this plan, because that
+/// copy holds the most recently used version. If kubeadm made no copy, the manifest comes from
+/// Liftlock's own backup.
 pub(super) async fn put_back(cx: &Context, backup: Option<&Backup>) -> Result<bool, StepFailure> {
     let missing = find(cx, backup).await?;
     let mut copies = Vec::new();

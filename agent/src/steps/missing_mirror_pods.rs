@@ -1,10 +1,13 @@
 //! Waits for the mirror pods of the control plane before kubeadm runs.
 //!
 //! kubeadm reads the addresses of the API server and of etcd from their mirror pods, and gives up
-//! after one minute. But a mirror pod can be missing for longer after a restart of the API server.
-//! The kubelet deletes the old mirror pod, and tries only once to create the new one. It tries
-//! again after its watch of pods has reconnected and its next periodic sync has come
-//! (`tryReconcileMirrorPods` in `pkg/kubelet/kubelet.go`). Each of these can take a minute.
+//! after one minute. But after a restart of the API server, a mirror pod can be missing for more
+//! than a minute.
+//!
+//! The kubelet deletes the old mirror pod and tries to create the new one. If this attempt fails,
+//! the kubelet does not retry at once. It first waits until its pod watch has reconnected, and then
+//! until its next periodic sync (`tryReconcileMirrorPods` in `pkg/kubelet/kubelet.go`). Each of
+//! these two waits can take a minute.
 
 use super::api::patiently;
 use super::static_pods::{self, name_of};

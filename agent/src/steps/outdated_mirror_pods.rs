@@ -42,27 +42,29 @@ struct Old {
     mirror: PodState,
 }
 
-/// Deletes the mirror pods of the old kube-controller-manager and the old kube-scheduler. Each is
-/// deleted once, after kubeadm has replaced the manifest and the old container has stopped. Skips a
-/// component that kubeadm replaced before this call.
+/// Deletes the mirror pods of the old kube-controller-manager and the old kube-scheduler. For each
+/// component, waits until kubeadm has replaced its manifest and its old container has stopped, and
+/// then deletes its mirror pod once. Skips a component that kubeadm replaced before this call.
 pub(super) async fn delete_each(cx: &Context) -> Result<(), StepFailure> {
     for old in find(cx).await? {
         if old.is_waited_for(cx).await? {
             let text =
                 format!("deleting the mirror pod of the old {}, so that the new one starts", old.component);
             cx.reporter.line(cx.step, &text);
-            // With a grace period, the pod would first be marked as terminating. This change
-            // crashes a kubelet 1.35 with the feature gate `NodeDeclaredFeatures`.
+            // With a grace period, the API server would first mark the pod as terminating. That
+            // update of the pod crashes kubelet 1.35 if the feature gate `NodeDeclaredFeatures` is
+            // enabled.
             cx.host.kube.delete_pod(&cx.permit()?, &old.mirror, Some(Duration::ZERO)).await?;
         }
     }
     Ok(())
 }
 
-/// Records the state of the running static pods before kubeadm replaces their manifests. The
-/// function first finds the pods, and then reads their manifests. If kubeadm replaces a manifest
-/// between these two actions, the agent mistakes the new manifest for the old one. The agent then
-/// never notices the replacement, and leaves the mirror pod to the kubelet.
+/// Records the state of the running static pods before kubeadm replaces their manifests.
+///
+/// The function first finds the pods, and then reads their manifests. If kubeadm replaces a
+/// manifest in between, the function records the new manifest as the old one. The agent then never
+/// notices the replacement, and the kubelet has to delete the old mirror pod itself.
 async fn find(cx: &Context) -> HostResult<Vec<Old>> {
     let mirrors = cx.host.kube.pods().await?;
     let running = cx.host.runtime.running().await?;
@@ -87,8 +89,8 @@ async fn kubelet_watches(cx: &Context) -> bool {
 }
 
 impl Old {
-    /// Waits until the old pod has stopped because of a new manifest. Returns whether the kubelet
-    /// still has to start the new pod.
+    /// Waits until the manifest has been replaced and the old pod has stopped. Returns true if the
+    /// kubelet has not started the new pod yet.
     async fn is_waited_for(&self, cx: &Context) -> HostResult<bool> {
         let (clock, pod) = (&cx.host.clock, name_of(cx, self.component));
         let mut stopped = None;

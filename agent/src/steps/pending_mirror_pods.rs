@@ -1,21 +1,23 @@
-//! Tells kubeadm that a new static pod runs, if the kubelet is late with this report.
+//! Reports a new static pod as `Running` if the kubelet is slow to do so. kubeadm can then continue
+//! sooner.
 //!
 //! After kubeadm has replaced a manifest, it waits until the new mirror pod has the phase
-//! `Running`. The kubelet sets this phase only after it has seen the mirror pod in its watch of
-//! pods. This watch has just broken twice, when etcd and the API server were replaced. So the
-//! kubelet usually waits 20 to 45 s before it watches again. Even with a working watch, it may
-//! report the phase only at its next periodic update, up to 10 s later.
+//! `Running`. The kubelet sets this phase only after its pod watch has delivered the mirror pod.
+//! But the upgrade has just broken this watch twice, by replacing etcd and the API server. So the
+//! kubelet usually waits 20 to 45 s before it reconnects. Even with a working watch, the kubelet
+//! may report the phase only at its next periodic update, up to 10 s later.
 //!
-//! So the agent sets the phase if the container runtime says that all containers of the pod run.
-//! The kubelet would report the same phase for such a pod, and the agent uses the kubelet's
-//! credentials and API server. The kubelet fills in the rest of the status later.
+//! To avoid these delays, the agent sets the phase once the container runtime says that all
+//! containers of the pod are running. The kubelet would report the same phase for such a pod. The
+//! agent uses the kubelet's credentials, and the same API server as the kubelet. The kubelet fills
+//! in the rest of the status later.
 //!
 //! This has a cost: kubeadm no longer notices if the kubelet cannot watch its pods. If the watch
-//! stays broken, kubeadm succeeds, and the node fails later because its pods do not end in the
-//! drain.
+//! stays broken, kubeadm succeeds. The node's upgrade then fails later, in the drain, because the
+//! evicted pods do not terminate.
 //!
-//! If `report-running-static-pods = false` is in the agent's configuration, the agent leaves the
-//! phase to the kubelet.
+//! With `report-running-static-pods = false` in the agent's configuration, only the kubelet sets
+//! the phase.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -61,8 +63,8 @@ pub(super) async fn report_each(cx: &Context) -> Result<(), StepFailure> {
     }
 }
 
-/// Whether all containers of the mirror pod's static pod run. Containers of an earlier static pod
-/// with the same name do not count.
+/// Whether all containers are running in the static pod that `mirror` represents. Containers of an
+/// earlier static pod with the same name do not count.
 fn runs(mirror: &MirrorPod, running: &[RunningContainer]) -> bool {
     let is_running = |name: &String| {
         running.iter().any(|container| container.pod_uid == mirror.static_uid && container.name == *name)

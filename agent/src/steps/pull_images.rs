@@ -26,9 +26,9 @@ const IMPORT: Limits = Limits { time: Duration::from_mins(30), silence: Duration
 /// containerd's default folder for images.
 const CONTAINERD: &str = "/var/lib/containerd";
 
-/// The ratio of the disk space of an imported image to the size of its archive. containerd keeps
-/// the layers both compressed and unpacked, and the unpacked layers of Kubernetes' images are three
-/// times as large.
+/// An imported image needs this many times the disk space of its archive. containerd keeps each
+/// layer both compressed and unpacked. For Kubernetes' images, an unpacked layer is three times as
+/// large as the compressed one.
 const UNPACKED: u64 = 4;
 
 /// The assumed size of an image if the node has no earlier version of it. The value is a little

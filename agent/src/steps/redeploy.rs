@@ -140,17 +140,18 @@ impl Redeploy {
         }
     }
 
-    /// Exports the files that the host must keep, and then runs the command that replaces its
-    /// operating system. This method returns only if the old system is still running afterwards.
+    /// Exports the files that the host must keep, and then runs the command that replaces the
+    /// host's operating system. This method returns only if the old system is still running
+    /// afterwards.
     async fn replace(&self, cx: &Context) -> Result<(), StepFailure> {
         let replacement = self.replacement(cx).await?;
         let lease = (LEASE.to_owned(), cx.lease.token().to_string());
         let boot = (BOOT.to_owned(), cx.host.boot_id().await?);
         let mut mark = Mark { version: self.version, seen: [lease, boot].into() };
         if !cx.is_running(UNIT).await? {
-            // A mark from the same lease means that the agent was interrupted after it started the
-            // command that replaces the system. If the old system still has this mark after a
-            // reboot, the command has failed to replace it.
+            // If a `Mark` from the same lease exists, the agent was interrupted after it started
+            // the command that replaces the system. If the machine has rebooted since then and
+            // still has the mark, that command did not replace the system.
             let earlier =
                 Mark::read(cx).await?.filter(|earlier| earlier.seen.get(LEASE) == mark.seen.get(LEASE));
             match earlier {
@@ -160,7 +161,8 @@ impl Redeploy {
                 Some(earlier) if earlier.seen.get(BOOT) != mark.seen.get(BOOT) => {
                     return Err(self.still_here(cx, "the machine has rebooted since then"));
                 }
-                // Do not export again: the command may have started to remove the files.
+                // Do not export again: the redeploy command may already have started to remove the
+                // host's files.
                 Some(_) if self.is_exported(cx, &replacement).await? => {}
                 _ => {
                     self.stop(cx).await?;
@@ -172,8 +174,9 @@ impl Redeploy {
                         cx.step,
                         &format!("saved this host's files for the new system in {}", export.folder),
                     );
-                    // Write the mark after the export, so that the export does not contain it. The
-                    // new system must not have a mark that says that the command was started.
+                    // Write the marker file after the export, so that the export does not contain
+                    // it. The file records that the command was started, and it must not exist on
+                    // the new system.
                     mark.write(cx).await?;
                 }
             }

@@ -8,8 +8,8 @@ use super::api::patiently;
 use crate::engine::context::{Context, TimeSpent};
 use crate::engine::step::{Observed, PreState, StepFailure, StepRunner};
 
-/// How long to wait until the node controller removes the taint of the cordon. It does this at
-/// once, unless it is busy or has no leader.
+/// How long to wait, after an uncordon, for the node controller to remove the `unschedulable`
+/// taint. The controller removes it at once, unless the controller is busy or has no leader.
 const OPEN_WITHIN: Duration = Duration::from_secs(20);
 
 /// Uncordons the node if the Node's annotation says that Liftlock cordoned it. A node that an
@@ -30,8 +30,9 @@ impl StepRunner for RestoreSchedulability {
 
     async fn run(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         patiently(cx, || async { cx.host.kube.uncordon(&cx.permit()?).await }).await?;
-        // Wait until the cordon's taint is gone, so that the pods of the next drained node can move
-        // to this node. Otherwise they would go to nodes that still have to be drained.
+        // Wait until the `unschedulable` taint is removed. Only then can this node receive the pods
+        // that the next drain evicts. Otherwise these pods would move to nodes that still have to
+        // be drained.
         if !cx.timed(TimeSpent::Wait, cx.host.kube.wait_until_open(OPEN_WITHIN)).await? {
             cx.reporter.line(
                 cx.step,

@@ -1,7 +1,8 @@
-//! Records the state of the protected paths before the first change, and copies their small files.
+//! Records the state of the protected paths before the node's first change, and copies the small
+//! files in these paths.
 //!
-//! The undo of this step compares the paths with this record and restores them. The files of the
-//! control plane and of the kubelet are restored from the backup by other steps.
+//! Undoing this step compares the paths with the recorded state, and restores them. Other steps
+//! restore the files of the control plane and of the kubelet from the backup.
 
 use async_trait::async_trait;
 use std::time::Duration;
@@ -52,8 +53,8 @@ impl StepRunner for SealProtectedPaths {
         repair::restore(cx).await
     }
 
-    /// The engine retries the step, because a file that changed while it was read may be complete a
-    /// moment later.
+    /// The step can fail because a file changes while the step reads it. The change may be finished
+    /// a moment later, so the engine retries the step.
     fn policy(&self) -> StepPolicy {
         StepPolicy { attempts: 3, pause: Duration::from_secs(5) }
     }

@@ -16,22 +16,22 @@ use crate::engine::context::{Context, TimeSpent};
 use crate::host::{HostResult, RunningContainer};
 use crate::kubeadm_addons::KUBE_PROXY;
 
-/// How long the program that forwards traffic to Services may take to reconnect after the API
-/// server has restarted.
+/// How long the Service proxy (the cluster's replacement for kube-proxy) may take to reconnect
+/// after the API server has restarted.
 ///
-/// This time allows 60 s for each of two attempts to reconnect, and 15 s for the start of the API
-/// server. After a longer outage of the API server, client-go waits up to 60 s between attempts
-/// (tools/cache/reflector.go). Its first attempt continues the old watch, which a restarted API
-/// server refuses as expired. Its second attempt lists all objects again.
+/// The limit is 15 s for the API server to start, plus 60 s for each of two attempts to reconnect.
+/// After a long outage of the API server, client-go waits up to 60 s between attempts
+/// (tools/cache/reflector.go). The first attempt tries to resume the old watch, which the restarted
+/// API server refuses as expired. The second attempt lists all objects again.
 const RECONNECTS_WITHIN: Duration = Duration::from_secs(2 * 60 + 15);
 
-/// The static pods that must run before the API server answers. An upgraded kubelet restarts both
-/// pods, and etcd may start after the API server.
+/// The static pods that must be running before the API server can answer. Both pods restart after
+/// an upgrade of the kubelet, and etcd may start later than the API server.
 const API: [&str; 2] = ["etcd", "kube-apiserver"];
 
-/// Waits until this node's API server has run for [`RECONNECTS_WITHIN`], so that the program that
-/// forwards traffic to Services has reconnected to it. Returns at once on a worker, and if the
-/// cluster uses kubeadm's kube-proxy or has only one node.
+/// Waits until this node's API server has run for [`RECONNECTS_WITHIN`]. This gives the cluster's
+/// replacement for kube-proxy time to reconnect to the API server. Returns at once if this node is
+/// a worker, if the cluster uses kubeadm's kube-proxy, or if the cluster has only one node.
 pub(super) async fn wait_until_reconnected(cx: &Context) -> HostResult<()> {
     loop {
         let left = time_left(cx).await?;

@@ -28,7 +28,7 @@ pub(super) async fn taken_during<T>(
     backup: &Backup,
     kubeadm: impl Future<Output = T>,
 ) -> T {
-    // Journals of earlier releases do not contain this state, or only a part of it.
+    // In a journal from an earlier Liftlock release, `pre` may be missing or incomplete.
     let allowed: Shortcuts = serde_json::from_value(pre.clone()).unwrap_or_default();
     let api_server = async {
         if allowed.end_useless_api_server

@@ -1,5 +1,5 @@
-//! Compares downloaded packages with the digests in a signed plan. So a repository cannot
-//! substitute other packages for those that the operator has checked.
+//! Compares downloaded packages with the digests in a signed plan. This prevents a repository from
+//! swapping the packages that the operator has checked for different ones.
 
 use liftlock_proto::argv::KUBERNETES_PACKAGES;
 use liftlock_proto::step::Step;
@@ -56,8 +56,8 @@ pub(crate) async fn after_preparation(
     let installed = host.packages.installed().await?;
     let mut names = missing(host, &KUBERNETES_PACKAGES, version).await?;
     names.retain(|name| installed.contains_key(*name));
-    // The agent runs the downloaded kubeadm to list the images. So check its package even if this
-    // version is installed already.
+    // The agent runs the downloaded kubeadm to list the images. So check the kubeadm package even
+    // if the same version is already installed.
     if all.iter().any(|step| matches!(step, Step::PullImages { .. })) && !names.contains(&"kubeadm") {
         names.push("kubeadm");
     }

@@ -24,8 +24,9 @@ const KUBERNETES: [&str; 3] = ["kube-apiserver", "kube-controller-manager", "kub
 /// The static pod of a local etcd.
 const ETCD: &str = "etcd";
 
-/// The prefix of the folders in /etc/kubernetes/tmp in which kubeadm backs up manifests. The rest
-/// of the name is the time of the backup (kubeadm 1.20 `pathManager`, unchanged since).
+/// kubeadm backs up manifests to folders in /etc/kubernetes/tmp whose names start with this prefix.
+/// The rest of each name is the time of the backup. See `pathManager` in kubeadm 1.20; later
+/// versions use the same names.
 const KUBEADM_BACKUP: &str = "kubeadm-backup-manifests-";
 
 /// How long static pods may take to restart after a change of their manifests. kubeadm itself gives
@@ -39,9 +40,9 @@ const AT_ONCE: Duration = Duration::from_secs(5);
 /// waits for a container.
 const ASK_EVERY: Duration = Duration::from_millis(250);
 
-/// Says whether a check of the static pods passes while an old container still runs beside the new
-/// one. Both containers can run at once: a stopping API server keeps its watches open for up to 30
-/// s, while the new API server already answers requests.
+/// Selects whether a check of the static pods may pass while an old container still runs beside the
+/// new one. Such an overlap is possible: the old API server keeps its watches open for up to 30
+/// seconds while it stops, and the new API server already answers requests during this time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Earlier {
     /// The check passes even if a container with an earlier image is still stopping.
@@ -159,7 +160,7 @@ pub(super) async fn etcd_is_local(cx: &Context, backup: Option<&Backup>) -> Host
     if let Some(backup) = backup {
         return Ok(backup.files(&path_of(ETCD)).next().is_some());
     }
-    // If no API server answers, this returns false, because nothing shows a local etcd.
+    // If no API server answers, return false: there is then no evidence that etcd is local.
     let config_map = cx.host.kube.config_map("kubeadm-config").await.ok().flatten();
     Ok(config_map.is_some_and(|yaml| config_map_says_local_etcd(&yaml)))
 }
@@ -200,17 +201,20 @@ pub(super) async fn is_replaced(cx: &Context, backup: &Backup, path: &str) -> Ho
     Ok(false)
 }
 
-/// Describes each static pod that does not run as its manifest says, or that runs another version.
-/// Empty if everything is healthy. The function asks the container runtime, because the mirror pods
-/// in the API are updated late. kubeadm's result is no proof either: it has reported success while
-/// the old API server still ran (kubernetes/kubeadm issue 1617).
+/// Describes each static pod that does not match its manifest, or whose version is not `version`.
+/// The result is empty if everything is healthy.
+///
+/// The function asks the container runtime, because the mirror pods in the API are updated late. A
+/// successful run of kubeadm does not prove that the new pods run: kubeadm can report success while
+/// the old API server is still running (kubernetes/kubeadm issue 1617).
 pub(super) async fn unlike_manifests(
     cx: &Context,
     expected: &[&str],
     version: Option<KubernetesVersion>,
     earlier: Earlier,
 ) -> HostResult<Vec<String>> {
-    // The runtime may still be starting after a boot, or its package is being upgraded.
+    // The container runtime may not answer at once: it may still be starting after a boot, or an
+    // upgrade of its package may be in progress.
     let running = patiently(cx, || cx.host.runtime.running()).await?;
     let mut findings = Vec::new();
     for component in expected {
@@ -247,17 +251,19 @@ pub(super) async fn unlike_manifests(
 
 /// Describes each static pod that looks healthy, but that the kubelet will soon restart.
 ///
-/// A static pod's uid is a hash of the pod as its kubelet reads it (pkg/kubelet/config/common.go,
-/// `applyDefaults`). A kubelet of another minor knows different fields, so it treats every static
-/// pod as a new one. It stops the old containers some seconds after its own start. Until then
-/// everything looks healthy, and only the kubelet knows which containers it will stop.
+/// A static pod's uid is a hash of the pod as the kubelet parses it (pkg/kubelet/config/common.go,
+/// `applyDefaults`). A kubelet of another minor version knows different fields, so it computes
+/// different uids and treats every static pod as new. Some seconds after this kubelet starts, it
+/// stops the old containers. Until then everything looks healthy, and only the kubelet knows which
+/// containers it will stop.
 async fn about_to_end(cx: &Context, running: &[RunningContainer], expected: &[&str]) -> Vec<String> {
     if expected.is_empty() {
         return Vec::new();
     }
     let wanted = match cx.host.kube.pods_of_kubelet().await {
         Ok(pods) => pods,
-        // The agent asks the kubelet through an API server. Either of them may still be starting.
+        // The request to the kubelet goes through an API server. It may have failed because the
+        // kubelet or the API server is still starting.
         Err(error) => {
             return vec![format!("it is unknown which static pods the kubelet will keep ({error})")];
         }

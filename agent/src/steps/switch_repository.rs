@@ -67,8 +67,8 @@ impl StepRunner for SwitchRepository {
             }
         }
         match installed {
-            // If the package manager still has the lists of the earlier minor, no network is
-            // needed.
+            // Refresh the package lists only if they no longer offer the earlier version. If they
+            // still offer it, the rollback of this step needs no network.
             Some(version) if !leads_to(cx, version).await? => {
                 refresh(cx, files.into_iter().map(|(path, _)| path).collect()).await
             }

@@ -66,8 +66,8 @@ impl UpgradeEtcd {
 impl StepRunner for UpgradeEtcd {
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         let (runs, kube) = (self.runs(cx).await?, &cx.host.kube);
-        // Retry the API request only if etcd already runs the planned release. Otherwise the step
-        // is not done, whatever the API server answers.
+        // Retry the API request only if etcd already runs the planned release. If etcd does not,
+        // the step is incomplete regardless of the API server's answer.
         let pin = if runs { patiently(cx, || kube.etcd_pin()).await } else { kube.etcd_pin().await };
         // If the API server does not answer, assume that kubeadm-config still contains the
         // temporary etcd tag.
@@ -79,17 +79,19 @@ impl StepRunner for UpgradeEtcd {
         })
     }
 
-    /// Captures only the list of shortcuts (ways to speed up kubeadm) that the agent's
-    /// configuration allows. A rollback needs no captured files: the manifests are in the node's
-    /// backup, and the earlier tag of etcd's image is in kubeadm-config.
+    /// Captures only which shortcuts the agent's configuration allows. A shortcut is a way to speed
+    /// up kubeadm.
+    ///
+    /// No files are captured, because a rollback finds the manifests in the node's backup, and the
+    /// earlier tag of etcd's image in kubeadm-config.
     async fn capture(&self, cx: &Context) -> Result<PreState, StepFailure> {
         shortcuts::capture(cx)
     }
 
     async fn run(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
         let command = Self::command();
-        // If kubeadm runs already, skip these preparations. They need an API server, and none may
-        // answer while kubeadm runs.
+        // If kubeadm is already running, skip these preparations. They need an API server, and it
+        // is possible that no API server answers while kubeadm runs.
         if !command.is_there(cx).await? {
             missing_manifests::put_back(cx, Some(&Backup::require(cx).await?)).await?;
             self.require_same_version(cx).await?;

@@ -49,7 +49,7 @@ const LOOKS_AGAIN: (Duration, Duration) = (Duration::from_secs(10), Duration::fr
 /// that waits for the end of a container.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
-/// Why an API server cannot serve anyone.
+/// The reason why a running API server can no longer serve any client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Useless {
     /// kubeadm has replaced etcd's manifest. The old etcd has stopped, and the new one has not
@@ -118,9 +118,9 @@ pub(super) async fn end_each_time(cx: &Context, backup: &Backup) -> Result<(), S
     }
 }
 
-/// Returns the time by which the kubelet has certainly asked the API server to delete the old
-/// etcd's mirror pod. The kubelet checks at intervals whether the old etcd has stopped. It sends
-/// the request at the first check after the stop.
+/// Returns the latest time at which the kubelet asks the API server to delete the old etcd's mirror
+/// pod. The kubelet checks at intervals whether the old etcd has stopped, and sends the request as
+/// soon as a check shows that it has.
 fn asked_by(etcd_replaced: Duration, etcd_gone: Duration) -> Duration {
     let (earliest, latest) = LOOKS_AGAIN;
     let from = if etcd_gone < etcd_replaced + earliest { etcd_replaced } else { etcd_gone };
@@ -194,7 +194,7 @@ mod tests {
     /// The kubelet deletes the mirror pod of the old etcd through the API server. The agent must
     /// not stop the API server until the kubelet has sent this request.
     #[test]
-    fn agent_allows_the_kubelet_one_check_interval_to_delete_the_old_etcd_mirror_pod() {
+    fn api_server_is_not_stopped_before_the_kubelet_can_delete_the_old_etcd_mirror_pod() {
         let at = Duration::from_secs;
         assert_eq!(asked_by(at(100), at(108)), at(115));
         assert_eq!(asked_by(at(100), at(112)), at(127), "the kubelet may have checked at 110");
@@ -204,7 +204,7 @@ mod tests {
 
     // Invariant: NODE-3
     #[test]
-    fn agent_may_stop_the_api_server_once_kubeadm_has_stopped_etcd_to_replace_it() {
+    fn agent_may_stop_the_api_server_while_kubeadm_replaces_etcd_and_etcd_is_down() {
         let old = container("kube-apiserver", "kube-apiserver:v1.35.3");
         let etcd = container("etcd", "etcd:3.6.6-0");
         assert_eq!(found(true, None, &[old.clone(), etcd.clone()]), None);

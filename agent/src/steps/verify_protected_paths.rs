@@ -1,5 +1,6 @@
 //! Checks the protected paths after the upgrade. The class of a path, such as `sealed`, says which
-//! changes are allowed. The step undoes any other change that the upgrade may have made.
+//! changes are allowed. If a change is not allowed and the upgrade may have caused it, the step
+//! undoes it.
 
 use async_trait::async_trait;
 

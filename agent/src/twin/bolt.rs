@@ -50,7 +50,7 @@ fn of_changes(compacted: u64, changes: &[Element]) -> Vec<u8> {
     [metas.concat(), page(2, FREE, &[], 0), root, keys].concat()
 }
 
-/// A snapshot of a database: the file, followed by its SHA-256 in 32 bytes.
+/// Returns a snapshot of a database: the database file, followed by the 32 bytes of its SHA-256.
 pub fn snapshot(mut database: Vec<u8>) -> Vec<u8> {
     let digest = Sha256::digest(&database);
     database.extend_from_slice(&digest);

@@ -1,5 +1,5 @@
-//! Simulates commands step by step. They run in transient units, which continue when the agent
-//! ends.
+//! Simulates commands step by step. The commands run in transient systemd units, so they keep
+//! running after the agent exits.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ const PULL: Duration = Duration::from_secs(2);
 /// One action of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Op {
-    /// An action that the fake programs in `tests/src/standin/` simulate too.
+    /// An action that this simulation shares with the fake programs in `tests/src/standin/`.
     Common(Action),
     Elapse(Duration),
     /// Unpacks a package at a version.
@@ -41,8 +41,8 @@ pub(super) enum Op {
     Hold(String),
     /// Refreshes the package lists from the configured sources.
     ReadLists,
-    /// Imports an archive of images into containerd. The archive of a version contains all its
-    /// images.
+    /// Imports an archive into containerd. The archive contains all images for this Kubernetes
+    /// version.
     ImportImages(KubernetesVersion),
     DaemonReload,
     /// Replaces the whole system with a new one, which has the newest packages of the repositories,
@@ -248,7 +248,7 @@ pub(super) fn fail(world: &mut World, node: &str, name: &str, failure: Failure) 
     world.look_at_manifests(node);
 }
 
-/// Continues every command that still runs on a node until it has ended.
+/// Runs each unfinished command on the node to its end.
 pub(super) fn finish(world: &mut World, node: &str) {
     let names: Vec<String> =
         world.machine(node).into_iter().flat_map(|machine| machine.units.keys().cloned()).collect();

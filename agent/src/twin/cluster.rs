@@ -44,7 +44,7 @@ pub struct NodeObject {
 /// A pod as the API server returns it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pod {
-    /// The state that a drain reads.
+    /// The part of the pod's state that the drain needs.
     pub state: PodState,
     /// The node that the pod is bound to.
     pub node: Option<String>,
@@ -84,7 +84,7 @@ pub struct Cluster {
     pub nodes: BTreeMap<String, NodeObject>,
     /// The pods by uid.
     pub pods: BTreeMap<String, Pod>,
-    /// The disruption budgets, by the app whose pods they select.
+    /// The disruption budgets. The key is the name of the app whose pods the budget selects.
     pub budgets: BTreeMap<String, Budget>,
     /// The names of etcd's members. They are the names of the control planes.
     pub etcd_members: Vec<String>,
@@ -127,7 +127,7 @@ impl Cluster {
         cluster_configuration(Release(self.version), &etcd)
     }
 
-    /// Applies one of kubeadm's add-ons as kubeadm of this release does.
+    /// Applies one of kubeadm's add-ons in the same way as the kubeadm of `release` would.
     pub(super) fn apply_addon(&mut self, name: &str, release: Release) {
         for (path, object) in addons::objects(name, release) {
             self.stored.put(&path, Some("kubeadm"), object);

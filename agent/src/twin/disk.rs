@@ -28,7 +28,7 @@ impl Disk {
         self.file(path).map(|file| file.content.as_ref())
     }
 
-    /// A file with its mode.
+    /// Returns the file at `path`, including its permission bits.
     pub fn file(&self, path: &Utf8Path) -> Option<&File> {
         self.files.get(path.as_str())
     }

@@ -10,8 +10,8 @@ use crate::host::lease::Permit;
 use crate::host::{ChunkSink, Etcd, EtcdHead, EtcdMember, EtcdStatus, HostError, HostResult};
 use async_trait::async_trait;
 
-/// The size of a message in a snapshot's stream, in bytes. It is not a power of two, so messages
-/// also end in the middle of a page of the database.
+/// The size of a message in a snapshot's stream, in bytes. It is not a power of two, so that some
+/// messages end in the middle of a database page.
 const CHUNK: usize = 7000;
 
 /// The revision and the number of keys that every simulated etcd member reports. Both stay the same

@@ -33,14 +33,15 @@ pub enum SnapshotFault {
     Flipped,
     /// The end of the snapshot is missing, although the stream ended without an error.
     CutOff,
-    /// The database itself is damaged, so its checksum still matches.
+    /// The database is damaged before the snapshot is taken, so the snapshot's checksum is still
+    /// correct.
     CorruptAtSource,
     /// The snapshot is older than the member's current data.
     Behind,
 }
 
-/// The state of fault injection: the planned fault, the change at which a fault has happened, and a
-/// log of all changes on the nodes.
+/// The state of fault injection: the planned fault, the change that triggered a fault, and a log of
+/// all changes on the nodes.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Faults {
     armed: Option<Armed>,

@@ -58,7 +58,7 @@ pub(super) fn api_server(node: &str) -> String {
     format!("https://{node}:6443")
 }
 
-/// The pods on a node as a drain reads them, including mirror pods.
+/// Returns all pods on a node, including mirror pods, with the fields that a drain needs.
 fn pods_on(world: &World, node: &str) -> Vec<PodState> {
     let bound = world.cluster.pods.values().filter(|pod| pod.node.as_deref() == Some(node));
     let mirrors =

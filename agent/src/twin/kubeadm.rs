@@ -141,7 +141,7 @@ pub(super) fn change(action: &Action) -> Option<String> {
     })
 }
 
-/// Carries out an action of the command that runs in this unit.
+/// Simulates one action of the command that runs in the systemd unit `unit`.
 pub(super) fn apply(world: &mut World, node: &str, unit: &str, action: &Action) {
     let now = world.now();
     let cluster = &mut world.cluster;
@@ -281,8 +281,8 @@ mod tests {
         }
     }
 
-    /// Runs a command of the simulated kubeadm. Checks that its lines appear in the same order in
-    /// `transcript`, the recorded output of the real kubeadm.
+    /// Runs a command of the simulated kubeadm. Checks that the command's output lines also appear
+    /// in `transcript`, in the same order. `transcript` is the recorded output of the real kubeadm.
     fn as_recorded(twin: &Twin, node: &str, argv: &Argv, transcript: &str) -> Vec<String> {
         let (host, said) = (twin.host(node), Said::default());
         let permit = Lease::new(FencingToken(1), Duration::MAX).permit(host.clock.as_ref()).unwrap();
@@ -321,7 +321,7 @@ mod tests {
 
     /// Every simulated line must appear in the real output, in the same order.
     #[test]
-    fn simulated_kubeadm_upgrade_matches_the_real_output() {
+    fn output_of_the_simulated_kubeadm_upgrade_matches_the_real_output() {
         let twin = cluster();
         let apply = argv::kubeadm_upgrade_apply(TO, &[]);
         as_recorded(&twin, "cp1", &apply, transcript!("upgrade/cp1-apply"));
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn simulated_kubeadm_leaves_only_backup_files_that_real_kubeadm_leaves_too() {
+    fn simulated_kubeadm_leaves_a_subset_of_the_real_kubeadms_backup_files() {
         const TMP: &str = "/etc/kubernetes/tmp";
         let twin = cluster();
         let apply = argv::kubeadm_upgrade_apply(TO, &[]);

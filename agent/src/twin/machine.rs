@@ -14,8 +14,7 @@ use crate::host::Space;
 
 const SOURCES: &str = "/etc/apt/sources.list.d/kubernetes.list";
 
-/// The time that the controller-manager and the scheduler need to restart after an API server has
-/// started.
+/// How long after the start of an API server the controller-manager and the scheduler run again.
 pub(super) const BACK_OFF: Duration = Duration::from_secs(30);
 
 /// A package on the machine.
@@ -100,8 +99,8 @@ pub(super) enum Failure {
 #[derive(Debug, Clone, Default)]
 pub struct Machine {
     pub(super) name: String,
-    /// The time at which the kubelet's watch of pods works again. Until then, the kubelet receives
-    /// no changes of pods.
+    /// The time at which the kubelet's watch on pods starts working again. Until then, the kubelet
+    /// does not learn about changes to pods.
     pub watches_pods_from: Duration,
     /// The time at which the kubelet creates the mirror pods again. Until then, they are missing.
     pub has_mirror_pods_from: Duration,

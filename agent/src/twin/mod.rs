@@ -82,7 +82,7 @@ pub struct Twin {
 pub enum Outcome<T> {
     /// The future finished.
     Done(T),
-    /// A fault ended the agent. The future was dropped, as if its process had ended.
+    /// A fault killed the agent. The future was dropped to simulate the end of the agent's process.
     Died,
     /// The future waits for an event that never comes.
     Stuck,
@@ -188,7 +188,8 @@ impl Twin {
         while world.now() < until && world.advance() {}
     }
 
-    /// Plans a fault immediately before the `nth` change on a node from now on, counted from 1.
+    /// Schedules `fault` to happen immediately before the node's `nth` change from now. `nth` is 1
+    /// for the next change.
     pub fn inject(&self, node: &str, nth: usize, fault: Fault) {
         self.world().inject(node, nth, fault);
     }

@@ -1,4 +1,4 @@
-//! One node's access to the simulated cluster. It implements the host traits.
+//! Implements the host traits for one node of the simulated cluster.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Poll;

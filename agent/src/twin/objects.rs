@@ -40,8 +40,8 @@ impl Stored {
         self.0.remove(path).is_some()
     }
 
-    /// The path and the JSON text of each object, without the fields that the API server and
-    /// controllers add.
+    /// The path and the JSON text of each object. The JSON omits the fields that are added by the
+    /// API server or by controllers.
     pub(super) fn lines(&self) -> impl Iterator<Item = (String, String)> {
         self.0
             .iter()

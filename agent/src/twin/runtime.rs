@@ -27,7 +27,7 @@ impl ContainerRuntime for NodeTwin {
 
     async fn running(&self) -> HostResult<Vec<RunningContainer>> {
         let (now, boot_ms) = self.world(|world| (world.now(), world.unix_ms_at(&self.name, Duration::ZERO)));
-        // The runtime reports the time of day, but the simulation stores monotonic times.
+        // A container runtime reports Unix times, but the simulation stores monotonic times.
         let unix_ns = |at: Duration| (Duration::from_millis(boot_ms) + at).as_nanos();
         self.machine(|machine| {
             let running = |name: &String, uid: String, image: &String, created: Duration| RunningContainer {

@@ -39,9 +39,10 @@ const SECOND_CHECK: Duration = Duration::from_secs(5);
 const BROKEN_WATCH: Duration = Duration::from_secs(4);
 /// How long a kubelet needs to report its status after a start.
 const REPORT_DELAY: Duration = Duration::from_secs(5);
-/// The time after which a kubelet stops unknown containers. For example, a static pod's container
-/// is unknown if a kubelet of another minor version started it. The kubelet stops such containers
-/// only after its node has been Ready for some time.
+/// The time from the start of a kubelet until it stops the containers that it does not recognise.
+/// For example, a kubelet does not recognise a static pod's container if a kubelet of another minor
+/// version started it. The kubelet stops such containers only after its node has been Ready for
+/// some time.
 const UNKNOWN_CONTAINERS: Duration = Duration::from_secs(8);
 /// How long a pod needs to start.
 const POD_START: Duration = Duration::from_secs(2);
@@ -90,7 +91,7 @@ pub struct World {
     pub etcd_alarms: Vec<String>,
     /// The API does not answer before this time.
     pub api_is_away_until: Duration,
-    /// The time at which the new kube-proxy pods will run on all nodes.
+    /// The time from which every node runs its new kube-proxy pod.
     pub kube_proxies_roll_until: Duration,
     /// Kubernetes versions in the package repositories, oldest first.
     pub offered: Vec<KubernetesVersion>,
@@ -176,7 +177,7 @@ impl World {
         self.machines.insert(name, machine);
     }
 
-    /// Adds a machine that belongs to no cluster. It has kubeadm, kubelet and kubectl in this
+    /// Adds a machine that belongs to no cluster. Its kubeadm, kubelet and kubectl have the given
     /// version.
     pub fn add_machine(&mut self, name: &str, version: KubernetesVersion) {
         let mut machine = blank(name, version);
@@ -217,7 +218,8 @@ impl World {
         self.unix_ms_at(node, self.now)
     }
 
-    /// The time of day on a node at the monotonic time `at`, in milliseconds since the Unix epoch.
+    /// The time that a node's wall clock shows at the monotonic time `at`, in milliseconds since
+    /// the Unix epoch.
     pub(super) fn unix_ms_at(&self, node: &str, at: Duration) -> u64 {
         let off_by = self.wall_clock_off_by.get(node).copied().unwrap_or_default();
         (EPOCH_MS + u64::try_from(at.as_millis()).unwrap_or_default()).saturating_add_signed(off_by)
@@ -314,7 +316,7 @@ impl World {
         fault
     }
 
-    /// Ends a node's agent or cuts the machine's power.
+    /// Kills a node's agent or cuts the node's power, depending on `fault`.
     pub fn strike(&mut self, node: &str, fault: Fault) {
         let Some(machine) = self.machines.get_mut(node) else { return };
         match fault {
@@ -399,7 +401,7 @@ impl World {
         }
     }
 
-    /// Schedules waiting pods.
+    /// Assigns pending pods to nodes.
     pub(super) fn place_pods(&mut self) {
         for uid in self.cluster.place_pods() {
             self.schedule(POD_START, Event::PodReady(uid));

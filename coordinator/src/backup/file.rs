@@ -13,8 +13,8 @@ use crate::identity::authority::KeyAndCertificate;
 use crate::identity::files;
 use crate::identity::token::hex;
 
-/// The version of the backup format. Increase it whenever older versions of Liftlock would misread
-/// a changed backup.
+/// The version of the backup format. Increase it whenever the format changes in a way that older
+/// versions of Liftlock would misread.
 const FORMAT: u32 = 1;
 
 /// The first bytes of every backup.
@@ -107,7 +107,8 @@ impl Backup {
         let missing = || BackupError::Missing(path.to_owned());
         let whole = || files::first_bytes(path, u64::MAX)?.ok_or_else(missing);
         let undecrypted = |why: String| BackupError::Undecrypted { file: path.to_owned(), why };
-        // Read only the start at first, because the file can be anything, and of any size.
+        // Check the first bytes before reading the whole file. The file may not be a backup at all,
+        // and may be huge.
         let start = files::first_bytes(path, FIRST)?.ok_or_else(missing)?;
         let bytes = match (keys.first(), start.starts_with(AGE_HEADER), start.starts_with(START)) {
             (None, _, true) => whole()?,

@@ -27,10 +27,11 @@ const RECORDS_A_BATCH: usize = 500;
 /// The result of a restore.
 #[derive(Debug)]
 pub struct Restored {
-    /// The folder with the state that was replaced; `None` if there was none.
+    /// The folder that now holds the coordinator's previous state. `None` if there was no previous
+    /// state.
     pub earlier: Option<PathBuf>,
-    /// The way in which the restore has stopped the unfinished rollout in the backup. `None` if the
-    /// restore changed no rollout.
+    /// If the backup contains an unfinished rollout, this says how the restore stopped it. `None`
+    /// if the restore changed no rollout.
     pub stopped: Option<Stopped>,
     /// Whether the replaced state had a CA that the backup does not contain.
     pub dropped_ca: bool,
@@ -53,7 +54,7 @@ pub fn restore(
         StoreError::Locked { .. } => BackupError::Running(state_dir.to_owned()),
         error => BackupError::NotRestored(error),
     })?;
-    // Until the coordinator starts after a restore, the restored CA is in the store's folder.
+    // After a restore, the restored CA stays in the store's folder until the coordinator starts.
     let present_folder = if read_ca(&store)?.is_some() { store.clone() } else { state_dir.join(CA) };
     let (present, present_next) = (read_ca(&present_folder)?, rotation::next_ca(&present_folder)?);
     let saved = [Some(backup.ca()), backup.next_ca()];
@@ -71,8 +72,8 @@ pub fn restore(
     rotation::set_next(exchange.folder(), next.as_ref())?;
     write_ca(exchange.folder(), &ca)?;
     if let Some(present) = present.filter(|_| occupied) {
-        // Save the replaced CA in the folder of the replaced store. If an operator puts this store
-        // back, the coordinator then installs the matching CA too.
+        // Save the old CA in the folder of the old store. If an operator later puts the old store
+        // back, the coordinator installs the old CA with it.
         rotation::set_next(&store, present_next.as_ref())?;
         write_ca(&store, &present)?;
     }
@@ -80,7 +81,7 @@ pub fn restore(
 }
 
 /// Returns the name of the folder in which a restore builds the new store. The restore then swaps
-/// the two stores, so this folder finally contains the old store.
+/// the new store with the old one, so the old store ends up in this folder.
 fn name(clock: &dyn Clock) -> String {
     format!("before-restore-{}", clock.now().strftime("%Y%m%dT%H%M%SZ"))
 }
@@ -160,7 +161,8 @@ mod tests {
     }
 
     // Invariant: BACKUP-6
-    /// The restore keeps the replaced state in another folder.
+    /// The test also checks that the restore moves the previous state to another folder and keeps
+    /// it there.
     #[test]
     fn restore_overwrites_existing_state_only_with_the_replace_option() {
         let (old, new) = (coordinator(7), coordinator(3));

@@ -17,8 +17,8 @@ use crate::store::{Store, StoreError};
 /// coordinator grants that many leases between a backup and its restore.
 const SKIPPED_TOKENS: u64 = 1_000_000;
 
-/// Says how a restore has stopped the rollout that was unfinished in the backup. Each variant
-/// contains the rollout's target version.
+/// If a backup contains an unfinished rollout, restoring the backup stops that rollout. This type
+/// says how the rollout was stopped. Each variant contains the rollout's target version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stopped {
     /// The rollout is paused.
@@ -32,9 +32,12 @@ pub enum Stopped {
     Ended(KubernetesVersion),
 }
 
-/// Makes a restored store safe to use: pauses its rollout or ends its rollback, skips fencing
-/// tokens, and revokes unused join tokens. Returns how the rollout was stopped, or `None` if no
-/// rollout was stopped. `now_ms` is in milliseconds since the Unix epoch.
+/// Makes a restored store safe to use. Pauses the stored rollout, or ends it if it was being rolled
+/// back. Advances the counter of fencing tokens, so that no token is used twice. Revokes unused
+/// join tokens.
+///
+/// Returns how the rollout was stopped, or `None` if no rollout was stopped. `now_ms` is in
+/// milliseconds since the Unix epoch.
 pub(super) fn settle(store: &dyn Store, now_ms: u64) -> Result<Option<Stopped>, StoreError> {
     let mut saved = Saved::load(store)?;
     let record = |kind, text: &str| HistoryRecord {
@@ -62,7 +65,8 @@ pub(super) fn settle(store: &dyn Store, now_ms: u64) -> Result<Option<Stopped>, 
         change.rollouts.insert(number, after);
         stopped = Some(how);
     }
-    // Somebody may have used these tokens since the backup, and each token may be used only once.
+    // Revoke the join tokens that the backup lists as usable. A token may be used only once, and
+    // somebody may have used it after the backup was made.
     let usable =
         |token: &TokenRecord| token.used_for.is_none() && !token.revoked && token.expires_at_ms > now_ms;
     let tokens = saved.tokens.iter().filter(|(_, token)| usable(token));
@@ -155,7 +159,8 @@ mod tests {
     #[test]
     fn restored_coordinator_does_not_continue_an_old_rollback() {
         let waits = NodeState::ToRollBack { lease: LEASE, progress: Progress::default() };
-        // The node may have been upgraded after the backup, so a retry must not roll it back.
+        // The node may have been upgraded since the backup was made. So even if its rollback had
+        // failed, a retry must not roll the node back.
         for state in [waits, failed(Purpose::RollBack)] {
             let (stopped, saved) = settled(&with(state));
             assert_eq!(stopped, Some(Stopped::Ended(KubernetesVersion::new(1, 31, 2))));

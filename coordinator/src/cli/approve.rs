@@ -30,8 +30,8 @@ use crate::view::time::{clock, moment};
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Signing")]
 pub(super) struct SignArgs {
-    /// Sign with this SSH key (Ed25519). If the key has a passphrase or is on a hardware token, add it
-    /// to ssh-agent first. You can then also give its .pub file here.
+    /// Sign with this SSH key (Ed25519). If the key has a passphrase or is on a hardware token, add
+    /// it to ssh-agent first. For a key in ssh-agent, you can give its .pub file instead.
     #[arg(long, value_name = "KEY")]
     sign: Option<PathBuf>,
     /// How long the signature is valid, from 1m to 90d. After that, no further node starts until
@@ -189,8 +189,8 @@ impl Signer {
         )))
     }
 
-    /// Signs a proposal, and returns the request that sends the signature to the coordinator. To
-    /// sign an upgrade, check the proposal with [`review`] first.
+    /// Signs a proposal, and returns the request that carries the signature to the coordinator. If
+    /// the signature is for an upgrade, the caller must first check the proposal with [`review`].
     pub(super) async fn sign(
         &self,
         desk: &Desk,
@@ -204,9 +204,9 @@ impl Signer {
         Ok(ApproveRequest { terms: Some(proposal.terms.into()), signature: Some(signature.into()) })
     }
 
-    /// Signs the rollback of the current rollout. Agents roll back a plan only if an operator has
-    /// signed its upgrade too. So the proposal has already passed [`review`], and this function
-    /// does not check it again.
+    /// Signs the rollback of the current rollout. This function does not call [`review`], because
+    /// the proposal has passed it already: agents roll back a plan only if an operator has also
+    /// signed its upgrade.
     pub(super) async fn approve_rollback(&self, desk: &Desk, client: &mut Client) -> Result<(), CliError> {
         let answer = client.get_proposal(GetProposalRequest {}).await?.into_inner();
         self.is_among(&answer.signer_keys)?;

@@ -10,7 +10,7 @@ use crate::cli::connect::Client;
 use crate::cli::error::CliError;
 use crate::cli::output::OutputArgs;
 
-/// Options of verbs that only send a question to one node's agent.
+/// The options of the subcommands that only query one node's agent.
 #[derive(Debug, Args)]
 pub struct NodeArgs {
     /// The node's name.

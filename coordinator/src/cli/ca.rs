@@ -33,7 +33,7 @@ enum CaVerb {
     /// This takes effect when the coordinator restarts. The command is refused while an agent or a user
     /// has only a certificate of the old CA.
     Finish {
-        /// Finish although agents or users still need the old CA. They must then enrol again.
+        /// Finish even if agents or users still need the old CA. They must then enrol again.
         #[arg(long)]
         force: bool,
         #[command(flatten)]

@@ -19,7 +19,8 @@ use crate::view::time::{clock, moment};
 /// The client of the coordinator's operator service.
 pub type Client = OperatorServiceClient<Channel>;
 
-/// The folder of the identity that `liftlock serve` makes for root on the coordinator's machine.
+/// The folder where `liftlock serve` stores an operator identity for the user root on the
+/// coordinator's machine.
 pub const LOCAL_OPERATOR: &str = "/var/lib/liftlock-coordinator/operator";
 
 /// Where to look for an identity, and which coordinator to use.
@@ -90,7 +91,8 @@ impl Whereabouts {
         let endpoint =
             found.identity.endpoint(&found.coordinator).map_err(|error| found.unusable(causes(&error)))?;
         let channel = dial(&endpoint).await.map_err(|error| not_connected(&found.coordinator, &error))?;
-        // No size limit: answers grow with the cluster, and the user chose this coordinator.
+        // Do not limit the size of answers: they grow with the size of the cluster. The coordinator
+        // is trusted, because the user chose it.
         Ok(OperatorServiceClient::new(channel).max_decoding_message_size(usize::MAX))
     }
 }

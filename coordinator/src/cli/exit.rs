@@ -10,8 +10,8 @@ pub enum Exit {
     Done,
     /// An error without an exit code of its own.
     Error,
-    /// `diff` found differences. The code is 1, as for `kubectl diff`. For errors, `diff` returns
-    /// [`Exit::NotCompared`] instead.
+    /// `liftlock diff` found differences. The exit code is 1, like that of `kubectl diff`. If
+    /// `liftlock diff` fails with an error, it exits with [`Exit::NotCompared`] instead.
     Different,
     /// The command line or the document is invalid.
     Usage,
@@ -24,8 +24,8 @@ pub enum Exit {
     Unreachable,
     /// The user's certificate has expired or does not permit this command.
     NotPermitted,
-    /// `liftlock diff` could not make its comparison. `diff` uses this code instead of
-    /// [`Exit::Error`], because the code 1 means that it found differences.
+    /// `liftlock diff` could not make its comparison. This command does not use [`Exit::Error`],
+    /// because its exit code 1 means that it found differences.
     NotCompared,
     /// The user pressed Ctrl-C while a subcommand followed a rollout or a log. The rollout
     /// continues.

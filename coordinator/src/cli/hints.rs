@@ -15,8 +15,8 @@ use crate::cli::{Cli, output, wanted};
 use crate::view::wrap::wrapped;
 
 /// Subcommand names that users know from other tools, each with the hint that `liftlock` prints for
-/// it. A name that means the same as exactly one subcommand of `liftlock` is not listed here,
-/// because it is an alias of that subcommand.
+/// it. If such a name matches exactly one subcommand of `liftlock` in meaning, it is an alias of
+/// that subcommand and is not listed here.
 const VAGUE: [(&str, &str); 5] = [
     ("stop", "`liftlock pause` stops the rollout until `liftlock resume`, and `liftlock abort` ends it"),
     (
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn subcommand_name_known_from_other_tools_is_an_alias_or_causes_an_error_with_a_hint() {
+    fn subcommands_of_other_tools_work_as_aliases_or_fail_with_a_hint() {
         assert!(matches!(parsed(&["upgrade", "v1.31.2"]), Ok(Some(Verb::Operator(OperatorVerb::Apply(_))))));
         assert!(matches!(parsed(&["cancel"]), Ok(Some(Verb::Operator(OperatorVerb::Abort(_))))));
         assert!(matches!(parsed(&["undo", "w1"]), Ok(Some(Verb::Operator(OperatorVerb::Rollback(_))))));
@@ -186,7 +186,7 @@ mod tests {
 
     /// Options such as `--canary` cannot be combined with `--file`.
     #[test]
-    fn error_for_combining_a_policy_option_with_a_document_names_the_field_to_set_instead() {
+    fn error_for_a_policy_option_used_with_a_document_says_which_field_to_set_instead() {
         for (given, field) in [
             (&["--canary", "1"][..], "spec.workers.canary.nodes"),
             (&["--on-failure", "halt"], "spec.policy.onFailure"),

@@ -35,7 +35,7 @@ pub struct InitArgs {
     /// Ask nothing. If neither --name nor the configuration file sets a name, use the host's name.
     #[arg(short, long)]
     yes: bool,
-    /// The coordinator's configuration file, for tests.
+    /// Path of the coordinator's configuration file. Only tests use this option.
     #[arg(long, value_name = "FILE", hide = true)]
     config: Option<PathBuf>,
 }

@@ -1,4 +1,5 @@
-//! `liftlock man`, and the texts that follow the options in `--help` and in the manual pages.
+//! Implements `liftlock man`. Also contains the texts that appear below the list of options in
+//! `--help` and in the manual pages.
 
 use std::fmt::Write as _;
 use std::fs;

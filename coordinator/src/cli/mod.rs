@@ -308,7 +308,7 @@ pub struct Desk {
     pub whereabouts: Whereabouts,
     /// The colours of standard output.
     pub paint: Paint,
-    /// The colours of standard error.
+    /// The colour settings for output to standard error.
     pub error_paint: Paint,
     /// Whether the terminal can only print lines: `TERM` is `dumb` or missing.
     pub dumb_terminal: bool,

@@ -103,8 +103,9 @@ pub(crate) fn for_terminal(text: &str, columns: Option<usize>) -> Cow<'_, str> {
     }
 }
 
-/// Escapes control characters, except newlines and the program's own colours. Names and messages
-/// come from other machines and must not control the terminal.
+/// Escapes control characters, except newlines and the colour codes that this program adds itself.
+/// The text may contain names and messages from other machines, which must not be able to control
+/// the terminal.
 pub fn for_people(text: &str) -> Cow<'_, str> {
     let mut kept = vec!["\n"];
     kept.extend(SEQUENCES);

@@ -61,7 +61,7 @@ impl Display for Documents {
     }
 }
 
-/// Reports that a rollout is stuck, and does not repeat this report.
+/// Warns once each time a rollout becomes stuck.
 #[derive(Default)]
 struct Alarm {
     /// The node at which the rollout was stuck at the last check, and the time at which it got

@@ -21,8 +21,8 @@ pub struct ReplaceArgs {
     /// The node that leaves the cluster.
     #[arg(value_name = "OLD")]
     old: NodeName,
-    /// The machine that joins the cluster. Its agent must already be enrolled, so that `liftlock
-    /// nodes` lists the machine as "not joined".
+    /// The machine that joins the cluster. Enrol its agent first. `liftlock nodes` then lists the
+    /// machine as "not joined", because it is not in the cluster yet.
     #[arg(long, value_name = "NEW")]
     with: NodeName,
     #[command(flatten)]

@@ -75,8 +75,8 @@ struct SubjectArgs {
     /// the command that connects its agent.
     #[arg(long, value_name = "NAMES", value_parser = node_list::typed)]
     nodes: Option<NodeList>,
-    /// The same as --nodes, with the names in this file; `-` is standard input. The file has one
-    /// name in each line, and at most 5000 names.
+    /// Like --nodes, but reads the names from this file; `-` is standard input. One name per line,
+    /// at most 5000 names.
     #[arg(long, value_name = "FILE")]
     nodes_file: Option<PathBuf>,
     /// The same as --nodes, for every Node of the cluster whose agent has not enrolled yet.

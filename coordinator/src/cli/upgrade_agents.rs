@@ -41,7 +41,7 @@ const NOTHING_OFFERED: &str = "The nodes found no newer package liftlock-agent i
                                node, and run `apt install ./liftlock-agent_*.deb` or `dnf install \
                                ./liftlock-agent-*.rpm` there.";
 
-/// The pause between two questions to an agent that restarts.
+/// While an agent restarts, it is polled for its version. This is the pause between two polls.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Options of `upgrade-agents`.
@@ -125,8 +125,8 @@ fn same_reason(agents: &[Agent]) -> Option<&str> {
     agents.iter().all(is_same).then_some(first.as_str())
 }
 
-/// Asks the agents of `nodes` whether their package managers offer a newer package of the agent.
-/// Looks for the version `wanted`, or for any newer version if `wanted` is empty.
+/// Asks the agent of each node in `nodes` whether the node's package manager offers a newer agent
+/// package. Looks for the version `wanted`, or for any newer version if `wanted` is empty.
 async fn look(client: &Client, mut nodes: Vec<NodeName>, wanted: &str) -> Result<Vec<Agent>, CliError> {
     let mut seen = BTreeSet::new();
     nodes.retain(|node| seen.insert(node.clone()));
@@ -194,8 +194,9 @@ async fn upgrade(
     let request = AskRequest { node: node.to_string(), asked: Some(Asked { kind: Some(kind) }) };
     match client.ask(request).await {
         // A timeout or a broken connection does not mean that the upgrade failed. The request times
-        // out if the new package restarts the agent before it answers. The connection breaks if the
-        // coordinator stops, but the agent then continues its upgrade.
+        // out if the package installation restarts the agent before the agent has answered. The
+        // connection breaks if the coordinator stops. In that case the agent still continues its
+        // upgrade.
         Err(status) if status.code() == Code::DeadlineExceeded || is_cut(&status) => {}
         answered => drop(answered?),
     }

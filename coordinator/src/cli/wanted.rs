@@ -42,10 +42,11 @@ struct Target {
     file: Option<PathBuf>,
 }
 
-/// The options that make a policy. Each one needs an entry in [`FIELDS`].
+/// The command-line options that set the policy of an upgrade. Each option needs an entry in
+/// [`FIELDS`].
 #[derive(Debug, Args)]
 struct PolicyArgs {
-    /// Allow the upgrade although these gates are closed, such as api-outage. Repeatable. `liftlock
+    /// Allow the upgrade even if these gates (such as api-outage) are closed. Repeatable. `liftlock
     /// gates` lists the gates.
     #[arg(long, help_heading = "Policy", value_name = "NAME,…", value_delimiter = ',')]
     accept: Vec<String>,
@@ -63,7 +64,7 @@ struct PolicyArgs {
     redeploy: bool,
     /// In an upgrade over several minor versions, upgrade workers directly to the final version. A
     /// worker is upgraded to an intermediate version only if its kubelet would otherwise be too old
-    /// for the control planes, or if the catalogue requires that version.
+    /// for the control planes, or if the catalogue of approved versions requires a stop there.
     #[arg(long, help_heading = "Policy")]
     workers_skip_stops: bool,
     /// What to do when disruption budgets still block the drain of a worker after --drain-timeout:

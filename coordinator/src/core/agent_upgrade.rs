@@ -126,7 +126,8 @@ mod tests {
         assert_eq!(obstacle(&[Event::Aborted { at_ms: 1 }]), "");
     }
 
-    /// Only the agent's own node must be prepared. Other nodes may still be downloading packages.
+    /// An agent's upgrade waits only for the preparation of its own node. Other nodes may still be
+    /// downloading packages.
     #[test]
     fn agent_cannot_be_upgraded_while_its_node_still_downloads_packages() {
         let nodes = ["w1", "w2"].map(|node| planned(node, Role::Worker, Vec::new()));

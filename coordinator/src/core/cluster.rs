@@ -23,7 +23,8 @@ pub const BACK_WITHIN_S: u64 = 60;
 /// The state of the cluster, as all agents together report it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClusterReport {
-    /// The newest report of a control plane; `None` if none has reported.
+    /// The newest report that a control plane has sent about the cluster; `None` if no control
+    /// plane has sent one.
     pub cluster: Option<ControlPlaneReport>,
     /// Every node that is in the cluster or has an agent.
     pub nodes: BTreeMap<NodeName, NodeReport>,
@@ -60,10 +61,10 @@ pub(crate) fn unsaid<T>() -> Fact<T> {
     Err(UNSAID.to_owned())
 }
 
-/// Facts about the cluster that a control plane looks up.
+/// Facts about the cluster that the agent on a control plane collects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterFindings {
-    /// The state of etcd, from its members.
+    /// The state of etcd, as its members report it.
     pub etcd: Fact<Etcd>,
     /// The Deployments and `DaemonSets` in kube-system that have fewer ready pods than desired.
     /// `CoreDNS` is not included.
@@ -72,8 +73,8 @@ pub struct ClusterFindings {
     pub extra_arguments: Fact<Vec<ExtraArgument>>,
     /// The etcd release that kubeadm-config sets.
     pub etcd_pin: Fact<EtcdPin>,
-    /// For each resource kind that Kubernetes removes permanently in some release, the number of
-    /// stored objects. An example of such a kind is `podsecuritypolicies.policy`.
+    /// The number of stored objects of each resource kind that a Kubernetes release removes
+    /// permanently, such as `podsecuritypolicies.policy`.
     pub stored: Fact<Vec<StoredKind>>,
     /// Whether the API server admits new pods; `None` if the agent does not check this.
     pub admission: Option<Fact<Admission>>,
@@ -99,7 +100,7 @@ pub struct Admission {
 pub struct LoneWebhook {
     /// The name of the webhook: `validate.kyverno.svc-fail`
     pub name: String,
-    /// The namespace and name of its Service: `kyverno/kyverno-svc`
+    /// The namespace and name of the webhook's Service, such as `kyverno/kyverno-svc`.
     pub service: String,
     /// The node that runs the webhook's pods.
     pub node: String,
@@ -216,7 +217,7 @@ impl ClusterReport {
         self.nodes.get(name)?.agent.as_ref()
     }
 
-    /// The Node of this name.
+    /// The Node object with this name.
     pub fn object(&self, name: &NodeName) -> Option<&NodeObject> {
         self.nodes.get(name)?.object.as_ref()
     }
@@ -325,7 +326,7 @@ impl AgentReport {
     }
 }
 
-/// Facts about a node that its agent looks up.
+/// Facts that an agent collects about its node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeFindings {
     /// How the kubelet is started.
@@ -370,7 +371,7 @@ impl Default for NodeFindings {
 pub struct Kubelet {
     /// The flags of the command line, each with the file that sets it.
     pub flags: Vec<Setting>,
-    /// The feature gates that are set, on or off, each with the file that sets it.
+    /// The feature gates that are explicitly enabled or disabled, each with the file that sets it.
     pub feature_gates: Vec<Setting>,
     /// Whether the kubelet refuses to start if swap is on. This is the default.
     pub fails_on_swap: bool,

@@ -35,7 +35,7 @@ pub(super) struct Joined<T> {
     /// The nodes that share this message, in order; empty if the message is not about a particular
     /// node.
     pub(super) nodes: Vec<NodeName>,
-    /// The message about the first node.
+    /// The text of the message, as worded for the first node in `nodes`.
     pub(super) message: String,
     /// The kind of the message.
     pub(super) kind: T,

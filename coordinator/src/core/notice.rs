@@ -134,8 +134,9 @@ mod tests {
         Situation { started_at_ms, first_stop: true, state }
     }
 
-    /// Passes a sequence of rollout states to `known`, each with its time in minutes. Returns the
-    /// notification topics that each state causes.
+    /// Passes a sequence of rollout states to `known`. Each item of `moments` is a time in minutes
+    /// and the state at that time. For each state, returns the topics of the notifications that it
+    /// causes.
     fn told(known: &mut Known, moments: &[(u64, State)]) -> Vec<Vec<Topic>> {
         let news =
             |(minute, state): &(u64, State)| known.news(&rollout(1, *state), PATIENCE, minute * MINUTE);
@@ -183,8 +184,8 @@ mod tests {
         assert_eq!(known.news(&rollout(5, State::Ended { at_ms: 8 }), PATIENCE, 8), [Topic::End]);
     }
 
-    /// Checks two cases that cause no notification: a rollout ended long ago, or a rollout starts
-    /// the second stop of a path.
+    /// Checks that no notification is sent for a rollout that ended long ago. Also checks that none
+    /// is sent when the second stop of a path starts.
     #[test]
     fn no_notification_is_sent_for_a_rollout_that_ended_long_ago() {
         let ended = rollout(5, State::Ended { at_ms: 6 });

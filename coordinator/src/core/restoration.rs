@@ -103,7 +103,7 @@ pub enum Instruction {
     Run(Argv),
     /// Run this command on the node and repeat it until the condition is met.
     Repeat(Argv, Until),
-    /// Do something that no single command can do.
+    /// A task that no single command can do, described in words.
     Do(String),
 }
 
@@ -140,7 +140,7 @@ pub enum Loss {
     /// etcd was already restored once after the snapshot was taken. That restore made etcd's
     /// revision number jump ahead, so the number of lost writes is unknown.
     RestoredSince,
-    /// No member answers, so the loss is unknown.
+    /// No etcd member answers, so it is unknown what a restore would lose.
     Unknown,
 }
 
@@ -170,7 +170,8 @@ impl Situation {
         let peers = self.members.iter().map(|member| format!("{}={}", member.node, member.peer_urls));
         let initial_cluster = peers.collect::<Vec<_>>().join(",");
         let token = format!("liftlock-{}-{}", snapshot.node, snapshot.revision);
-        // Either all members skip revisions or none does: their data must be equal.
+        // Use `--bump-revision` only if the tools on every member support it, because all members
+        // must have the same data.
         let skip_revisions = self.members.iter().all(|member| member.tools.skip_revisions());
         let prepare = |member: &Member| stage(PREPARE, member, member.tools.first_to_restore());
         let mut stages: Vec<Stage> = self.members.iter().map(prepare).collect();
@@ -209,13 +210,14 @@ impl Situation {
         let ready = command(&["kubectl", "--kubeconfig=/etc/kubernetes/admin.conf", "get", "--raw=/readyz"]);
         let ready = vec![Instruction::Repeat(ready, Until::Succeeds)];
         stages.extend(first.map(|member| stage("wait until the API is ready", member, ready)));
-        // The kubelets watch from revisions that no longer exist, so restart them.
+        // Restart the kubelets, because their watches use etcd revisions that no longer exist after
+        // the restore.
         let title = "restart the kubelet so that it sees the restored objects";
         stages.extend(self.workers.iter().map(|node| kubelet(title, node)));
         let title = "update kubeadm's objects to the version that the nodes run";
         stages.extend(first.map(|member| stage(title, member, vec![self.again(member, snapshot)])));
-        // Restart the kubelets once more. If a kube-proxy pod is replaced before the kubelet has
-        // started it, a kubelet of 1.20 keeps the old pod forever.
+        // Restart the kubelets once more. In Kubernetes 1.20, if a kube-proxy pod is replaced
+        // before the kubelet has started it, the kubelet keeps the old pod forever.
         let title = "restart the kubelet so that it sees the updated objects";
         let everywhere = self.members.iter().map(|member| &member.node).chain(&self.workers);
         stages.extend(everywhere.map(|node| kubelet(title, node)));
@@ -249,8 +251,8 @@ impl Situation {
         Instruction::Repeat(argv::without_addons(upgrade, version, absent), Until::Succeeds)
     }
 
-    /// The commands that replace one member, which copies its data from the others. `None` if the
-    /// member is unknown or no other member is healthy.
+    /// The commands that replace one etcd member. The new member copies its data from the other
+    /// members. Returns `None` if the member is unknown or no other member is healthy.
     pub fn replace(&self, node: &NodeName) -> Option<Vec<Stage>> {
         let running = self.running.as_ref()?;
         let member = self.members.iter().find(|member| member.node == *node)?;
@@ -282,8 +284,8 @@ impl Situation {
         let mut start = tell(&initial_cluster.join(","));
         start.push(back("etcd.yaml"));
         stages.push(stage("start etcd", member, start));
-        // Check the health on the new member itself. The other members leave it out of their checks
-        // until it has started.
+        // Run the health check against the new member. A check against another member would skip
+        // the new member until it has started.
         stages.push(wait_for_all(member));
         stages.push(rest(member));
         stages.retain(|stage| !stage.instructions.is_empty());
@@ -328,8 +330,8 @@ fn stop() -> Vec<Instruction> {
     ]
 }
 
-/// The commands that rename the folder with an etcd member's data. The commands also work if the
-/// data is missing, and never overwrite old data that an earlier restore has moved aside.
+/// Returns the commands that rename the data folder of an etcd member. They succeed even if this
+/// folder is missing. They never overwrite a folder that an earlier restore has renamed.
 fn aside(member: &Member) -> Vec<Instruction> {
     let data = format!("{}/member", member.data_dir);
     vec![
@@ -423,7 +425,8 @@ mod tests {
         }
     }
 
-    /// All instructions in order: `cp1: mv a b`.
+    /// Formats the instructions of all stages, in order. Each becomes one line, such as `cp1: mv a
+    /// b`.
     fn lines(stages: &[Stage]) -> Vec<String> {
         let line = |stage: &Stage, instruction: &Instruction| {
             let what = match instruction {
@@ -452,10 +455,10 @@ mod tests {
         &lines[position(lines, wanted)]
     }
 
-    /// During a restore, kubeadm ignores the same preflight errors as in the plan. It does not add
-    /// kube-proxy to a cluster that had none.
+    /// During a restore, kubeadm ignores the preflight errors that the plan ignored. If the cluster
+    /// had no kube-proxy, kubeadm does not add it.
     #[test]
-    fn etcd_restore_passes_kubeadm_the_same_options_as_the_upgrade_did() {
+    fn etcd_restore_runs_kubeadm_with_the_same_options_as_the_upgrade() {
         let mut situation = situation(1, &[]);
         situation.ignore_preflight_errors = owned(&["SystemVerification"]);
         let lines_at_1_30 = restored(&situation);
@@ -563,7 +566,7 @@ mod tests {
 
     /// If a node lacks etcd's tools, the restore installs them first.
     #[test]
-    fn etcd_restore_uses_the_etcd_tools_available_on_each_node_and_installs_missing_ones() {
+    fn etcd_restore_chooses_the_etcd_tools_separately_for_each_node() {
         let mut situation = situation(3, &[3]);
         let restore = restored(&situation);
         position(&restore, "cp1: etcdctl snapshot restore");

@@ -1,4 +1,5 @@
-//! Windows and alerts in a document. Each value is checked while it is parsed.
+//! The maintenance windows and alert filters in an `UpgradePlan` document. Each value is validated
+//! while it is parsed.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +45,7 @@ pub struct AlertsSpec {
     pub only_matching: BTreeMap<String, Vec<String>>,
 }
 
-/// The values of a label, at least one. Without values, no alert would match.
+/// The values that an alert's label may have. The list must not be empty, or no alert would match.
 #[derive(Deserialize, JsonSchema)]
 #[serde(transparent)]
 #[schemars(with = "Vec<String>", extend("minItems" = 1))]
@@ -63,7 +64,7 @@ fn labels<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<String,
     Ok(labels.into_iter().map(|(label, LabelValues(values))| (label, values)).collect())
 }
 
-/// At least one day of the week.
+/// A non-empty list of days of the week.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Days(#[serde(deserialize_with = "some_days")] Vec<Day>);

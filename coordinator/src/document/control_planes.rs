@@ -7,8 +7,8 @@ use liftlock_proto::strategy::Strategy;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de};
 
-/// How control planes reach the new Kubernetes version: the fields of [`ControlPlanes`]. By
-/// default, each one is upgraded in place.
+/// How control planes get the new Kubernetes version. By default, each control plane is upgraded in
+/// place. Has the same fields as [`ControlPlanes`].
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct ControlPlanesSpec {

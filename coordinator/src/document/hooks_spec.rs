@@ -14,15 +14,17 @@ use crate::core::rollout::hooks::{Hook, Hooks, Target};
 /// The default time limit of a hook, in seconds.
 const TIMEOUT_SECONDS: u32 = 300;
 
-/// Hooks before and after plans, pools and nodes. While a hook fails, no other node is upgraded.
+/// Hooks that are called before and after each plan, pool and node. While a hook is failing, no
+/// further node is upgraded.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct HooksSpec {
-    /// Called before the first node of the plan is upgraded; on a path, at each stop.
+    /// Called before the first node of the plan is upgraded. An upgrade over several minor versions
+    /// calls them for each version.
     #[serde(skip_serializing_if = "is_default")]
     pub before_plan: HookList,
-    /// Called when every node of the plan is upgraded or its rollout has ended early; on a path, at
-    /// each stop.
+    /// Called after all nodes of the plan are upgraded, or after the rollout has ended early. In an
+    /// upgrade over several minor versions, called at each stop.
     #[serde(skip_serializing_if = "is_default")]
     pub after_plan: HookList,
     /// Called before the first node of each pool of workers is upgraded.
@@ -59,7 +61,8 @@ pub struct NodeHookList {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "HookWords", into = "HookWords")]
 pub enum HookSpec {
-    /// The coordinator runs the command with this name, or sends a request to this URL.
+    /// A hook of the coordinator: either a named command that it runs, or a URL to which it sends a
+    /// request.
     Coordinator(Hook),
     /// The node's agent runs the command with this name.
     Node(NodeHook),

@@ -13,14 +13,14 @@
 //!     accepted: [api-outage]
 //! ```
 //!
-//! A document has the target and the options of an upgrade. The coordinator plans the nodes, their
-//! order and their steps. A document describes the same [`Policy`] as the options of the command
-//! line, and also [windows, alerts and hooks](Conduct).
+//! A document contains the target version and the options of an upgrade. The coordinator chooses
+//! the nodes, their order and their steps. A document can set the same [`Policy`] as the
+//! command-line options, and also [windows, alerts and hooks](Conduct).
 //!
-//! Documents have types of their own, and are not parsed as a [`Policy`]. The reason is that
-//! documents are checked strictly. A `Policy` cannot be that strict: it is stored in plans, and
-//! every later version of Liftlock must be able to read it. The JSON schema is made from the types
-//! of documents.
+//! A document is parsed into separate Rust types, not into a [`Policy`], because documents are
+//! checked strictly. A `Policy` cannot be that strict: it is stored in plans, and every later
+//! version of Liftlock must be able to read it. The JSON schema is generated from these separate
+//! types.
 
 use liftlock_proto::plan::Policy;
 use liftlock_proto::version::KubernetesVersion;
@@ -101,7 +101,7 @@ pub enum Kind {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Metadata {
-    /// A name for people. It does not affect the plan.
+    /// A human-readable name for the document. It does not affect the plan.
     pub name: ObjectName,
 }
 
@@ -129,7 +129,8 @@ impl UpgradePlan {
         }
     }
 
-    /// Replaces the windows, the alerts and the coordinator's hooks of the document.
+    /// Replaces the document's maintenance windows, alerts and coordinator hooks with those in
+    /// `conduct`.
     #[must_use]
     pub fn conducted(mut self, conduct: Conduct) -> Self {
         let Conduct { windows, alerts, hooks } = conduct;
@@ -153,7 +154,8 @@ impl UpgradePlan {
         self.metadata.as_ref().map(|metadata| &metadata.name)
     }
 
-    /// The windows, the alerts and the coordinator's hooks of the document.
+    /// Returns the document's maintenance windows, its alert filter, and the hooks that the
+    /// coordinator calls.
     pub fn conduct(&self) -> Conduct {
         Conduct {
             windows: self.spec.windows.iter().cloned().map(Into::into).collect(),

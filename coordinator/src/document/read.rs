@@ -96,7 +96,7 @@ fn shown(what: &str) -> String {
 fn what(error: &Error, field: &str, value: Option<String>) -> String {
     let of_document = if field.is_empty() { "the document" } else { field };
     match error {
-        // An alias repeats the value of its anchor. The error is about this value.
+        // The error occurred in the value that a YAML alias refers to. Describe that inner error.
         Error::AliasError { error, .. } => what(error, field, value),
         Error::SerdeUnknownField { field: unknown, expected, .. } => {
             let parent = field.strip_suffix(unknown.as_str()).unwrap_or(field);
@@ -178,7 +178,7 @@ fn value_at(text: &str, place: Location, field: &str) -> Option<String> {
     let value = value.split(" #").next().unwrap_or_default().trim();
     let value = match value.chars().next()? {
         '[' | '{' | '"' | '\'' => value,
-        // The rest of a list or mapping on the same line does not belong to the value.
+        // If the value is inside `[…]` or `{…}`, it ends at the next comma or closing bracket.
         _ => value.split([',', ']', '}']).next().unwrap_or_default(),
     };
     let mut shown: String = value.chars().take(SHOWN).collect();

@@ -14,7 +14,7 @@ pub fn schema() -> Schema {
     settings.into_generator().into_root_schema_for::<UpgradePlan>()
 }
 
-/// Describes the expected value of a field. The field is written as in `spec.policy.accepted[2]`.
+/// Describes the values that a field allows. `field` is a path, such as `spec.policy.accepted[2]`.
 pub(super) fn allowed(field: &str) -> Option<String> {
     let schema = schema().to_value();
     let mut here = &schema;
@@ -35,12 +35,12 @@ fn in_words(schema: &Value) -> Option<String> {
         return Some(values);
     }
     let kind = match schema.get("type")? {
-        // Only fields such as `maxUnavailable` accept both types: a number of workers or a
-        // percentage.
+        // A field accepts both strings and integers only if it is a number of workers or a
+        // percentage, such as `maxUnavailable`.
         Value::Array(kinds) if kinds.contains(&"string".into()) && kinds.contains(&"integer".into()) => {
             return Some("a whole number of at least 1, or a string from \"1%\" to \"100%\"".to_owned());
         }
-        // The second type is null: the field is optional.
+        // An optional field has two types, and the second one is `null`. Use the first.
         Value::Array(kinds) => kinds.first()?.as_str()?,
         kind => kind.as_str()?,
     };

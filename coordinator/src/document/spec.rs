@@ -36,7 +36,8 @@ pub struct Spec {
     /// Upgrades of nodes start only in these windows. Without windows, they start at any time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub windows: Vec<WindowSpec>,
-    /// Which alerts block the next node, if a Prometheus is configured for the coordinator.
+    /// The alerts that delay the upgrade of the next node. Applies only if the coordinator is
+    /// configured to query Prometheus.
     #[serde(default, skip_serializing_if = "is_default")]
     pub alerts: AlertsSpec,
     /// Hooks before and after plans, pools and nodes.
@@ -59,7 +60,8 @@ pub struct PolicySpec {
     pub delete_empty_dir_data: bool,
     /// Names of kubeadm preflight checks whose errors are ignored, such as `CoreDNSMigration`.
     pub ignore_preflight_errors: Vec<PreflightCheck>,
-    /// Gates that are accepted although they are closed; `liftlock gates` lists them.
+    /// Gates that do not prevent the upgrade even if they are closed; `liftlock gates` lists all
+    /// gates.
     pub accepted: Vec<GateName>,
     /// What to do when a node has failed after all attempts.
     #[schemars(with = "String", extend("enum" = OnFailure::ALL))]
@@ -85,9 +87,9 @@ impl Default for PolicySpec {
     }
 }
 
-// The four fields after `elsewhere` exist in `Policy` but not in `PolicySpec`. A document has three
-// of them in its sections `workers`, `controlPlanes` and `hooks`. It has no `replacement`, because
-// the replacement of a machine is a one-time action.
+// The four fields after `elsewhere` exist in `Policy` but not in `PolicySpec`. An `UpgradePlan`
+// document sets three of them in other sections: `workers`, `controlPlanes` and `hooks`. A document
+// cannot set the fourth, `replacement`, because replacing a machine is a one-time action.
 same_fields! {
     PolicySpec = Policy {
         drain_timeout_seconds, delete_unmanaged_pods, delete_empty_dir_data, ignore_preflight_errors: list,

@@ -254,7 +254,7 @@ fn document_configures_the_strategy_for_workers() {
 }
 
 #[test]
-fn document_configures_control_planes() {
+fn document_can_set_the_strategy_and_the_list_of_control_planes() {
     let surge = "  controlPlanes: {strategy: surge, nodes: [n1, cp2]}\n";
     let (_, policy) = parse(&format!("{PLAN}{surge}")).unwrap().wanted();
     let nodes = vec!["n1".to_owned(), "cp2".to_owned()];

@@ -1,5 +1,5 @@
-//! The values in a document that must be validated. Each value is validated while it is parsed, so
-//! that an error can name the value's line.
+//! The types of those document fields that need validation. Each value is validated while it is
+//! parsed, so that an error can give the value's line number.
 
 use std::fmt;
 

@@ -17,8 +17,8 @@ use super::values::{Count, ObjectName, PoolName, SelectorText};
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct WorkersSpec {
     /// How many workers of a pool may be unavailable at once, such as 2 or "20%" (of the pool,
-    /// rounded down, at least one). Workers that failed, are not Ready or were cordoned by someone
-    /// else count, too. Workers are upgraded zone by zone.
+    /// rounded down, at least one). A worker also counts as unavailable if it failed, is not Ready
+    /// or was cordoned by someone else. Workers are upgraded zone by zone.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::share")]
     pub max_unavailable: Option<Share>,
@@ -31,7 +31,7 @@ pub struct WorkersSpec {
     /// Workers that no pool selects are in the last pool, `others`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pools: Vec<PoolSpec>,
-    /// Settings for single workers. They override the settings of pools and of the policy.
+    /// Settings for individual workers. They override the settings of pools and of the policy.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<NodeSpec>,
     /// `in-place`: workers are upgraded and stay. `surge`: new machines replace the workers, a few

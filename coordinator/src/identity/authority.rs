@@ -330,8 +330,8 @@ fn has_signed(key: &KeyPair, certificate: &X509Certificate<'_>) -> bool {
 
 fn make_ca(now: i64) -> Result<KeyAndCertificate, IdentityError> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-    // Give each CA a unique name. A certificate of another coordinator then causes an error that
-    // says that its CA is unknown.
+    // Give each CA a unique name. If a peer presents a certificate from another coordinator, the
+    // error then says that the CA is unknown.
     let key_id = hex(&Sha256::digest(key.subject_public_key_info()));
     let name = format!("liftlock CA {}", key_id.get(..8).unwrap_or_default());
     let subject = Subject { kind: Role::Coordinator, name };

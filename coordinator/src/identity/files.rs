@@ -1,5 +1,5 @@
-//! Keys and certificates on the disk. Other users cannot read them, and an interrupted write leaves
-//! the old file.
+//! Reads and writes the files that contain keys and certificates. Other users cannot read these
+//! files. If a write is interrupted, the old file stays intact.
 
 #![expect(clippy::disallowed_methods, reason = "only this module and the store may access files")]
 
@@ -47,8 +47,8 @@ pub fn make_folder(path: &Path) -> Result<(), FileError> {
     })
 }
 
-/// Returns the result of an access to a file, or `None` if the file does not exist. If the access
-/// has failed, `what` becomes [`FileError::what`].
+/// Converts the result of a file operation: returns `None` if the file does not exist. Any other
+/// error becomes a [`FileError`], with `what` as its [`FileError::what`].
 fn if_exists<T>(path: &Path, what: &'static str, result: io::Result<T>) -> Result<Option<T>, FileError> {
     match result {
         Ok(found) => Ok(Some(found)),
@@ -83,9 +83,9 @@ pub fn is_owners_only(path: &Path) -> Result<bool, FileError> {
     Ok(others == 0)
 }
 
-/// Checks that nobody except root and this process's user can change the file. This includes
-/// replacing a parent folder or changing a link in the file's path. Returns `None` if the file is
-/// safe. Otherwise returns a message that describes the problem and how to fix it.
+/// Checks that nobody except root and this process's user can change the file, either directly or
+/// by replacing a parent folder or changing a link in the file's path. Returns `None` if the file
+/// is safe. Otherwise returns a message that describes the problem and how to fix it.
 pub fn distrust(path: &Path) -> Result<Option<String>, FileError> {
     let own = geteuid().as_raw();
     let real = real_path(path)?;
@@ -228,9 +228,9 @@ fn replace(
     })
 }
 
-/// If the process runs as root, switches the process to the user who owns `folder`. Without this
-/// switch, the process would create files that this user cannot read, and would follow links that
-/// this user has made. Returns false if the process runs neither as root nor as the owner of the
+/// If the process runs as root, switches it to the user who owns `folder`. Otherwise the process
+/// would create files that the owner cannot read, and would follow the owner's symbolic links with
+/// root privileges. Returns false if the process runs neither as root nor as the owner of the
 /// folder.
 pub fn act_as_owner(folder: &Path) -> Result<bool, FileError> {
     let failed = |source| FileError { path: folder.to_owned(), what: "used", source };
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn utf16_file_is_read_and_invalid_utf8_is_refused() {
+    fn files_must_be_valid_utf8_or_utf16() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("coordinator.toml");
         let utf16: Vec<u8> = "\u{feff}names = []\n".encode_utf16().flat_map(u16::to_le_bytes).collect();

@@ -47,8 +47,9 @@ pub fn finish(ca: &Path) -> Result<(), FileError> {
 pub fn set_next(ca: &Path, next: Option<&KeyAndCertificate>) -> Result<(), FileError> {
     let folder = next_folder(ca);
     let Some(next) = next else {
-        // Remove the next CA first, and then the file that marks the rotation as finished. After a
-        // crash in between, [`complete`] needs this file to finish the removal.
+        // Remove the next CA before the marker file that says that the rotation is finished. If the
+        // process crashes between the two removals, the marker file tells [`complete`] to finish
+        // the work.
         remove_ca(&folder)?;
         return files::remove(&finished_mark(ca));
     };

@@ -9,7 +9,7 @@ use liftlock_proto::named;
 use serde::{Deserialize, Serialize};
 
 named! {
-    /// Something that an operator may do. Every operator may also read.
+    /// A right that an operator can have. Reading needs no right: every operator may read.
     #[derive(PartialOrd, Ord)]
     pub enum Right {
         /// The right to upgrade nodes in place, and to start other work on nodes.
@@ -38,7 +38,7 @@ pub enum Scope {
     /// No scope was given. An operator has all rights, and a node's role is not known yet.
     #[default]
     Unset,
-    /// An operator has only these rights.
+    /// The owner is an operator who has only these rights.
     Rights(BTreeSet<Right>),
     /// The owner is a node with this role.
     Node(NodeRole),
@@ -63,7 +63,7 @@ impl Scope {
         }
     }
 
-    /// The role of a node with this scope; `None` if it is not known.
+    /// The node role that this scope specifies; `None` if it specifies none.
     pub fn node_role(&self) -> Option<NodeRole> {
         match self {
             Self::Node(role) => Some(*role),

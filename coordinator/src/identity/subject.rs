@@ -112,7 +112,7 @@ impl Subject {
         Ok(Self { kind, name: name.to_owned() })
     }
 
-    /// Converts the owner's role to the type that gRPC messages use.
+    /// Returns this subject's role as the type that gRPC messages use.
     pub fn to_message(&self) -> v1::Subject {
         match self.kind {
             Role::Agent => v1::Subject::Node,
@@ -143,7 +143,7 @@ impl Peer {
         }
     }
 
-    /// The owner's rights. Only operators have any.
+    /// The rights of the certificate's owner. Only operators have rights.
     pub fn rights(&self) -> BTreeSet<Right> {
         if self.subject.kind == Role::Operator { self.scope.rights() } else { BTreeSet::new() }
     }
@@ -194,8 +194,8 @@ impl Peer {
     }
 }
 
-/// Returns the text of the attribute if exactly one of `attributes` has a string value. Otherwise
-/// returns `None`.
+/// If exactly one of `attributes` has a string value, returns that string. Otherwise returns
+/// `None`.
 fn only_text<'a>(attributes: impl Iterator<Item = &'a AttributeTypeAndValue<'a>>) -> Option<&'a str> {
     let mut texts = attributes.filter_map(|attribute| attribute.as_str().ok());
     texts.next().filter(|_| texts.next().is_none())

@@ -1,5 +1,5 @@
 //! Join tokens, which clients exchange for certificates. A token is shown only when it is created.
-//! Each token can certify only one key.
+//! With one token, a client can get a certificate for only one key.
 
 use std::hint::black_box;
 
@@ -34,8 +34,8 @@ pub struct TokenRecord {
     /// SHA-256 of the public key that was certified with the token, in lower-case hexadecimal.
     /// `None` if the token is unused.
     pub used_for: Option<String>,
-    /// SHA-256 of the CA that signed the token's certificate. `None` if the token is unused, or if an
-    /// older version of Liftlock signed the certificate.
+    /// The SHA-256 fingerprint of the CA that signed the certificate issued for this token. `None`
+    /// if the token is unused, or if an older version of Liftlock issued the certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signed_by: Option<String>,
     /// The name of the operator who created the token. `None` if an older version of Liftlock
@@ -82,10 +82,10 @@ pub enum TokenRefused {
     Agents {
         /// The token's id.
         id: String,
-        /// The subject of the token.
+        /// The agent for which the token was created.
         wanted: Subject,
     },
-    /// The token is for another subject.
+    /// The token was made for a different agent or user.
     #[error(
         "join token {id} was made for {wanted}, not for {given}: create another one with `liftlock token create`"
     )]
@@ -94,7 +94,7 @@ pub enum TokenRefused {
         id: String,
         /// The subject of the token.
         wanted: Subject,
-        /// The subject that tried to use the token.
+        /// The name of the node or operator that tried to use the token.
         given: String,
     },
 }

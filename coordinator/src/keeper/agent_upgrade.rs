@@ -1,12 +1,13 @@
-//! Upgrades of agents. The package manager of the agent's node installs the new version. The
+//! Upgrades of agents. The package manager on the agent's node installs the new version. The
 //! coordinator only tells the agent to start the upgrade, and grants the node no lease until the
 //! new agent has connected.
 //!
-//! The coordinator stores the new version before it tells the agent to upgrade. It upgrades no
-//! other agent until the new agent has connected, even if the coordinator restarts.
+//! The coordinator stores the number of the new version before it tells the agent to upgrade. It
+//! upgrades no other agent until the new agent has connected. This rule also holds across a restart
+//! of the coordinator.
 //!
-//! If the coordinator restarts during an upgrade, it may grant a lease to the agent's node. But the
-//! old agent does not start this lease while the package manager works.
+//! After a restart during an upgrade, the coordinator may grant a lease to the agent's node. But
+//! the old agent does not start this lease while the package manager is running.
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::packages::is_version;
@@ -23,8 +24,8 @@ use crate::core::rollout::hold::Hold;
 use crate::store::records::{Change, Enrolled};
 
 impl Keeper {
-    /// Stores that an operator upgrades the agent on this node to this version. Call this before
-    /// the agent is told to upgrade. Fails if the agent must not be upgraded now.
+    /// Records that an operator has started to upgrade this node's agent to `version`. Call this
+    /// before the agent is told to upgrade. Fails if the agent must not be upgraded now.
     pub fn start_agent_upgrade(&self, node: &NodeName, version: &str, operator: &str) -> Result<()> {
         let mut state = self.lock();
         state.may_upgrade_agent(node)?;
@@ -38,8 +39,9 @@ impl Keeper {
         self.set_next_agent(&mut state, node, Some(version), Some(operator), text)
     }
 
-    /// Records the end of an agent's upgrade if the agent now runs the expected version. The agent
-    /// has reported `version`, which may lack the revision of the package.
+    /// Records that an agent's upgrade has ended, if the agent now runs the expected version.
+    /// `version` is the version that the agent reported. It may lack the package revision, such as
+    /// `-1`.
     pub(super) fn agent_has_version(&self, state: &mut State, node: &NodeName, version: &str) -> Result<()> {
         let Some(next) = state.next_agent(node).filter(|next| is_version(next, version)) else {
             return Ok(());
@@ -112,9 +114,9 @@ impl State {
         why.map_or(Ok(()), |why| Err(KeeperError::NotNow(why)))
     }
 
-    /// Returns a refusal if an upgraded agent has not connected with its new version yet. No other
-    /// agent may be upgraded then, because the new version could fail on other nodes too. Agents
-    /// whose certificate was revoked do not count.
+    /// Returns a refusal if an upgraded agent has not yet reconnected with its new version. Until
+    /// it has, no other agent may be upgraded, because the new version may be broken. Ignores
+    /// agents whose certificate was revoked.
     fn lost_agent(&self) -> Option<String> {
         let mut away = self.saved.enrolled.keys().filter(|node| !self.sessions.contains_key(*node));
         let (node, version) = away.find_map(|node| Some((node, self.next_agent(node)?)))?;

@@ -1,5 +1,5 @@
-//! Warns operators as soon as the files on a node would prevent its upgrade, although this upgrade
-//! may start only hours later.
+//! Warns operators early about files on a node that would prevent the node's upgrade. The warning
+//! comes as soon as the files are reported, which may be hours before that upgrade.
 
 use liftlock_proto::name::NodeName;
 

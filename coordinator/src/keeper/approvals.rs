@@ -28,8 +28,8 @@ use crate::store::records::Change;
 const MARGIN_MS: u64 = 30_000;
 
 impl Keeper {
-    /// Returns the [`Terms`] that operators would now sign together with the plans of this path.
-    /// Also returns the fingerprints of the signing keys that connected agents accept.
+    /// Returns the [`Terms`] for a signature that an operator would make now for the plans in
+    /// `path`. Also returns the fingerprints of the signing keys that connected agents accept.
     pub fn terms_for(&self, path: &Path) -> (Terms, Vec<String>) {
         let state = self.lock();
         (state.terms(path.plans(), self.clock.unix_ms()), state.signer_keys())
@@ -67,8 +67,8 @@ impl Keeper {
         let mut state = self.lock();
         let mut approved = state.to_sign(self.clock.unix_ms())?;
         if approved.signatures.is_empty() {
-            // Refuse terms that are dated in the future. The first signer dates the terms with
-            // their own clock, and cannot notice that this clock is wrong.
+            // Refuse `terms` if their timestamp is in the future. The timestamp comes from the
+            // first signer's clock, so this signer cannot detect that it is wrong.
             if terms.is_from_the_future(self.clock.unix_ms()) {
                 return Err(KeeperError::NotNow(
                     "the signature is refused, because your machine's clock is ahead of the coordinator's: correct the \

@@ -1,9 +1,10 @@
 //! Checks the gates again before the upgrade of each node. While a gate is closed, the rollout
 //! waits. When the gate opens, the rollout continues by itself.
 //!
-//! The keeper needs no timer to check a closed gate again. It asks the control planes for new facts
-//! at once, and their agents wait for [`LOOK_AGAIN_MS`] before they collect these facts. So the
-//! same code also works in the simulation, where time is simulated.
+//! The keeper needs no timer to check a closed gate again, because the agents do the waiting. The
+//! keeper immediately asks the control planes for new facts, and their agents wait for
+//! [`LOOK_AGAIN_MS`] before they collect them. Because the keeper has no timer here, this code also
+//! works with the simulation's virtual time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +31,7 @@ const LOOK_AGAIN_MS: u32 = 5000;
 /// `liftlock status` says that the rollout waits for their answers.
 const LATE_MS: u64 = 60_000;
 
-/// The last request with which the keeper asked the control planes for new facts.
+/// The keeper's last request to the control planes for new facts.
 #[derive(Debug, Default)]
 pub(super) struct Between {
     /// The state of the leases when the keeper last requested facts: the newest fencing token, and
@@ -38,10 +39,10 @@ pub(super) struct Between {
     after: Option<(FencingToken, usize)>,
     /// The control planes that were asked for new facts.
     asked: Asked,
-    /// The time of the request by the steady clock, in milliseconds.
+    /// The time at which the keeper requested the facts, in milliseconds on the steady clock.
     asked_at_ms: u64,
-    /// The workers that may get the next lease and were asked to report their files. The value is
-    /// the number of the request.
+    /// The workers that may get the next lease and were asked to report the state of their files.
+    /// Maps each worker to the number that identifies its request.
     workers: BTreeMap<NodeName, u64>,
 }
 
@@ -81,7 +82,7 @@ impl State {
             return Word::Awaited;
         }
         // If a worker does not answer in time, it gets its lease anyway. Its agent then compares
-        // the worker's files with the known files (`files_before_lease`).
+        // the worker's files with their last known state (see `files_before_lease`).
         if awaits_worker && !late {
             return Word::Awaited;
         }
@@ -108,8 +109,8 @@ impl State {
         self.ask_control_planes(rollout, LOOK_AGAIN_MS, clock);
         let between = self.between.as_ref();
         let is_asked = between.is_some_and(|between| between.workers.contains_key(&planned.name));
-        // If the worker waits because of its files, ask its agent again too. Only this agent can
-        // see that a file was repaired.
+        // If the worker waits because its agent cannot read some files, also ask this agent for a
+        // new report. Only this agent can see that the files were repaired.
         let is_broken = matches!(hold, Hold::UnreadableFiles { .. }) && !planned.role.is_control_plane();
         if is_asked || is_broken {
             self.ask_worker(&planned.name, LOOK_AGAIN_MS);
@@ -117,11 +118,11 @@ impl State {
         Word::Closed(hold)
     }
 
-    /// Returns whether the keeper waits for a worker to report the files that kubeadm overwrites.
-    /// Requests a new report after each start or end of a lease.
+    /// Returns whether the keeper still waits for a worker's report on the files that kubeadm
+    /// overwrites. Requests a new report after each start or end of a lease.
     ///
-    /// The keeper needs the report only to compare it with the files that the rollout has recorded
-    /// for this worker. If the rollout has recorded none, no report is requested.
+    /// The keeper only compares this report with the files that the rollout has recorded for the
+    /// worker. So it requests no report if the rollout has recorded no files.
     fn awaits_worker(&mut self, rollout: &Rollout, planned: &PlannedNode) -> bool {
         let node = &planned.name;
         if planned.role.is_control_plane() {
@@ -137,8 +138,8 @@ impl State {
         true
     }
 
-    /// Returns whether a worker that may get the next lease must still report the files that
-    /// kubeadm overwrites.
+    /// Returns whether the coordinator is still waiting for a report from a worker that may get the
+    /// next lease. The report describes the files that kubeadm overwrites.
     pub(super) fn awaits_workers(&self) -> bool {
         let mut asked = self.between.iter().flat_map(|between| &between.workers);
         asked.any(|(node, number)| self.is_to_answer(node, *number))
@@ -151,11 +152,13 @@ impl State {
         });
     }
 
-    /// Returns the files that kubeadm overwrites, as they are on this node before its next lease.
-    /// Uses the agent's report if the agent has reported since a lease last started or ended.
+    /// Describes the files that kubeadm will overwrite on this node, in their state before the
+    /// node's next lease. Uses the agent's latest report, if that report is newer than the last
+    /// start or end of a lease.
     ///
-    /// Without such a report, returns the node's files from the start of the rollout. But if the
-    /// node has already had a lease, those files may be outdated, so the result is empty.
+    /// Otherwise, if the node has not had a lease yet, returns the description from the start of
+    /// the rollout. If the node has had a lease, that description may be outdated, so the result is
+    /// empty.
     pub(super) fn files_before_lease(&self, node: &NodeName) -> RewrittenFiles {
         let Some(between) = &self.between else { return RewrittenFiles::new() };
         let asked = between.workers.get(node).copied().unwrap_or(between.asked.number);

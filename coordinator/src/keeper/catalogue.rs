@@ -93,7 +93,7 @@ impl Fetched {
     /// Reads the catalogue's local copy, if the copy exists and has the right checksum.
     pub fn read(&self) -> Result<Option<String>, FileError> {
         let content = files::first_bytes(&self.copy, LARGEST + 1)?;
-        // The checksum belongs to the bytes, not to the decoded text.
+        // Compute the checksum from the raw bytes, not from the decoded text.
         let content = content.filter(|content| Checksum::of(content) == self.sha256);
         Ok(content.and_then(|content| text_file::decode(&content).map(Cow::into_owned).ok()))
     }

@@ -26,9 +26,9 @@ use crate::view::time::{clock, moment};
 /// after a node or the coordinator was switched off.
 const REPLACEABLE_FOR: i64 = 30 * 24 * 3600;
 
-/// The maximum time between the signing of a certificate and the start of its validity, in seconds.
-/// If the validity would start later, the coordinator issues no certificate, because TLS would
-/// refuse the certificate without giving a reason.
+/// How far in the future the validity of a new certificate may start, in seconds. If it would start
+/// later, the coordinator issues no certificate, because TLS would refuse that certificate without
+/// giving a reason.
 const LONGEST_WAIT: i64 = 60;
 
 /// The certificates that a client gets.
@@ -44,9 +44,9 @@ pub struct Certified {
 }
 
 impl Keeper {
-    /// Issues a certificate to a client that has no valid one. The client has a join token, or it is
-    /// an agent whose certificate has expired. The use of a token is stored before the certificate is
-    /// returned.
+    /// Issues a certificate to a client that has no valid one. The client either has a join token,
+    /// or is an agent whose certificate has expired. If the client uses a token, the keeper records
+    /// this use in the store before it returns the certificate.
     pub fn enroll(&self, request: &v1::EnrollRequest) -> Result<Certified> {
         let mut state = self.lock();
         let certificate_pem = if request.expired_certificate_pem.is_empty() {
@@ -64,8 +64,8 @@ impl Keeper {
         let (id, now_ms) = (&request.token_id, self.clock.unix_ms());
         let token = state.saved.tokens.get(id).cloned().ok_or(TokenRefused::Unknown)?;
         token.check(id, &request.token_secret, &request.subject, now_ms)?;
-        // Parse the request only now: before the check of the secret, the client is
-        // unauthenticated.
+        // Parse the certificate signing request only after the token's secret has been checked.
+        // Until that check, the client is unauthenticated.
         let key = CheckedRequest::parse(&request.csr_der)?;
         token.check_key(id, &key.key_sha256)?;
         let node = node_of(&token.subject);
@@ -93,7 +93,8 @@ impl Keeper {
     /// safe because the request must be signed with this key, and only the key's owner can use the
     /// new certificate. Only the agent's newest key is accepted, so a stolen older key is useless.
     fn replace_expired(&self, state: &mut State, request: &v1::EnrollRequest) -> Result<String> {
-        // All refusals look the same, because the client is not authenticated.
+        // Give the same error for every refusal, so that the unauthenticated client does not learn
+        // the exact reason.
         let refused = || {
             KeeperError::Denied(
                 "this certificate cannot be replaced, because it is too old or revoked, or its node has left the cluster: run \
@@ -120,8 +121,8 @@ impl Keeper {
         let is_needed =
             state.rollout().is_some_and(|rollout| !rollout.is_final() && rollout.node(&node).is_some());
         let is_too_old = now_s(self.clock.as_ref()) > from_s.saturating_add(REPLACEABLE_FOR);
-        // A missing Node shows that a machine has left only if the machine was in the cluster
-        // before. A spare machine has no Node because it has not joined yet.
+        // If a machine has no Node, it counts as having left only if it was in the cluster before.
+        // A spare machine also has no Node, but only because it has not joined yet.
         let has_left = newest.is_none_or(|newest| newest.was_member) && state.has_left()(&node);
         if is_revoked || is_too_old || (has_left && !is_needed) {
             return Err(refused());
@@ -140,9 +141,9 @@ impl Keeper {
     ) -> Result<String> {
         let (key, scope) =
             (CheckedRequest::parse(csr_der)?, state.role(node).map(Scope::Node).unwrap_or_default());
-        // Agents of older Liftlock versions get a long-lived certificate. They can be recognised
-        // because only they renew a certificate with the same key. But an agent that has had a
-        // short-lived certificate never gets a long-lived one again.
+        // Agents of older Liftlock versions get a long-lived certificate. The coordinator
+        // recognises these agents because only they keep their key when they renew a certificate.
+        // But an agent that has had a short-lived certificate never gets a long-lived one again.
         let is_old =
             |old: &Peer| old.key_sha256 == key.key_sha256 && old.not_after_s - old.not_before_s > AGENT_LIFE;
         let was_short = state.saved.enrolled.get(node).is_some_and(|enrolled| enrolled.certificate.is_some());
@@ -222,9 +223,9 @@ impl Keeper {
         )))
     }
 
-    /// Makes a revocation that covers all present certificates of this subject. For a node, the
-    /// revocation covers the newest known certificate even if the system clock was set back after
-    /// that certificate was issued.
+    /// Creates a revocation of all certificates that have been issued to this subject so far. For a
+    /// node, this includes the newest known certificate, even if the system clock was set back
+    /// after that certificate was issued.
     pub(super) fn revocation(&self, state: &State, subject: Subject) -> Revocation {
         let enrolled = node_of(&subject).and_then(|node| state.saved.enrolled.get(&node));
         let issued_s =
@@ -239,9 +240,9 @@ impl Keeper {
         revoked.extend(revocations.into_iter().map(|revocation| (revocation.subject.clone(), revocation)));
     }
 
-    /// Adds revocations to `change` for the certificates of the machines that a path has removed
-    /// from the cluster. A removed machine may have to join again before the path is complete. So
-    /// this function acts only if the rollout with this `number` completes the path.
+    /// Revokes the certificates of the machines that a path has removed from the cluster, by adding
+    /// the revocations to `change`. Does nothing unless rollout `number` completes the path,
+    /// because until then a removed machine may have to join again.
     pub(super) fn revoke_removed_nodes(
         &self,
         state: &State,
@@ -283,8 +284,8 @@ impl Keeper {
             .filter(|(node, enrolled)| !has_moved(enrolled) && !state.dismissed(node));
         let mut behind: BTreeSet<Subject> = agents.map(|(node, _)| Subject::agent(node)).collect();
         // Checks whether the certificate that a user got for this token may still be valid. The
-        // certificate was issued before the token expired. So it expires at the latest one
-        // certificate lifetime after the token.
+        // certificate was issued before the token expired. So the certificate is invalid after the
+        // token's expiry time plus the lifetime of a certificate.
         let may_be_valid = |token: &&TokenRecord| {
             let life_s = if token.signed_by.is_some() { USER_LIFE } else { OLD_LIFE };
             let expired_s = i64::try_from(token.expires_at_ms / 1000).unwrap_or(i64::MAX);

@@ -100,7 +100,7 @@ impl Keeper {
         ))
     }
 
-    /// Returns a warning for each problem with an `UpgradePlan` that the coordinator follows.
+    /// Returns a warning for each problem with an `UpgradePlan` that the coordinator watches.
     fn check_plans(&self) -> Vec<Check> {
         let told = self.lock().plans.clone();
         if told.is_empty() {

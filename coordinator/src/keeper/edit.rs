@@ -43,7 +43,8 @@ impl Keeper {
         let found = differences(&wanted(rollout).spec, &document.spec).map_err(|error| {
             KeeperError::Invalid(format!("cannot compare the document with the rollout: {error}"))
         })?;
-        // Hooks on nodes are steps of the plan, so they cannot change.
+        // Hooks that run on nodes are steps of the plan, and the plan never changes. So these hooks
+        // cannot be edited.
         let steps = document.spec.hooks.of_nodes() != rollout.plan.policy.node_hooks;
         let editable = |found: &&Difference| {
             let sealed = steps && is_within(&found.field, HOOKS);
@@ -65,9 +66,9 @@ impl Keeper {
             )));
         }
         if changed.is_empty() {
-            // Nothing changes, so a manual edit succeeds. But a document that the coordinator
-            // watches gets an error, so that it does not count as handled. The coordinator then
-            // checks the document again after the rollout has ended.
+            // The document changes nothing. A manual edit then succeeds. For a document that the
+            // coordinator watches, return an error instead, so that the document does not count as
+            // handled. The coordinator will check it again after the rollout has ended.
             if acted_on.is_none() {
                 return Ok(());
             }
@@ -85,8 +86,9 @@ impl Keeper {
         let fields: Vec<&str> = changed.iter().map(|found| found.field.as_str()).collect();
         let record = self.record(HistoryKind::Edited, format!("changed {}", fields.join(", ")));
         let record = HistoryRecord { operator: Some(operator.to_owned()), ..record };
-        // Store the edit and the document's hash in one batch. If the hash were missing, the
-        // document could start a new rollout after an abort.
+        // Store the edit and the document's hash in one batch. The hash marks the document as
+        // handled. Without it, the document could start a new rollout after this rollout is
+        // aborted.
         let remembered = acted_on.map(|(followed, hash)| followed.remember(hash, Some(number)));
         let change = Change { history: vec![record], ..remembered.unwrap_or_default() };
         self.happen_with(&mut state, &Event::Edited { conduct }, change)?;

@@ -37,7 +37,7 @@ pub(super) struct Asked {
 /// The machine that the coordinator runs on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Whereabouts {
-    /// The machine is this node.
+    /// The machine is the node with this name.
     Node(NodeName),
     /// The machine is identified by this [hash](liftlock_proto::machine::mark) of its machine-id.
     Marked(String),
@@ -61,8 +61,9 @@ impl Keeper {
         let asked = self.lock().ask_for_facts(refresh_packages);
         self.wait_for_facts(&asked, LIMIT).await;
         let silent = self.lock().unanswered(&asked);
-        // If a lease has ended during the wait, the answers may not show the last steps of this
-        // lease. So also wait for the facts that the keeper requested when the lease ended.
+        // If a lease has ended while this function waited for the answers, they may not reflect the
+        // last steps of that lease. So also wait for the facts that the keeper requested at the end
+        // of that lease.
         if silent.is_empty() {
             self.facts_after_leases(LIMIT).await;
         }
@@ -101,8 +102,8 @@ impl Keeper {
         let mut changes = self.changes();
         let answers = async {
             while !self.lock().unanswered(asked).is_empty() {
-                // Wait for one agent after the other. Each answer wakes this task, and it would be
-                // slow to check thousands of agents each time.
+                // Wait for the agents one at a time. This task wakes up for every answer, and
+                // checking thousands of agents on every wake-up would be slow.
                 for node in &asked.nodes {
                     while self.lock().is_to_answer(node, asked.number) {
                         if changes.changed().await.is_err() {
@@ -156,7 +157,8 @@ impl State {
         asked.nodes.iter().filter(|node| self.is_to_answer(node, asked.number)).cloned().collect()
     }
 
-    /// Returns whether an agent is still connected and has not answered this request.
+    /// Returns whether the agent of `node` is still connected and has not yet answered the request
+    /// for facts with this `number`.
     pub(super) fn is_to_answer(&self, node: &NodeName, number: u64) -> bool {
         self.sessions.contains_key(node) && self.facts_answer(node) < number
     }
@@ -233,8 +235,8 @@ impl State {
                 report.coordinator_on.insert(name.clone());
             }
             let entry = report.nodes.entry(name.clone()).or_default();
-            // The agent is disconnected and the cluster has no such Node, so the machine no longer
-            // exists.
+            // The agent is disconnected and the cluster has no Node with this name. Assume that the
+            // machine no longer exists.
             if entry.object.is_none() && !connected.contains(name) {
                 report.nodes.remove(name);
                 continue;
@@ -280,7 +282,7 @@ pub(super) fn agent_report(facts: &v1::NodeFacts, connected: bool) -> AgentRepor
     }
 }
 
-/// Reads an optional text of a message. An empty text means `None`.
+/// Converts a string field of a gRPC message to an `Option`. An empty string becomes `None`.
 fn given(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }

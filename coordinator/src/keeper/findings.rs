@@ -12,8 +12,8 @@ use crate::core::cluster::{
     Workload, unsaid,
 };
 
-/// Converts a finding of an agent, or returns the reason why the agent could not get this finding.
-/// The agent writes this reason into the field `unread`, which every message with a finding has.
+/// Converts a message with a fact that an agent has collected. If the agent could not collect the
+/// fact, returns the reason instead. Every such message has a field `unread` for this reason.
 macro_rules! fact {
     ($message:expr, $found:ident => $read:expr) => {
         $message.as_ref().map_or_else(unsaid, |$found| unless(&$found.unread, $read))

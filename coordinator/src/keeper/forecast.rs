@@ -37,7 +37,8 @@ impl Keeper {
         Err(why)
     }
 
-    /// Predicts the rollout of a path. `workloads` is the result of [`Keeper::workloads`].
+    /// Predicts how the rollout of an upgrade path will go. `workloads` is the result of
+    /// [`Keeper::workloads`].
     pub fn forecast(
         &self,
         path: &Path,

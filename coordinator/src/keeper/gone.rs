@@ -1,5 +1,5 @@
-//! Nodes that leave the cluster during a rollout, for example because of an autoscaler. The rollout
-//! continues with the other nodes without asking an operator.
+//! Handles nodes that leave the cluster during a rollout, for example because an autoscaler removes
+//! them. The rollout continues with the other nodes without asking an operator.
 
 use std::collections::BTreeSet;
 
@@ -59,9 +59,9 @@ impl State {
         move |node| !self.sessions.contains_key(node) && is_no_node(node)
     }
 
-    /// Returns a function that checks whether a Node is missing in the newest report of a control
-    /// plane. A report without any Node is ignored: it is incomplete, because the reporting control
-    /// plane is a Node itself.
+    /// Returns a function that checks whether a Node is missing from the newest report of a control
+    /// plane. A report without any Node is ignored. Such a report must be incomplete, because it
+    /// lacks even the Node of the control plane that sent it.
     fn is_no_node(&self) -> impl Fn(&NodeName) -> bool {
         let nodes = self.cluster().map(|cluster| &cluster.nodes).filter(|nodes| !nodes.is_empty());
         let names = |nodes: &Vec<v1::ClusterNode>| nodes.iter().map(|node| node.name.clone()).collect();

@@ -30,9 +30,9 @@ impl Keeper {
         if refusals.is_empty() { Ok(path) } else { Err(refusals) }
     }
 
-    /// Estimates how the leases of a path fit into the maintenance windows, and returns the
-    /// estimate as a text for operators. Returns `None` if there are no windows, or if one of the
-    /// leases is too long for every window.
+    /// Estimates when the upgrade along `path` can start and how many maintenance windows it needs.
+    /// Returns the estimate as a text for operators. Returns `None` if there are no windows, or if
+    /// one of the leases fits into no window.
     pub fn fit_into_windows(&self, path: &Path, conduct: &Conduct) -> Option<String> {
         let expected = Expected::of(&path.first.policy, self.lock().saved.rollouts.values());
         hold::fit(path, conduct, self.clock.now(), &expected)

@@ -50,15 +50,15 @@ impl HookOrder {
 }
 
 impl Keeper {
-    /// Turns on hooks. `names` are the hooks that the coordinator's configuration defines. From
-    /// then on, the caller must run each hook that [`Keeper::wanted_hook`] returns.
+    /// Enables hooks. `names` lists the hooks that the coordinator's configuration defines. After
+    /// this call, the caller must run each hook that [`Keeper::wanted_hook`] returns.
     #[must_use]
     pub fn with_hooks(self, names: BTreeSet<String>) -> Self {
         self.lock().hooks = Some(names);
         self
     }
 
-    /// Sets the URLs that documents may name as hooks.
+    /// Sets the URLs that `UpgradePlan` documents may use as hooks.
     #[must_use]
     pub fn with_hook_urls(self, urls: HookUrls) -> Self {
         self.lock().hook_urls = urls;
@@ -70,8 +70,8 @@ impl Keeper {
         let state = self.lock();
         let (rollout, present) = state.saved.newest().filter(|_| state.failure.is_none())?;
         let call = state.hook.clone()?;
-        // Pause before a failed hook is called again. If the system time was set back, the time of
-        // the last call can be in the future; in that case, call the hook without a pause.
+        // Wait before calling a failed hook again. If the system time was set back, the time of the
+        // last call can be in the future. In that case, do not wait.
         let pause = call.last.as_ref().filter(|last| last.failure.is_some());
         let pauses = pause
             .and_then(|last| self.clock.unix_ms().checked_sub(last.at_ms))
@@ -86,8 +86,8 @@ impl Keeper {
         (!pauses).then(|| HookOrder { rollout, id, call, plan: Plan::clone(&present.plan), outcome })
     }
 
-    /// Stores that a hook call starts. The caller must do this before it calls the hook. Returns
-    /// false if the hook must no longer be called.
+    /// Records the start of a hook call in the store. Call this function before you call the hook.
+    /// Returns false if the hook must no longer be called.
     pub fn hook_begins(&self, order: &HookOrder) -> Result<bool> {
         let mut state = self.lock();
         let wanted = state.hook.as_ref() == Some(&order.call);
@@ -96,8 +96,8 @@ impl Keeper {
         }
         let Call { moment, hook, last } = order.call.clone();
         let event = Event::HookBegan { moment, target: hook.target, at_ms: self.clock.unix_ms() };
-        // Do not record the repetition of a failed call: a hook that fails every minute would fill
-        // the history.
+        // If this call retries a failed call, do not record its start. Otherwise, a hook that fails
+        // every minute would fill the history.
         let news = last.is_none_or(|last| last.failure.is_none());
         let record = self.record(HistoryKind::HookBegan, format!("calling {}", order.call));
         let history = if news { vec![about(&order.call, record)] } else { Vec::new() };
@@ -122,7 +122,8 @@ impl Keeper {
         let Call { moment, hook, .. } = order.call.clone();
         let event = Event::HookEnded { moment, target: hook.target, failure, at_ms: self.clock.unix_ms() };
         self.happen(&mut state, &event, history)?;
-        // The hook took time, so the last answers about alerts and gates are outdated.
+        // Time has passed while the hook ran, so the last results of the alert and gate checks are
+        // outdated.
         state.ask_anew();
         state.forget_alerts();
         self.advance(&mut state);
@@ -135,8 +136,9 @@ fn about(call: &Call, record: HistoryRecord) -> HistoryRecord {
 }
 
 impl State {
-    /// Schedules `call`, unless another hook is already scheduled. Returns a [`Hold`], which makes
-    /// the next node wait for the scheduled hook. Returns `None` if no hook is scheduled.
+    /// Schedules the hook call `call`, if there is one and no call is scheduled yet. If any call is
+    /// scheduled after that, returns a [`Hold`] that makes the next node wait for it. Otherwise
+    /// returns `None`.
     pub(super) fn held_by_hook(&mut self, call: Option<Call>) -> Option<Hold> {
         if self.hook.is_none() {
             self.hook = call;
@@ -144,8 +146,8 @@ impl State {
         self.hook.as_ref().map(|call| Hold::Hook(call.waiting()))
     }
 
-    /// Returns a refusal for each hook that does not exist. Also refuses hooks for pools if the
-    /// plan has no pools.
+    /// Returns a refusal for each hook that does not exist. If the plan has no pools, also returns
+    /// refusals for hooks that run before or after a pool.
     pub(super) fn hook_refusals(&self, path: &Path, conduct: &Conduct) -> Vec<Refusal> {
         let mut refusals = Vec::new();
         let of = |rule, message| Refusal { rule, message, acceptable: false };

@@ -19,8 +19,8 @@ use super::{Keeper, State};
 use crate::core::rollout::marks::to_mark;
 use crate::core::rollout::{NodeState, Rollout};
 
-/// Before the next lease, the taint on nodes that are not upgraded yet is updated. The lease waits
-/// at most this many milliseconds for the update.
+/// How long the coordinator waits for an update of the taint before it grants the next lease
+/// anyway, in milliseconds. The taint marks the nodes that are not upgraded yet.
 const PATIENCE_MS: u64 = 30_000;
 
 /// The time that an agent waits before it repeats a failed update of the taint, in milliseconds.
@@ -57,7 +57,7 @@ struct Order {
     wanted: BTreeSet<NodeName>,
     /// The time at which the order was sent, in milliseconds of the steady clock.
     at_ms: u64,
-    /// True if the next node waits for the agent's answer to this order.
+    /// True if a node's first lease must wait until the agent has answered this order.
     awaited: bool,
 }
 
@@ -114,8 +114,8 @@ impl Keeper {
 }
 
 impl State {
-    /// Returns whether this node's lease must wait until the taint is updated. A node that has
-    /// already had a lease does not wait.
+    /// Returns whether this node must wait for its lease until Liftlock has updated the taint on
+    /// the nodes that are not upgraded yet. A node that has already had a lease does not wait.
     pub(super) fn awaits_marks(&self, rollout: &Rollout, node: &NodeName) -> bool {
         let told = self.marks.as_ref().and_then(|marks| marks.told.as_ref());
         matches!(rollout.node(node), Some((_, NodeState::Prepared)))
@@ -131,8 +131,8 @@ impl State {
         }
     }
 
-    /// Forgets an unanswered order to update the taint if the agent that got it has disconnected.
-    /// The keeper can then send the order to another agent.
+    /// If an agent has disconnected without answering an order to update the taint, forgets that
+    /// order. The keeper can then send the order to another agent.
     fn forget_lost_orders(&mut self) {
         let Self { marks, sessions, .. } = self;
         if let Some(marks) = marks {
@@ -198,15 +198,15 @@ impl State {
         })
     }
 
-    /// Chooses the connected control plane that gets the next order to update the taint. The first
-    /// choice is an agent that may still be carrying out an earlier order. The second choice is an
-    /// agent that neither holds a lease nor gets the next one. The agent whose update failed last
-    /// is chosen only if there is no other agent.
+    /// Chooses the connected control plane whose agent gets the next order to update the taint. The
+    /// first choice is an agent that may still be carrying out an earlier order. The second choice
+    /// is an agent that holds no lease and does not get the next lease. The agent that most
+    /// recently failed to update the taint is chosen only if there is no other agent.
     fn to_be_told_marks(&self, now_ms: u64) -> Option<NodeName> {
         let marks = self.marks.as_ref()?;
         let rollout = self.rollout();
-        // If the plan replaces nodes, its roles do not show which nodes are control planes now.
-        // Then only the reports of the agents count.
+        // If the plan replaces nodes, the roles in the plan do not show which nodes are control
+        // planes now. In that case, use only the agents' reports to find the control planes.
         let planned: BTreeSet<&NodeName> = rollout
             .into_iter()
             .filter(|rollout| rollout.plan.policy.replacement.is_none())

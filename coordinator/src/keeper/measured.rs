@@ -16,7 +16,7 @@ use crate::core::rollout::{NodeState, Timings};
 pub struct Measured {
     /// The durations of leases by the node's role.
     pub leases: Durations,
-    /// The durations of completed steps by name.
+    /// The durations of completed steps, grouped by the step's name.
     pub steps: Durations,
 }
 
@@ -27,8 +27,8 @@ pub struct Health {
     pub can_store: bool,
     /// The number of connected agents.
     pub connected: usize,
-    /// The time for which each disconnected agent has been away, in milliseconds, by node. A node
-    /// is left out if it has left the cluster or its certificate was revoked.
+    /// How long the agent of each disconnected node has been disconnected, in milliseconds. Does
+    /// not include nodes that have left the cluster or whose certificate was revoked.
     pub disconnected_ms: BTreeMap<NodeName, u64>,
     /// The time at which the last rollout ended, in milliseconds since the Unix epoch. `None` if no
     /// rollout has ended yet.

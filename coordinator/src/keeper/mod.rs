@@ -131,7 +131,7 @@ struct State {
     ahead: BTreeMap<NodeName, Hold>,
     /// The names of the hooks in the coordinator's configuration. `None` if hooks are not called.
     hooks: Option<BTreeSet<String>>,
-    /// The URLs that documents may name as hooks.
+    /// The URLs that an `UpgradePlan` document is allowed to use as hooks.
     hook_urls: HookUrls,
     /// The reason why the keeper withholds an order from a node: the plan lacks signatures that the
     /// node's agent requires.
@@ -158,7 +158,7 @@ struct State {
     soak: Option<soak::Soak>,
     /// The newest check of the cluster between two stops of a path.
     look: Option<path::Look>,
-    /// Messages for operators about the documents that the coordinator follows.
+    /// Messages for operators about the `UpgradePlan` documents that the coordinator watches.
     plans: Vec<String>,
     /// The time for which a lease lasts without renewal, in milliseconds.
     lease_ttl_ms: u32,
@@ -185,7 +185,8 @@ pub enum KeeperError {
     /// The caller may not do this.
     #[error("{0}")]
     Denied(String),
-    /// An agent tried to answer and failed.
+    /// An agent answered a question with an error, or with a reply that the coordinator does not
+    /// understand.
     #[error("{0}")]
     Agent(String),
     /// An agent did not answer.
@@ -271,9 +272,9 @@ impl Keeper {
         self
     }
 
-    /// Makes control planes manage the taint of nodes that are not upgraded yet. If `wished` is
-    /// true, these nodes have the taint during a rollout. If it is false, the control planes remove
-    /// the taint from every node.
+    /// Makes the keeper manage Liftlock's taint through the agents on the control planes. If
+    /// `wished` is true, the nodes that are not upgraded yet have the taint during a rollout. If
+    /// `wished` is false, the taint is removed from every node.
     #[must_use]
     pub fn marking_nodes(self, wished: bool) -> Self {
         self.lock().marks = Some(marks::Marks::new(wished));
@@ -455,7 +456,7 @@ impl State {
         self.saved.newest().map(|(_, rollout)| rollout)
     }
 
-    /// The plan and the state of a node in the newest rollout.
+    /// A node's entry in the plan of the newest rollout, and the node's state in that rollout.
     fn planned(&self, node: &NodeName) -> Option<(&PlannedNode, &NodeState)> {
         self.rollout()?.node(node)
     }
@@ -473,8 +474,8 @@ impl State {
         self.sessions.keys().cloned().collect()
     }
 
-    /// Sends agents the messages that the stored state requires. Returns the node that should get a
-    /// lease next.
+    /// Sends the agents the messages that are due according to the stored state. Returns the node
+    /// that should get a lease next.
     fn tell(&mut self, clock: &dyn Clock) -> Option<(NodeName, Purpose)> {
         let (number, rollout) = self.saved.newest()?;
         let rollout = rollout.clone();
@@ -495,11 +496,11 @@ impl State {
                 Decision::Resume { node, lease, purpose } => {
                     self.send_lease(&rollout, &node, lease, purpose);
                 }
-                // If the store was restored from an old copy, the newest lease is missing in it,
-                // and the coordinator cannot see that. So no node gets a lease until every agent
-                // has reported which lease it holds. If a node holds a lease that is missing in the
-                // store, no other node gets a lease until the node's agent has reported the end of
-                // that lease.
+                // A store that was restored from an old copy may lack the newest lease, and the
+                // coordinator cannot detect this by itself. So no node gets a lease until every
+                // agent has reported which lease it holds. If an agent reports a lease that the
+                // store lacks, no other node gets a lease until this agent has reported the end of
+                // its lease.
                 Decision::Grant { node, purpose } => {
                     if due.is_none()
                         && silent.is_none()

@@ -39,8 +39,8 @@ pub enum Order {
 }
 
 impl Order {
-    /// Returns the event that this command causes in the rollout, and the kind and text of the
-    /// history record about it.
+    /// Returns the rollout event for this command. Also returns the kind and the text of its
+    /// history record.
     fn event(&self, at_ms: u64) -> (Event, HistoryKind, String) {
         match self {
             Self::Pause => (Event::Paused, HistoryKind::Paused, "the rollout is paused".to_owned()),
@@ -81,9 +81,10 @@ impl Keeper {
         make_path(&self.lock().report(), target, policy, &catalogue)
     }
 
-    /// Starts the rollout of a path's first plan, with these maintenance windows, alerts and hooks.
-    /// The keeper first plans again from the present facts, and fails if the result differs from
-    /// `path`. `name` is the name of the `UpgradePlan` document.
+    /// Starts the rollout of the first plan of `path`, with the maintenance windows, alerts and
+    /// hooks in `conduct`. Before that, the keeper makes the plans again from the present facts,
+    /// and fails if the result differs from `path`. `name` is the name of the `UpgradePlan`
+    /// document.
     pub fn apply_conducted(
         &self,
         path: &Path,
@@ -94,10 +95,10 @@ impl Keeper {
         self.start(path, conduct, name, operator, None)
     }
 
-    /// Starts the rollout for an `UpgradePlan` that the coordinator watches, with the same checks
-    /// as [`Keeper::apply_conducted`]. `document` is the document's hash. Refuses a document that
-    /// has started a rollout before. Refuses every document while a rollout is active or a path is
-    /// between two stops.
+    /// Starts the rollout for an `UpgradePlan` that the coordinator watches. Makes the same checks
+    /// as [`Keeper::apply_conducted`]. `document` is the hash of the `UpgradePlan`. Refuses an
+    /// `UpgradePlan` that has already started a rollout. Refuses every `UpgradePlan` while a
+    /// rollout is active, or while an upgrade over several minor versions is between two stops.
     pub fn apply_document(
         &self,
         path: &Path,
@@ -154,7 +155,8 @@ impl Keeper {
                      `liftlock abort`. Then apply the other plan"
                 )));
             }
-            // An operator may apply another path between two stops. This ends the earlier path.
+            // An operator may apply a new path while the current path waits between two stops. This
+            // aborts the current path.
             let ended = present.after(&Event::Aborted { at_ms })?;
             change.history.push(self.ended(&ended));
             change.rollouts.insert(number, ended);

@@ -30,20 +30,19 @@ use crate::store::records::Change;
 /// The pause between two periodic checks of a waiting rollout ([`Keeper::look_again`]).
 pub const LOOK_AGAIN: Duration = Duration::from_secs(5);
 
-/// The time for which the keeper tries to start the rollout to the next stop, in milliseconds.
-/// After this time, the path halts. The time is longer than evicted pods need to become ready on
-/// other nodes.
+/// How long the keeper tries to start the rollout for the next stop, in milliseconds. After this
+/// time, the path halts. The time is long enough for evicted pods to become ready on other nodes.
 const PATIENCE_MS: u64 = 5 * 60 * 1000;
 
 /// The check of the cluster that the keeper makes between two stops of a path.
 pub(super) struct Look {
-    /// The number of the rollout to the present stop.
+    /// The number of the rollout that upgrades the cluster to the path's current stop.
     rollout: u64,
-    /// The number of the request for facts that every agent must answer before the rollout to the
-    /// next stop starts.
+    /// The id of a request for new facts. Every agent must answer this request before the rollout
+    /// to the next stop starts.
     asked: u64,
-    /// The time since which the keeper has been unable to start the next rollout of the path, and
-    /// the reason. The time is in milliseconds of the steady clock.
+    /// Since when and why the keeper has been unable to start the next rollout of the path. The
+    /// time is in milliseconds of the steady clock.
     against: Option<(u64, String)>,
 }
 
@@ -65,9 +64,9 @@ impl Keeper {
         if given_up || moved_on || against || soaks || waits {
             self.advance(&mut state);
         }
-        // Notify watchers in two cases in which the status changes without an event. During a soak
-        // time, the remaining time gets shorter. After a restart of the coordinator, an agent can
-        // miss the deadline to reconnect.
+        // Notify the watchers if the status may have changed without an event. This happens in two
+        // cases: a soak time is counting down, or an agent has missed the deadline to reconnect
+        // after a restart of the coordinator.
         let now_ms = state.soak_time_ms(self.clock.as_ref());
         let waits = state.rollout().and_then(|rollout| rollout.due(now_ms).err());
         let soaks = matches!(waits, Some(Wait::Soaking { .. } | Wait::LookingAtNewNodes { .. }));
@@ -188,7 +187,7 @@ impl State {
         Some((number, rollout.clone(), rollout.path.ahead()?.clone()))
     }
 
-    /// Returns the nodes that are part of this stop but have left the cluster.
+    /// Returns the nodes that this stop would upgrade but that have left the cluster.
     fn gone(&self, stop: &Stop) -> BTreeSet<NodeName> {
         let has_left = self.has_left();
         stop.nodes.iter().map(|node| &node.name).filter(|node| has_left(node)).cloned().collect()
@@ -201,8 +200,8 @@ impl State {
         self.ask(&everybody, false, 0)
     }
 
-    /// Returns a node that has not sent new facts since the path reached its present stop. Only the
-    /// nodes of the remaining stops count.
+    /// Returns a node that has not sent new facts since the path reached its current stop.
+    /// Considers only the nodes that are part of a remaining stop.
     fn not_looked_at(&self, path: &PathProgress) -> Option<NodeName> {
         let look = self.look.as_ref()?;
         let fresh =

@@ -14,7 +14,7 @@ use crate::store::records::{ActedOn, ActedOnObject, Change};
 /// The file or the object from which the coordinator reads an `UpgradePlan`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Followed {
-    /// A file in the folder that the coordinator follows. The folder contains one document at a
+    /// A file in the folder that the coordinator watches. The folder contains one document at a
     /// time.
     File {
         /// The file's name.
@@ -67,8 +67,9 @@ impl State {
 }
 
 impl Keeper {
-    /// Returns the hash that the document had when it last started a rollout or turned out to need
-    /// no upgrade. The document starts no other rollout until its hash changes.
+    /// Returns the hash of the document's last handled version. A version is handled once it has
+    /// started a rollout, or has turned out to need no upgrade. The document starts no other
+    /// rollout until its hash changes.
     pub fn acted_on(&self, followed: &Followed) -> Option<String> {
         self.lock().acted_on(followed).map(str::to_owned)
     }
@@ -81,8 +82,8 @@ impl Keeper {
         state.rollout().filter(|rollout| goes_on(rollout)).map(|rollout| rollout.plan.id.clone())
     }
 
-    /// The rollout that an `UpgradePlan` object has started. On a path with several stops, the
-    /// newest of its rollouts.
+    /// Returns the rollout that was started for an `UpgradePlan` object. If the upgrade has several
+    /// stops, returns the rollout of the latest stop that has begun.
     pub fn rollout_of(&self, uid: &str) -> Option<v1::Rollout> {
         let state = self.lock();
         let mut number = state.saved.objects.get(uid)?.rollout?;
@@ -95,14 +96,16 @@ impl Keeper {
         Some(state.told(number, rollout, state.soak_time_ms(self.clock.as_ref())))
     }
 
-    /// Returns whether an `UpgradePlan` object has started a rollout that is no longer stored.
+    /// Returns true if the `UpgradePlan` object with this `uid` once started a rollout, but the
+    /// store no longer contains that rollout.
     pub fn rollout_is_forgotten(&self, uid: &str) -> bool {
         let state = self.lock();
         let began = state.saved.objects.get(uid).and_then(|object| object.rollout);
         began.is_some_and(|number| !state.saved.rollouts.contains_key(&number))
     }
 
-    /// Stores that a document needs no upgrade. `document` is the document's hash.
+    /// Records in the store that an `UpgradePlan` document requires no upgrade. `document` is the
+    /// hash of that document.
     pub fn fulfilled(&self, followed: &Followed, document: String) -> Result<()> {
         let mut state = self.lock();
         Ok(self.commit(&mut state, followed.remember(document, None))?)

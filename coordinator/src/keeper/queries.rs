@@ -64,8 +64,9 @@ impl Keeper {
         if let Some(why) = under_way {
             for (gate, verdict, found) in &mut gates {
                 // The rollout itself can close a gate, for example because an etcd member restarts.
-                // So show a closed gate as unknown. The exception is a gate that is checked again
-                // before each node: it is shown as closed if no node holds a lease.
+                // So during a rollout, a closed gate is shown as unknown. It is shown as closed
+                // only if no node holds a lease and the gate is one of those that are checked again
+                // between nodes.
                 let may_be_own_work = is_node_at_work || gate.when == When::Before;
                 if gate.name == ROLLOUT_ACTIVE.name {
                     (*verdict, *found) = (Verdict::Refused, vec![why.clone()]);
@@ -91,8 +92,9 @@ impl Keeper {
         self.lock().report().raised_by_hand().map(ToString::to_string).collect()
     }
 
-    /// Lists the settings that operators have made in files that kubeadm overwrites. Covers all
-    /// nodes that the path upgrades, and lists for each setting the nodes that have it.
+    /// Returns the settings that operators have changed in files that kubeadm overwrites. Each
+    /// setting is mapped to the nodes that have it. All nodes that are upgraded in `path` are
+    /// included.
     pub fn edits_on(&self, path: &Path) -> BTreeMap<Edit, Vec<NodeName>> {
         path.edits(&self.lock().report())
     }
@@ -133,9 +135,9 @@ impl Keeper {
         names.into_iter().map(entry).collect()
     }
 
-    /// Returns the part of the present rollout that has not started, for a forecast. The returned
-    /// path has only the nodes that still wait for a lease. Also returns the rollout's windows,
-    /// alerts and hooks. Fails if the rollout has ended.
+    /// Returns the data for a forecast of the rest of the current rollout: a [`Path`] with only the
+    /// nodes that still wait for a lease, and the rollout's windows, alerts and hooks. Fails if the
+    /// rollout has ended.
     pub fn not_started(&self) -> Result<(Path, Conduct)> {
         let state = self.lock();
         let (_, rollout) = state.present()?;
@@ -192,9 +194,10 @@ impl State {
         newest_first.find(|(_, rollout)| rollout.plan.id == *id).map(|(number, rollout)| (*number, rollout))
     }
 
-    /// Returns a message that tells the operator to plan again after the active rollout has ended.
-    /// Planning must wait because the gates would mistake the rollout's unfinished changes for
-    /// problems of the cluster. Returns `None` if the rollout has ended or has reached a stop.
+    /// If a rollout is active, returns a message that tells the operator to wait for its end and
+    /// then plan again. During a rollout, the gates would mistake its unfinished changes for
+    /// problems of the cluster. Returns `None` if the rollout has ended or has reached a stop of
+    /// its upgrade path.
     pub(super) fn under_way(&self) -> Option<String> {
         let rollout = self.rollout().filter(|rollout| !rollout.is_final() && !rollout.is_raised())?;
         let now = match rollout.phase() {
@@ -212,7 +215,7 @@ impl State {
         Some(format!("the rollout of plan {} {now}", rollout.plan.id))
     }
 
-    /// Converts a rollout to the message for operators. `now_ms` must come from
+    /// Converts a rollout to the gRPC message that operators receive. `now_ms` must come from
     /// [`State::soak_time_ms`].
     pub(super) fn told(&self, number: u64, rollout: &Rollout, now_ms: u64) -> v1::Rollout {
         let newest = self.saved.newest().is_some_and(|(newest, _)| newest == number);
@@ -296,10 +299,9 @@ impl State {
         until.and_then(|until| u64::try_from(until.as_millisecond()).ok()).unwrap_or(0)
     }
 
-    /// Returns the reason why the present rollout does not continue now: the cause in one word, and
-    /// the reason as a text for operators. `None` if the rollout only waits for the end of a lease
-    /// or for an operator's command. Also `None` if the caller asks about an older rollout
-    /// (`newest` is false).
+    /// Returns why the current rollout is blocked, as a `Cause` and as a text for operators. `None`
+    /// if the rollout only waits for the end of a lease or for an operator's command. Also `None`
+    /// if the caller asks about an older rollout (`newest` is false).
     fn obstacle(&self, newest: bool, now_ms: u64) -> Option<(Cause, String)> {
         if !newest {
             return None;
@@ -353,8 +355,8 @@ impl State {
                 next_stop.or_else(|| absent().map(of(Cause::AgentAway)))
             }
         };
-        // A failed hook is more important than other reasons to wait, so it comes before them. A
-        // hook that has not failed comes after them.
+        // Only the most important reason to wait is reported. A failed hook takes priority over the
+        // reasons in `held_up`. A hook that has not failed has the lowest priority.
         let hook = |counts: fn(&Call) -> bool| {
             let call = self.hook.as_ref().filter(|call| counts(call));
             call.map(|call| (Cause::Hook, call.waiting()))

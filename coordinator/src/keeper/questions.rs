@@ -1,5 +1,5 @@
-//! Sends operators' questions to single agents. The agent's answer contains the number of the
-//! question.
+//! Sends an operator's question to one agent. Each question has a number, which the agent repeats
+//! in its answer.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,13 +24,13 @@ use crate::store::records::Change;
 /// ends, the callers stop waiting for the answers.
 pub(super) type Unanswered = BTreeMap<u64, Waiting>;
 
-/// The party that waits for an agent's answer to a question.
+/// Who is waiting for an agent's answer to a question.
 pub(super) enum Waiting {
     /// The answer goes to the caller of [`Keeper::ask`]: an operator, or the coordinator itself if
     /// it needs the answer for an operator's request.
     Caller(oneshot::Sender<Outcome>),
-    /// The answer goes to an operator who upgrades this agent. The upgrade continues even if the
-    /// operator stops waiting.
+    /// The answer goes to the operator who requested the upgrade of this agent. The upgrade
+    /// continues even if the operator stops waiting.
     Upgrade(oneshot::Sender<Outcome>),
     /// The answer goes to a machine that is joining the cluster. The fields are the machine's name
     /// and the fencing token of its lease.
@@ -138,8 +138,8 @@ impl State {
         now_ms: u64,
         waiting: Waiting,
     ) -> Result<()> {
-        // The number must be higher than all numbers of earlier coordinator processes, because an
-        // agent may still answer a question of an earlier process.
+        // The question's id must be higher than every id that earlier coordinator processes used,
+        // because an agent may still answer one of their questions.
         let id = now_ms.max(self.last_question.saturating_add(1));
         self.last_question = id;
         let known = self.saved.enrolled.contains_key(node) || self.facts.contains_key(node);
@@ -177,7 +177,7 @@ impl State {
             ))
         })?;
         match self.unanswered_of(node).and_then(|unanswered| unanswered.remove(&answer.id)) {
-            // Sending fails if the caller stops waiting at this moment.
+            // Ignore a failure to send: it only means that the caller has just stopped waiting.
             Some(Waiting::Caller(waiting) | Waiting::Upgrade(waiting)) => drop(waiting.send(outcome)),
             Some(Waiting::Joining(joining, token)) => self.pass_on(node, &joining, token, outcome),
             None => {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{Keeper, Result};
 
 impl Keeper {
-    /// All records of the store as they are at one moment. The values are JSON.
+    /// A consistent snapshot of all records in the store. The values are JSON.
     pub fn records(&self) -> Result<BTreeMap<String, Vec<u8>>> {
         // Hold the lock, so that no change is stored while the records are being read.
         let _state = self.lock();

@@ -18,16 +18,17 @@ use crate::identity::scope::NodeRole;
 use crate::store::records::{Change, Enrolled};
 
 impl Keeper {
-    /// Stores a node's role as soon as the node's facts show it. This is necessary only if the
-    /// node's join token named no role.
+    /// Stores a node's role as soon as the role is clear from the node's facts. This is necessary
+    /// only if the node's join token did not specify a role.
     pub(super) fn settle_role(&self, state: &mut State, node: &NodeName) -> Result<()> {
         let Some(enrolled) = state.saved.enrolled.get(node).filter(|enrolled| enrolled.role.is_none()) else {
             return Ok(());
         };
         let role = match state.facts.get(node).map(|reported| &reported.facts) {
             Some(facts) if facts.control_plane => NodeRole::ControlPlane,
-            // Count the node as a worker only if its facts have no errors. An unconfirmed control
-            // plane also looks like a worker here, but its facts always have an error.
+            // Count the node as a worker only if its facts have no errors. If a node claims to be a
+            // control plane and the claim is not confirmed, `within_role` clears `control_plane`
+            // and adds an error. Such a node must not count as a worker.
             Some(facts) if !facts.not_joined && facts.errors.is_empty() => NodeRole::Worker,
             _ => return Ok(()),
         };
@@ -44,9 +45,9 @@ impl State {
         stored.or_else(|| self.sessions.get(node)?.certificate.as_ref()?.scope.node_role())
     }
 
-    /// Removes from `facts` what this node may not report. Only a known control plane may report
-    /// that it is a control plane, or report facts about the cluster. If another node does so, this
-    /// function removes both and adds an error to the facts.
+    /// Removes from `facts` what this node may not report. Only a known control plane may claim to
+    /// be a control plane, or report facts about the cluster. If another node does either, this
+    /// function removes the claim and the cluster facts, and adds an error to `facts`.
     pub(super) fn within_role(&mut self, node: &NodeName, facts: v1::NodeFacts) -> v1::NodeFacts {
         self.unconfirmed.remove(node);
         if !(facts.control_plane || facts.cluster.is_some()) || self.is_control_plane(node) {
@@ -73,8 +74,9 @@ impl State {
         }
     }
 
-    /// Accepts the unfiltered facts of nodes that had claimed to be control planes, if a known
-    /// control plane has now confirmed the claim.
+    /// The facts of a node that claims to be a control plane are filtered until a known control
+    /// plane confirms the claim. This function restores the unfiltered facts of each node whose
+    /// claim is now confirmed.
     pub(super) fn confirm_control_planes(&mut self) {
         let confirmed: Vec<NodeName> =
             self.unconfirmed.keys().filter(|node| self.is_control_plane(node)).cloned().collect();

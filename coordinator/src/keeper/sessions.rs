@@ -34,8 +34,8 @@ use crate::store::records::{Change, Enrolled};
 /// The default time that a lease lasts without renewal, in milliseconds.
 pub const LEASE_TTL_MS: u32 = 30_000;
 
-/// The limit on how far an agent's fencing token may be above the highest token that the
-/// coordinator knows. If an agent reports a token beyond this limit, the agent's data is damaged.
+/// An agent's fencing token may exceed the coordinator's highest known token by at most this
+/// amount. If an agent reports a higher token, the agent's data is damaged.
 const LARGEST_LEAP: u64 = 1 << 32;
 
 /// The maximum length of a text from an agent, in bytes. Longer texts are cut off.
@@ -45,9 +45,9 @@ const TEXT_LIMIT: usize = 2000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SessionId(u64);
 
-/// The channel for messages to an agent. The last message is the reason why the session ends. A
-/// full channel means that the agent does not read its messages, so the coordinator then
-/// disconnects the agent.
+/// The channel for messages to an agent. When the coordinator ends the session, it sends the reason
+/// as the last message. If the channel is full, the agent is not reading its messages, and the
+/// coordinator disconnects it.
 pub type Outbox = mpsc::Sender<Result<Told, Status>>;
 
 pub(super) struct Session {
@@ -83,8 +83,8 @@ impl Session {
 }
 
 impl Keeper {
-    /// Starts the session of an agent after its Hello. An earlier session of the same node ends.
-    /// `certificate` is the one with which the agent has connected; `None` in simulations.
+    /// Starts an agent's session after the agent has sent its `Hello`. Ends any earlier session of
+    /// the same node. `certificate` is the agent's client certificate, or `None` in simulations.
     pub fn open_session(
         &self,
         node: &NodeName,
@@ -276,9 +276,9 @@ impl Keeper {
     fn take_up_held(&self, state: &mut State, node: &NodeName, held: v1::HeldLease) {
         let token = FencingToken(held.fencing_token);
         let result = match held.ended {
-            // The agent has finished this lease, but do not record the end yet: the coordinator may
-            // lack some step reports, which the agent sends next. The coordinator then sends the
-            // lease again, and the agent answers by reporting the end once more.
+            // The agent has finished this lease. Do not record the end yet, because some step
+            // reports may be missing. The agent sends them next. The coordinator then sends the
+            // lease again, and the agent reports the end once more.
             Some(_) if state.holds(node, token) => Ok(()),
             Some(end) => {
                 // This is not the node's present lease, so ignore the step reports that the agent
@@ -418,8 +418,9 @@ impl Keeper {
         let failure = (!end.failure.is_empty()).then(|| clipped(&end.failure));
         if let Some(lease) = state.lease_of(node).filter(|lease| lease.token == token) {
             let (timings, at_ms) = (timings(end.timings.as_ref()), self.clock.unix_ms());
-            // Compute when the lease really ended from its duration. If the agent could not run the
-            // lease, it reports the duration 0, and the present time counts as the end.
+            // The lease ended at the time of its grant plus the duration that the agent reports. An
+            // agent that could not run the lease reports a duration of 0. In that case, use the
+            // current time as the end.
             let ended_ms = lease.granted_at_ms.saturating_add(timings.lease_ms);
             let age_ms = if timings.lease_ms == 0 { 0 } else { at_ms.saturating_sub(ended_ms) };
             let (kind, text) = match &failure {
@@ -480,8 +481,8 @@ impl State {
         now_ms.saturating_sub(self.started_at_ms) < BACK_WITHIN_S * 1000
     }
 
-    /// Returns whether an operator has revoked the node's certificate. Then the coordinator expects
-    /// no more messages from the node.
+    /// Returns whether an operator has revoked the node's certificate. If so, the coordinator
+    /// expects no more messages from the node.
     pub(super) fn dismissed(&self, node: &NodeName) -> bool {
         let revocation = self.saved.revocations.get(&Subject::agent(node));
         let enrolled_s = self.saved.enrolled.get(node).map_or(0, Enrolled::at_s);
@@ -518,7 +519,7 @@ impl State {
         let Some((_, NodeState::Leased { progress: recorded, .. })) = self.planned(node) else {
             return false;
         };
-        // A rollback undoes the last step first.
+        // A rollback undoes the steps in reverse order, so a newer report has a lower step index.
         if kind == HistoryKind::StepUndone {
             return progress.index < recorded.index;
         }

@@ -1,7 +1,7 @@
-//! Measures soak times: how long new or upgraded nodes are observed before the rollout continues. A
-//! soak time starts when a lease ends, and the store contains the system time of this moment. After
-//! the keeper has read this time, it measures with the steady clock. So a change of the system time
-//! does not change the length of a soak time.
+//! Measures soak times. A soak time is the period for which new or upgraded nodes are observed
+//! before the rollout continues. It starts when a lease ends, and the store records the system time
+//! of that moment. The keeper reads this start time once, and from then on uses the steady clock.
+//! So a change of the system time does not change the length of a soak time.
 
 use super::State;
 use crate::clock::Clock;
@@ -9,12 +9,12 @@ use crate::core::rollout::Rollout;
 
 #[derive(Debug)]
 pub(super) struct Soak {
-    /// The time at which the soak time started, in milliseconds since the Unix epoch. This number
-    /// identifies the soak time.
+    /// The start of the soak period, in milliseconds since the Unix epoch. This value also
+    /// distinguishes one soak period from the next.
     ended_at_ms: u64,
-    /// The system time and the steady clock's time at which the keeper started to measure the soak
-    /// time, both in milliseconds. The system time counts from the Unix epoch, and is never less
-    /// than `ended_at_ms`.
+    /// The moment at which the keeper started to measure the soak time, as a pair: the system time
+    /// and the time of the steady clock. Both are in milliseconds. The system time counts from the
+    /// Unix epoch, and is never less than `ended_at_ms`.
     seen: (u64, u64),
 }
 
@@ -27,13 +27,14 @@ impl State {
         }
         self.soak = ended_at_ms.map(|ended_at_ms| Soak {
             ended_at_ms,
-            // If the coordinator was down, the system time shows how much time has passed.
+            // Start from the system clock, so that any downtime of the coordinator counts towards
+            // the soak time.
             seen: (clock.unix_ms().max(ended_at_ms), clock.steady_ms()),
         });
     }
 
-    /// The present time for measuring soak times, in milliseconds since the Unix epoch. If there is
-    /// no soak time, this is the system time.
+    /// The current time on the clock that measures soak times, in milliseconds since the Unix
+    /// epoch. If no soak time is being measured, this is the system time.
     pub(super) fn soak_time_ms(&self, clock: &dyn Clock) -> u64 {
         match &self.soak {
             None => clock.unix_ms(),

@@ -48,7 +48,8 @@ const NODES: [&str; 4] = ["cp1", "cp2", "cp3", "w1"];
 /// The Kubernetes version to which the tests upgrade the cluster.
 const TARGET: KubernetesVersion = KubernetesVersion::new(1, 31, 2);
 
-/// A clock that the test sets, in milliseconds. Before each reading it advances by `tick`.
+/// A clock that the test sets. Each time it is read, it first advances by `tick`. All values are in
+/// milliseconds.
 #[derive(Default)]
 struct Watch {
     unix: AtomicU64,
@@ -143,8 +144,8 @@ impl Coordinator {
     fn connect_with(&self, node: &str, highest_token: u64, held: Option<v1::HeldLease>) -> Result<Agent> {
         let ended = held.as_ref().and_then(|held| held.ended.clone());
         let agent = self.open_session(node, highest_token, held)?;
-        // Act like a real agent: if the coordinator sends it a lease that it has already finished,
-        // it reports the end of this lease again.
+        // Report the end of the finished lease again. A real agent does this when the coordinator
+        // resends that lease.
         if let Some(end) = ended {
             agent.says(self, Said::LeaseEnd(end))?;
         }
@@ -243,7 +244,8 @@ fn enrolment(id: &str, secret: &str, subject: &str, csr_der: &[u8]) -> v1::Enrol
 /// The facts of a healthy node. The facts of a control plane also describe the cluster.
 pub(crate) fn facts(node: &str, version: &str) -> v1::NodeFacts {
     let control_plane = node.starts_with("cp");
-    // Control planes accept pods too, so that the pods of a drained worker can move there.
+    // In these tests, control planes are schedulable too, so that they can take the pods of a
+    // drained worker.
     let object = |name: &str| v1::ClusterNode {
         name: name.to_owned(),
         kubelet_version: version.to_owned(),
@@ -436,7 +438,7 @@ fn lease_is_stored_before_it_is_sent() {
 
 // Invariant: LEASE-2
 #[test]
-fn full_disk_of_the_coordinator_prevents_the_next_lease() {
+fn no_lease_is_granted_if_the_coordinator_has_a_full_disk() {
     let coordinator = Coordinator::new();
     let mut agents = coordinator.connect_all();
     coordinator.apply();
@@ -557,8 +559,8 @@ fn paused_rollout_shows_which_node_still_finishes_its_lease() {
 #[test]
 fn gates_do_not_mistake_the_changes_of_a_running_rollout_for_problems() {
     let (coordinator, agents) = running();
-    // Report changes that a rollout can cause: a manifest that kubeadm has written, and cordoned
-    // nodes.
+    // The agent reports changes that a rollout can cause: kubeadm has rewritten a manifest, and
+    // nodes are cordoned.
     agents[0].reports(&coordinator, |facts| {
         facts.drift = vec![v1::ManifestDrift {
             path: "kube-apiserver.yaml".to_owned(),
@@ -641,7 +643,7 @@ async fn planning_uses_facts_collected_after_the_last_lease_ended() {
 }
 
 #[test]
-fn restarted_coordinator_that_refuses_a_plan_says_how_soon_missing_agents_should_reconnect() {
+fn refusal_after_a_coordinator_restart_says_when_missing_agents_should_reconnect() {
     let coordinator = Coordinator::new();
     coordinator.enrolled("w1");
     let _agents = ["cp1", "cp2", "cp3"].map(|node| coordinator.connect(node));
@@ -1121,7 +1123,7 @@ fn tokens_of_many_nodes_are_created_together_or_not_at_all() {
 }
 
 #[test]
-fn token_expires_and_is_valid_for_at_most_seven_days() {
+fn token_has_a_limited_lifetime_of_at_most_seven_days() {
     let coordinator = Coordinator::new();
     let create = |ttl_seconds| {
         coordinator.keeper.create_token(
@@ -1188,7 +1190,8 @@ fn fates() -> impl Strategy<Value = Vec<Fate>> {
     proptest::collection::vec(fate, 1..60)
 }
 
-/// Agents that remember their leases when the coordinator restarts.
+/// A coordinator and simulated agents. The agents remember their leases when the coordinator
+/// restarts.
 struct World {
     coordinator: Coordinator,
     sessions: [Option<Agent>; NODES.len()],
@@ -1277,7 +1280,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
     // Invariant: LEASE-1
     #[test]
-    fn fencing_tokens_increase_and_only_one_node_has_a_lease(fates in fates()) {
+    fn each_new_lease_has_a_higher_fencing_token_and_never_overlaps_another_lease(fates in fates()) {
         let mut world = World::new();
         for fate in fates {
             world.suffer(fate);
@@ -1306,7 +1309,8 @@ impl Agent {
         self.says(coordinator, Said::Answer(v1::Answer { id, outcome: Some(outcome) })).unwrap();
     }
 
-    /// Answers the only question in the agent's new messages, and returns its number.
+    /// Answers the question that the agent has just received, and returns the question's id. The
+    /// agent must have received exactly one new question.
     fn answers_next(&mut self, coordinator: &Coordinator, outcome: Outcome) -> u64 {
         let id = self.question();
         self.answers(coordinator, id, outcome);
@@ -1424,8 +1428,8 @@ async fn question_numbers_are_never_used_again_even_after_a_restart() {
         answer.await.unwrap();
     }
     assert!(numbers.is_sorted_by(|a, b| a < b), "{numbers:?}");
-    // A restarted coordinator uses the present time in milliseconds as its first question number.
-    // This time must be higher than all numbers that were used before.
+    // The coordinator numbers its questions to agents. After a restart, the first number is the
+    // current time in milliseconds. So this time must be higher than all earlier numbers.
     assert!(coordinator.clock.unix_ms() > numbers[2]);
 }
 
@@ -1495,7 +1499,7 @@ fn old_facts_do_not_count_as_the_answer_to_a_new_request() {
 }
 
 // Invariant: HOLD-1
-/// A control plane is silent if it does not answer the request for new facts.
+/// The rollout waits while a control plane does not answer the request for new facts.
 #[test]
 fn status_names_a_control_plane_that_has_not_sent_the_requested_facts_within_a_minute() {
     let (coordinator, mut agents) = gated();

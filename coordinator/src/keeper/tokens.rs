@@ -92,7 +92,7 @@ impl Keeper {
             }
         };
         let (mut token, mut kept) = self.make_token(subject, expires_at_ms)?;
-        // An id has only 8 digits, so among thousands of tokens two can have the same one.
+        // A token's id has only 8 digits. Among thousands of tokens, two may get the same id.
         while state.saved.tokens.contains_key(&token.id) || change.tokens.contains_key(&token.id) {
             (token, kept) = self.make_token(kept.subject, expires_at_ms)?;
         }
@@ -141,8 +141,9 @@ impl Keeper {
             text.push_str("; the operator confirmed that the machine is off or isolated");
         }
         let record = about(&token, self.record(HistoryKind::TokenRevoked, text));
-        // If the token was used, also revoke the subject's other used tokens. Until a used token
-        // expires, a client can use it to get a new certificate for the same key.
+        // If this token was used, also revoke the other used tokens of the same node or user.
+        // Otherwise a client could use one of them, until it expires, to get a new certificate for
+        // the same key.
         let ends = |(other_id, other): &(&String, &TokenRecord)| {
             *other_id == id || (used && other.subject == subject && other.used_for.is_some())
         };
@@ -234,8 +235,8 @@ impl Keeper {
 }
 
 impl State {
-    /// Refuses to revoke the certificate of a node that may hold a lease. After a revocation,
-    /// commands could still be running on this node while the next node is upgraded.
+    /// Refuses to revoke the certificate of a node that may hold a lease. Otherwise, the next
+    /// node's upgrade could start while commands still run on this node.
     fn refuse_to_dismiss(&self, node: &NodeName, id: &str, now_ms: u64) -> Result<()> {
         let goes_on = self.rollout().is_some_and(|rollout| !rollout.is_final());
         let holds = if let Some(lease) = self.lease_of(node) {

@@ -6,7 +6,8 @@ use liftlock_proto::v1;
 use crate::core::cluster::edits::{Edit, Fate};
 
 impl Edit {
-    /// Converts a message about a setting that an operator has changed in `file`.
+    /// Creates an `Edit` from a gRPC message. The message describes a setting that an operator has
+    /// changed in `file`.
     pub fn read(file: String, message: v1::Edit) -> Self {
         let fate = match message.fate() {
             v1::EditFate::Kept => Fate::Kept,

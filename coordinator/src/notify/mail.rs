@@ -58,8 +58,8 @@ enum Encryption {
 }
 
 impl Mail {
-    /// Checks the settings. `smtp` is `smtps://HOST` or `smtp://HOST`, with a port or without. An
-    /// error names the setting.
+    /// Validates the settings and creates the `Mail`. `smtp` must be `smtps://HOST` or
+    /// `smtp://HOST`, with an optional port. An error message says which setting is invalid.
     pub(super) fn new(
         smtp: &str,
         from: &str,
@@ -73,7 +73,7 @@ impl Mail {
                  with STARTTLS or runs on this machine; add :PORT if the port is not the usual one"
             )
         };
-        // Do not repeat this text in the error, because it may contain a password.
+        // Do not quote the value of `smtp` in this error, because it may contain a password.
         if smtp.contains('@') {
             return Err(
                 "the URL in `smtp` has a user name: remove the user name, and set `user` and `password-file` instead"

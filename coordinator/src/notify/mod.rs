@@ -89,7 +89,8 @@ impl Notifier {
         join_all(self.posts.iter().map(|post| post.describe(notice.as_ref()))).await
     }
 
-    /// The number of notifications that each destination has not accepted yet.
+    /// Returns the name of each destination, with the number of notifications that it has not
+    /// accepted yet.
     pub fn waiting(&self) -> impl Iterator<Item = (&str, usize)> {
         self.posts.iter().map(|post| (post.to.name.as_str(), post.outbox().len()))
     }

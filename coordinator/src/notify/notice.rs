@@ -16,8 +16,8 @@ use crate::view::standstill::Standstill;
 /// when the text has a list of all unfinished work.
 const LONGEST: usize = 4000;
 
-/// The value of [`Notice::event`] in a test message. It is not a [`Topic`], because operators
-/// cannot select it in the configuration.
+/// The value of [`Notice::event`] in a test message. There is no [`Topic`] for this value, because
+/// operators cannot select test messages in the configuration.
 const TEST: &str = "test";
 
 /// A notification, with the fields that a webhook gets.
@@ -30,7 +30,8 @@ pub(super) struct Notice {
     pub(super) event: String,
     /// The time at which the coordinator noticed the event.
     pub(super) at: Timestamp,
-    /// The name of the coordinator's machine. It distinguishes clusters.
+    /// The name of the coordinator's machine. It tells the recipient which cluster the notification
+    /// is about.
     coordinator: String,
     /// The rollout, or null in a test message.
     rollout: Option<About>,
@@ -55,7 +56,7 @@ struct About {
     node: Option<String>,
 }
 
-/// The newest rollout as it was at the time `now`.
+/// A snapshot of the newest rollout. The field `now` says when the snapshot was taken.
 #[derive(Debug, Clone)]
 pub(super) struct Seen {
     now: Timestamp,

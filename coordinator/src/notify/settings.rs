@@ -59,8 +59,7 @@ pub(crate) struct Destination {
     pub(super) name: String,
     /// The topics that the destination wants.
     pub(super) topics: Vec<Topic>,
-    /// The time for which a rollout must be blocked before there is a notification, in
-    /// milliseconds.
+    /// How long a rollout must be blocked before a notification is sent, in milliseconds.
     pub(super) patience_ms: u64,
     pub(super) via: Via,
 }

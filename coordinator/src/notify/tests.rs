@@ -57,7 +57,7 @@ fn body(request: &str) -> serde_json::Value {
 }
 
 #[tokio::test]
-async fn webhook_gets_each_notification_as_signed_json_and_a_restart_does_not_repeat_it() {
+async fn webhook_gets_each_signed_json_notification_only_once_even_after_a_restart() {
     let folder = tempfile::tempdir().unwrap();
     let secret = folder.path().join("secret");
     files::write(&secret, "\u{feff}s3cret\r\n").unwrap();
@@ -130,7 +130,7 @@ async fn destination_list_shows_the_result_of_a_test_message() {
 }
 
 #[test]
-fn damaged_file_with_notifications_does_not_stop_the_coordinator() {
+fn damaged_outbox_file_does_not_stop_the_coordinator() {
     let folder = tempfile::tempdir().unwrap();
     files::write(&folder.path().join("hook.json"), "{\"known\":").unwrap();
     let table = "name = 'hook'\ntype = 'webhook'\nurl = 'https://hook.example/'\n";
@@ -138,7 +138,7 @@ fn damaged_file_with_notifications_does_not_stop_the_coordinator() {
 }
 
 #[test]
-fn notification_that_fails_for_a_day_is_dropped() {
+fn notification_is_dropped_if_sending_it_still_fails_after_a_day() {
     let folder = tempfile::tempdir().unwrap();
     let table = "name = 'hook'\ntype = 'webhook'\nurl = 'https://hook.example/'\nevents = ['halt']\n";
     let notifier = notifier(folder.path(), table);

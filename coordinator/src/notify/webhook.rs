@@ -29,7 +29,8 @@ const SIGNATURE: &str = "liftlock-signature";
 pub(super) struct Webhook {
     pub(super) format: Format,
     pub(super) place: Place,
-    /// The file with the key of the signatures. Without this file, requests are not signed.
+    /// The file with the secret key for signing requests. Without this file, requests are not
+    /// signed.
     pub(super) secret_file: Option<PathBuf>,
     /// The file with the CAs that may sign the server's certificate. Without this file, the
     /// coordinator trusts the machine's CAs.
@@ -48,7 +49,7 @@ pub(super) enum Format {
 pub(super) enum Place {
     /// The URL is in the configuration.
     Url(String),
-    /// The URL is in this file, because the URL is a secret. The file is read for every request.
+    /// The URL is a secret, and is stored in this file. The file is read for every request.
     File(PathBuf),
 }
 

@@ -51,7 +51,8 @@ pub(crate) struct Session {
     pub(crate) peer: Peer,
 }
 
-/// Sign-in codes or sessions, with their owners. Only the hash of each secret is kept.
+/// A list of sign-in codes or of sessions, each with its owner. Only the hash of each secret is
+/// kept.
 #[derive(Default)]
 struct Grants(Vec<Grant>);
 
@@ -130,8 +131,8 @@ impl Grants {
     }
 }
 
-/// Corrects a typed code: removes spaces and hyphens, uses capital letters, and replaces letters
-/// that look like digits.
+/// Normalises a sign-in code that a user has typed. Removes separators such as spaces and hyphens,
+/// converts the code to upper case, and replaces `O` with `0`, and `I` and `L` with `1`.
 fn typed(code: &str) -> String {
     let letters = code.chars().filter(char::is_ascii_alphanumeric).map(|letter| letter.to_ascii_uppercase());
     letters

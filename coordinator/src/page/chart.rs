@@ -185,7 +185,8 @@ impl Lease {
         }
         let open = self.steps.pop_if(|step| step.to.is_none());
         if kind == "step-started" {
-            // If the last attempt did not end, its bar ends where the new attempt starts.
+            // If the previous attempt at a step has no recorded end, end its bar where the new
+            // attempt starts.
             self.steps.extend(open.map(|step| Bar { to: Some(time), ..step }));
             self.steps.push(bar);
             return;
@@ -249,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn bars_of_steps_are_scaled_to_their_lease() {
+    fn step_bars_are_scaled_to_the_duration_of_their_lease() {
         let later = |event: HistoryEventView| HistoryEventView { fencing_token: Some(8), ..event };
         let events = [
             event(0, "lease-granted", "lease 7 was granted to w1"),

@@ -1,5 +1,5 @@
-//! Builds complete HTML documents. Adds the header and the navigation to the content of a page, and
-//! wraps the content of a report.
+//! Builds complete HTML documents from the content of a page or a report. A page also gets the
+//! header and the navigation.
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
@@ -12,14 +12,14 @@ pub(crate) const STYLE: &str = include_str!("style.css");
 /// see changes.
 pub(crate) const SCRIPT: &str = include_str!("script.js");
 
-/// The Content Security Policy of pages. Browsers load only the page's own style and script, and
-/// run no script in the HTML.
+/// The Content Security Policy of the web pages. It allows only the page's own stylesheet and
+/// script file, and forbids inline scripts.
 pub(crate) const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
                                  connect-src 'self'; img-src 'self'; form-action 'self'; base-uri 'none'; \
                                  frame-ancestors 'none'";
 
-/// The Content Security Policy of reports. A report has its style in the HTML. Browsers load no
-/// other file and run no script.
+/// The Content Security Policy of reports. It allows a report's inline CSS, but forbids all scripts
+/// and the loading of other files.
 const REPORT_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'";
 
 /// The pages in the navigation bar, each with its URL path and its name.
@@ -31,8 +31,9 @@ pub(crate) struct Page {
     pub(crate) title: String,
     /// Whether the page's script updates the content whenever something changes.
     pub(crate) live: bool,
-    /// Whether an upgrade is running. The page shows a warning when the coordinator stops
-    /// answering. If this field is true, the warning adds that the upgrade will continue later.
+    /// Whether an upgrade is running. This affects the warning that the page shows when the
+    /// coordinator stops answering: during an upgrade, the warning adds that the upgrade will
+    /// continue later.
     pub(crate) upgrades: bool,
     /// The content of the page, without its header.
     pub(crate) content: Markup,

@@ -1,5 +1,5 @@
-//! The web page for operators, and the reports of `liftlock report`. Both show an upgrade with the
-//! same code.
+//! The web page for operators, and the reports of `liftlock report`. Both use the same code to show
+//! an upgrade.
 //!
 //! The coordinator makes the HTML. [`access`] decides who may see the page. [`routes`], [`sign_in`]
 //! and [`orders`] answer the requests of browsers. The other modules only turn views into HTML.

@@ -1,5 +1,5 @@
-//! Lets operators pause, resume or end an upgrade on the page, and retry a node. As on the command
-//! line, the page first shows what will happen, and asks for a confirmation.
+//! The web page's actions: pause, resume or end an upgrade, and retry a node. Like the command
+//! line, the page first shows what will happen and asks for confirmation.
 
 use std::sync::Arc;
 
@@ -61,7 +61,8 @@ pub(crate) fn retry_link(node: &str) -> Markup {
 /// `after` is the rollout as it will be once `order` is carried out.
 fn preview(order: &Order, after: v1::Rollout) -> Result<(String, String), KeeperError> {
     let asked = match order {
-        // The command line asks no question before a pause, so this text is only for the page.
+        // The other orders reuse the confirmation texts of the command line. `liftlock pause` asks
+        // for no confirmation, so the page needs its own text.
         Order::Pause => {
             let effect = format!("No other node is upgraded until you resume the rollout.\n{}", after.reason);
             return Ok(("Pause the rollout?".to_owned(), effect));
@@ -88,7 +89,7 @@ pub(super) struct Target {
 /// The form with which an operator confirms an order, such as `pause`.
 #[derive(Deserialize)]
 pub(super) struct Confirmed {
-    /// The session's token against cross-site request forgery.
+    /// The session's CSRF token, which protects against cross-site request forgery.
     token: String,
     /// The id of the plan that the page showed when it asked the operator for confirmation.
     plan: String,

@@ -67,7 +67,7 @@ pub(super) async fn sign_in(
     Ok(([(SET_COOKIE, cookie)], Redirect::to("/")).into_response())
 }
 
-/// A form that contains only the token against cross-site request forgery.
+/// A form whose only field is the token that protects against cross-site request forgery.
 #[derive(Deserialize)]
 pub(super) struct Token {
     token: String,

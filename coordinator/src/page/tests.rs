@@ -98,7 +98,8 @@ async fn page_refuses_unauthorised_requests() {
     assert_has(header(&page, "content-security-policy"), &["default-src 'none'"]);
     assert_has(&text(page).await, &["there is no rollout yet", "Sign out alice"]);
     let form = format!("token={}&plan=", alice.form_token());
-    // With the right origin and token, the order is refused only because there is no rollout.
+    // With the right origin and form token, the request passes the access checks. It gets 404 only
+    // because there is no rollout to pause.
     for (origin, form, status) in [
         (OWN, form.as_str(), StatusCode::NOT_FOUND),
         ("https://evil.example", form.as_str(), StatusCode::FORBIDDEN),
@@ -112,7 +113,7 @@ async fn page_refuses_unauthorised_requests() {
 }
 
 #[tokio::test]
-async fn invalid_request_gets_an_error_page_with_a_link_to_the_upgrade() {
+async fn error_page_for_an_invalid_request_links_back_to_the_upgrade_page() {
     let alice = Browser::signed_in(Role::Operator).await;
     for (path, status, why) in [
         ("/nodes/No_Pe", StatusCode::NOT_FOUND, "is not a node's name"),
@@ -310,7 +311,7 @@ fn upgrade(phase: v1::RolloutPhase) -> Upgrade {
     }
 }
 
-/// The page with an upgrade in this phase, for an operator.
+/// Renders the web page that an operator sees while the upgrade is in `phase`.
 fn page(phase: v1::RolloutPhase) -> String {
     upgrade(phase).markup(Medium::Page { may_order: true }).into_string()
 }

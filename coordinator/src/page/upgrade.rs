@@ -79,7 +79,7 @@ impl Upgrade {
         Page { title, live: true, upgrades: self.runs(), content: self.markup(medium) }
     }
 
-    /// Whether the upgrade continues by itself.
+    /// Whether the upgrade is in progress and continues without an operator's action.
     pub(crate) fn runs(&self) -> bool {
         !self.rollout.is_at_rest() && self.rollout.phase != RolloutPhase::Paused
     }
@@ -92,7 +92,8 @@ impl Upgrade {
     fn state_and_tone(&self, standstill: Option<&Standstill>, medium: Medium) -> (String, Tone) {
         match standstill {
             Some(Standstill { stuck: true, since, .. }) => {
-                // A report shows no duration, because it is often read much later.
+                // A report does not say how long the rollout has been stuck, because reports are
+                // often read much later.
                 let since = since.filter(|_| medium.is_page());
                 let lasts = since.map(|since| format!(" for {}", elapsed(self.now.duration_since(since))));
                 (format!("STUCK{}", lasts.unwrap_or_default()), Tone::Bad)
@@ -198,7 +199,8 @@ impl Upgrade {
     fn notes(&self) -> Markup {
         let RolloutView { reason, document, plans, taint, onward, left_behind, warnings, .. } = &self.rollout;
         let standstill = self.rollout.standstill(self.now);
-        // Do not repeat a reason that the headline or the failure of a node already shows.
+        // Do not show the reason again if it already appears in the headline or in a node's failure
+        // message.
         let is_shown = |reason: &String| {
             standstill.as_ref().is_some_and(|standstill| standstill.why.starts_with(reason))
                 || self.rollout.phase == RolloutPhase::Halted && !self.rollout.is_raised()

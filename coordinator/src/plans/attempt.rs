@@ -16,7 +16,8 @@ use crate::keeper::{Followed, Keeper, KeeperError, addons};
 /// lists.
 const TRY_AGAIN: Duration = Duration::from_mins(5);
 
-/// The reason why the upgrade of a document was not started.
+/// The reason why the coordinator did not start the upgrade that an `UpgradePlan` document
+/// requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum NotBegun {
     /// Gates refuse the upgrade.
@@ -47,9 +48,10 @@ pub(super) struct Attempts {
 
 struct Failed {
     hash: String,
-    /// The gates' refusals just before the failed attempt, computed from the facts that the
-    /// coordinator already had. The coordinator computes the refusals again at each check. If they
-    /// differ from this list, the cluster has changed, and the coordinator tries again at once.
+    /// The refusals that the gates returned just before the failed attempt, based on the facts that
+    /// the coordinator had at that time. Before each retry, the coordinator evaluates the gates
+    /// again. If the refusals have changed, so has the cluster, and the coordinator retries without
+    /// waiting.
     known: Vec<Refusal>,
     why: NotBegun,
     at: Instant,
@@ -57,7 +59,7 @@ struct Failed {
 
 impl Attempts {
     /// Starts the upgrade that a document describes. If the same document was refused a short time
-    /// ago, tries again only if the coordinator knows of a change since then.
+    /// ago, returns that refusal again, unless the coordinator has learned of a change since then.
     pub(super) async fn begin(
         &mut self,
         keeper: &Arc<Keeper>,

@@ -1,11 +1,12 @@
-//! Follows `UpgradePlan`s that people or tools maintain. `liftlock serve --plans DIR` follows a
-//! folder, and `--plans-kubeconfig FILE` follows the objects in the cluster ([`resource`]).
+//! Watches `UpgradePlan`s that people or tools maintain. `liftlock serve --plans DIR` watches a
+//! folder, and `--plans-kubeconfig FILE` watches the objects in the cluster ([`resource`]).
 //!
 //! The folder is a Git checkout or a mounted `ConfigMap`. It must have exactly one document. The
-//! coordinator starts the upgrade only if no other rollout is active, and if two checks in a row
-//! have found the same content. So it never uses a half-written document. The coordinator stores a
-//! hash of the document atomically with the new rollout. So an upgrade that was aborted, rolled
-//! back or completed does not start again until the document changes.
+//! coordinator starts the upgrade only if no other rollout is active. Two checks in a row must also
+//! have found the same content, so that a half-written document is never used.
+//!
+//! The coordinator stores a hash of the document atomically with the new rollout. So an upgrade
+//! that was aborted, rolled back or completed does not start again until the document changes.
 
 use std::path::PathBuf;
 use std::sync::Arc;

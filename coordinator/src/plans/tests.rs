@@ -100,8 +100,8 @@ async fn half_written_document_is_not_used() {
     let keeper = keeper(folder.path(), SystemClock);
     let (plans, file) = (folder.path().join("plans"), folder.path().join("plans/plan.yaml"));
     let mut follower = Follower::new(Arc::clone(&keeper), plans);
-    // Simulate a document that Git has only partly written. This part is valid, but differs from
-    // the complete document.
+    // Simulate a document that Git has only partly written. The partial document is valid, but
+    // differs from the complete one.
     write(&file, PLAN);
     assert_eq!(follower.look().await, Ok(()));
     write(&file, &format!("{PLAN}  policy: {{onFailure: roll-back-node}}\n"));

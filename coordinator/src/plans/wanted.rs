@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 use super::folder::Found;
 use crate::document::{self, UpgradePlan};
 
-/// The only document in a folder.
+/// The `UpgradePlan` document from a folder that contains exactly one document.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Wanted {
     /// The file's name.

@@ -87,9 +87,9 @@ impl Operators {
         operator(&self.keeper, request, rights)
     }
 
-    /// Returns whether the nodes should update their package lists for this request. They do so
-    /// only if the caller has the right to start work on nodes. Fails if the caller may not even
-    /// read.
+    /// Returns whether this request should make the nodes refresh their package lists. This is the
+    /// case only if the caller has the right to start work on nodes. Fails if the caller does not
+    /// even have read access.
     fn refreshes_packages<T>(&self, request: &Request<T>) -> Result<bool, Status> {
         let rights = caller(&self.keeper, request, READERS)?.rights();
         Ok(rights.contains(&Right::Rollouts) || rights.contains(&Right::Membership))
@@ -563,9 +563,9 @@ struct Watched {
 }
 
 impl Watched {
-    /// Sends the rollout to the client if the rollout has changed. If the rollout is complete and
-    /// its path has another stop, also sends the rollout of that stop. Returns `None` if there will
-    /// be no more changes.
+    /// Sends the rollout to the client if it has changed. If the rollout is complete and the
+    /// upgrade continues to another stop, also sends the rollout for that stop. Returns `None` if
+    /// the client will get no more updates.
     async fn tell(
         &mut self,
         keeper: &Arc<Keeper>,

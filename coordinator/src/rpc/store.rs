@@ -13,7 +13,7 @@ use crate::keeper::Keeper;
 /// The number of records of the store that are sent in one gRPC message.
 const RECORDS_A_MESSAGE: usize = 100;
 
-/// The messages with all records of the store.
+/// A stream of gRPC messages that together contain all records of the store.
 pub(super) type Records = Pin<Box<dyn Stream<Item = Result<v1::StoredRecords, Status>> + Send>>;
 
 pub(super) async fn records(keeper: &Arc<Keeper>) -> Result<Records, Status> {

@@ -107,7 +107,7 @@ mod tests {
         let copy = folder.path().join("catalogue.toml");
         let wanted = Fetched { url, sha256: Checksum::of(TEXT.as_bytes()), copy };
 
-        // No CA of this machine has signed the server's certificate.
+        // The server's certificate is not signed by any CA that this machine trusts.
         assert_fails(obtain(&wanted).await, &["certificate"]);
         let client = client(&wanted.url, Some(&ca_file)).unwrap();
         for why in ["404", "302", "not the one in catalogue-sha256", "could not be read"] {
@@ -116,8 +116,8 @@ mod tests {
         }
         fetch(&wanted, &client).await.unwrap();
         assert_eq!(wanted.read().unwrap().as_deref(), Some(TEXT));
-        // The fake server would not answer another request. So this call succeeds only if it uses
-        // the stored catalogue.
+        // The fake server has no responses left, so this call can succeed only by using the stored
+        // catalogue.
         obtain(&wanted).await.unwrap();
     }
 }

@@ -207,8 +207,8 @@ impl Connection {
     }
 }
 
-/// An interceptor for all gRPC calls. It finds out which clients have no valid certificate, and
-/// limits their calls. The services decide what a client may do.
+/// An interceptor for all gRPC calls. It limits the number of calls from clients that have no valid
+/// certificate. It does not check permissions; the gRPC services do that.
 #[derive(Clone)]
 pub(super) struct Greeter {
     pub(super) connections: Connections,
@@ -241,8 +241,8 @@ pub(super) struct Guest {
 }
 
 impl Guest {
-    /// Fails if the connection has to be closed. Otherwise arranges for the task to be woken when
-    /// the connection has to be closed.
+    /// Fails if the connection must be closed now. Otherwise registers the task's waker, so that
+    /// the task wakes up when it is time to close the connection.
     fn check_open(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         self.connection.task.register(cx.waker());
         if self.connection.closed.load(Ordering::Acquire) {
@@ -284,8 +284,9 @@ impl AsyncRead for Guest {
 
 impl AsyncWrite for Guest {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        // Check on writes too. If a client stops reading, the server may be blocked in a write and
-        // never read again.
+        // Also check before each write whether the connection must be closed. A check before each
+        // read is not enough: if a client stops reading, the server may block in a write and never
+        // read again.
         self.check_open(cx)?;
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }

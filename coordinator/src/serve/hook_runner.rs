@@ -48,8 +48,8 @@ const LINES: usize = 10;
 /// process that the command left behind can keep the output open.
 const LAST_WORDS: Duration = Duration::from_secs(1);
 
-/// The hooks that `UpgradePlan` documents may use, and the setting for which process runs their
-/// commands.
+/// The hooks that `UpgradePlan` documents may use. Also says which process runs the commands of
+/// these hooks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Hooks {
     pub(super) targets: HookTargets,
@@ -393,8 +393,8 @@ async fn call_one(keeper: &Arc<Keeper>, hooks: &Hooks, order: HookOrder) -> Resu
 }
 
 /// `liftlock run-hook`: runs the hook command that the coordinator sends. If the coordinator closes
-/// the connection, the command is killed. The command's child processes are killed only when the
-/// hook call is repeated.
+/// the connection, the command is killed, but its child processes are not. They are killed when the
+/// coordinator repeats the hook call.
 pub(crate) async fn run_hook() -> io::Result<()> {
     hook_socket::serve(hook_socket::of_standard_input()?, run).await
 }

@@ -1,8 +1,8 @@
-//! Runs the command of a hook as another user, who cannot read the key of the coordinator's CA.
+//! Runs a hook's command as another user, who cannot read the key of the coordinator's CA.
 //!
-//! The coordinator has no right to change its user. So it connects to a socket, for which systemd
-//! starts `liftlock run-hook` as the user `liftlock-hook`. The coordinator sends one line of JSON, and
-//! gets the result as one line.
+//! The coordinator is not allowed to switch users itself. Instead it connects to a socket, and
+//! systemd then starts `liftlock run-hook` as the user `liftlock-hook`. The coordinator sends one
+//! line of JSON, and receives the result as one line.
 
 use std::io;
 use std::os::fd::AsFd as _;

@@ -67,7 +67,7 @@ const KEEPALIVE: Duration = Duration::from_secs(10);
 /// The time limit for a client's TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(10);
 
-/// The time for which open calls may continue after SIGTERM.
+/// How long running gRPC calls may continue after SIGTERM.
 const GRACE: Duration = Duration::from_secs(5);
 
 /// The reason why the coordinator cannot run.
@@ -295,8 +295,8 @@ fn open_state(settings: &Settings, bound: SocketAddr) -> Result<(Keeper, ServerT
     let store = SledStore::open(&state_dir.join("store"))?;
     install_ca(state_dir)?;
     let ca = state_dir.join("ca");
-    // A store with records must already have a CA, so do not create a new one. The coordinator's
-    // first start creates the CA before it stores any record.
+    // If the store has records, the CA must already exist, because the coordinator creates the CA
+    // before it stores its first record. In that case, never create a new CA.
     if !store.load()?.is_empty() {
         Authority::require(&ca)?;
     }
@@ -330,7 +330,8 @@ fn this_machine() -> Option<Whereabouts> {
     mark(&id).map(Whereabouts::Marked)
 }
 
-/// All services, with a layer that limits the calls of clients without a certificate.
+/// All gRPC services, with a layer that limits how many calls a client can make without a valid
+/// certificate.
 type Services = Router<Stack<InterceptorLayer<Greeter>, Identity>>;
 
 fn services(

@@ -83,7 +83,7 @@ pub(super) struct Page {
     opened: Option<OpenedPage>,
 }
 
-/// A page that has opened its port, but does not answer yet.
+/// The web page's server after it has opened its port, and before it answers requests.
 struct OpenedPage {
     listener: TcpListener,
     address: Address,
@@ -131,7 +131,7 @@ fn origin(url: &str) -> Option<String> {
         _ => return None,
     };
     let authority = parsed.authority()?.as_str();
-    // Browsers leave out the usual port.
+    // Browsers omit the port if it is the scheme's default.
     let host = authority.strip_suffix(usual_port).unwrap_or(authority);
     let is_plain = matches!(parsed.path(), "" | "/") && parsed.query().is_none() && !authority.contains('@');
     is_plain.then(|| format!("{scheme}://{host}").to_ascii_lowercase())
@@ -171,8 +171,8 @@ fn invalid(path: &Path, error: &dyn Error) -> String {
 }
 
 impl Page {
-    /// Tries to open the port of the page. `own` names the files with the coordinator's
-    /// certificate.
+    /// Tries to open the port for the web page. `own` has the paths of the coordinator's own
+    /// certificate files.
     pub(super) async fn open(settings: PageSettings, own: CertificateFiles) -> Self {
         let opened = OpenedPage::open(settings.clone(), own.clone()).await;
         let opened = opened.inspect_err(|error| {
@@ -208,8 +208,8 @@ impl Page {
 }
 
 impl OpenedPage {
-    /// Opens the port of the page, and checks its certificate. `own` names the files with the
-    /// coordinator's certificate.
+    /// Opens the web page's port, and checks the page's TLS certificate. `own` contains the paths
+    /// of the coordinator's own certificate files.
     async fn open(settings: PageSettings, own: CertificateFiles) -> Result<Self, PageError> {
         let PageSettings { listen, url, certificate } = settings;
         let failed = |source| PageError::Listen { address: listen, source };
@@ -248,7 +248,7 @@ impl OpenedPage {
     }
 }
 
-/// Encrypts a connection, if `files` has a certificate, and answers the browser.
+/// Serves one connection from a browser. Uses TLS if certificate files are given in `files`.
 async fn welcome(
     guest: Guest,
     files: Option<Arc<CertificateFiles>>,

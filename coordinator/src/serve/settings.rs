@@ -36,8 +36,8 @@ pub struct ServeOptions {
     /// Address and port to listen on; port 0 selects a free port [default: 0.0.0.0:7443]
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = listen_address)]
     pub listen: Option<SocketAddr>,
-    /// Folder for the coordinator's database, its CA, and the certificate with which root runs
-    /// `liftlock` on this machine [default: /var/lib/liftlock-coordinator]
+    /// Folder for the coordinator's database, its CA, and the client certificate that `liftlock`
+    /// uses when root runs it on this machine [default: /var/lib/liftlock-coordinator]
     #[arg(long, value_name = "DIR")]
     pub state_dir: Option<PathBuf>,
     /// DNS name or IP address at which agents and operators reach this machine. Repeatable; new
@@ -65,8 +65,8 @@ pub struct ServeOptions {
     #[arg(long, value_name = "HEX")]
     pub catalogue_sha256: Option<Checksum>,
     /// Node that this coordinator runs on. Set this if the coordinator runs in a container.
-    /// Liftlock upgrades this node as the last of the control planes, or as the last of the workers
-    /// [default: the node with the machine-id of this machine, if there is one]
+    /// Liftlock upgrades this node last among the nodes of its role [default: the node with this
+    /// machine's machine-id, if any]
     #[arg(long, value_name = "NODE")]
     pub on_node: Option<NodeName>,
     /// Socket of the service that runs the commands of hooks as a separate user. The unit
@@ -80,8 +80,8 @@ pub struct ServeOptions {
     pub lease_ttl: Option<u32>,
 }
 
-/// The options that locate the files of the coordinator on this machine. Commands that read or
-/// write these files have these options.
+/// The options that say where the coordinator's files are on this machine. They are shared by the
+/// commands that read or write these files.
 #[derive(Debug, Clone, Default, Args)]
 pub struct StateArgs {
     /// Configuration file of the coordinator [default: /etc/liftlock/coordinator.toml]
@@ -202,8 +202,8 @@ impl Settings {
             None => (file.catalogue, options.catalogue_sha256.or(file.catalogue_sha256)),
         };
         let catalogue = catalogue_source(catalogue.as_deref(), sha256, &state_dir)?;
-        // If `--plans` or `--plans-kubeconfig` is given, ignore both of these settings in the
-        // configuration file.
+        // If `--plans` or `--plans-kubeconfig` is given on the command line, ignore the
+        // configuration file's values for both settings.
         let plans = match (options.plans, options.plans_kubeconfig) {
             (None, None) => plans_source(file.plans, file.plans_kubeconfig)?,
             (folder, kubeconfig) => plans_source(folder, kubeconfig)?,
@@ -255,8 +255,8 @@ impl Settings {
         names
     }
 
-    /// Returns the URL at which agents reach the coordinator. It consists of the coordinator's
-    /// first name and the port of `bound`.
+    /// Returns the URL at which agents reach the coordinator. The host is the first of the names in
+    /// the server's certificate, and the port is that of `bound`.
     pub(super) fn url(&self, bound: SocketAddr) -> String {
         let name = self.names(bound).into_iter().next().unwrap_or_default();
         let host = if name.parse::<Ipv6Addr>().is_ok() { format!("[{name}]") } else { name };
@@ -442,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn checksum_without_a_catalogue_is_refused() {
+    fn catalogue_sha256_is_refused_if_no_catalogue_is_configured() {
         let file = format!("catalogue-sha256 = \"{}\"\n", Checksum::of(b""));
         let error = settings(&file, ServeOptions::default()).unwrap_err().to_string();
         assert!(error.starts_with("catalogue-sha256 is set, but catalogue is not set"), "{error}");

@@ -23,7 +23,7 @@ mod services;
 use services::Served;
 
 fn options(state_dir: &Path) -> ServeOptions {
-    // Do not read a configuration file of this machine.
+    // Use an empty configuration file, so that the test does not read this machine's real one.
     let config = state_dir.join("coordinator.toml");
     files::write(&config, "").unwrap();
     ServeOptions {

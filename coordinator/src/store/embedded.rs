@@ -75,8 +75,8 @@ struct Data(File);
 
 impl Drop for Data {
     fn drop(&mut self) {
-        // Wait for sled's lock by locking a duplicate of the file handle. If the handle cannot be
-        // duplicated, the store closes without waiting.
+        // Wait until sled has released its lock. To do so, lock a duplicate of the file handle. If
+        // the handle cannot be duplicated, the store closes without waiting.
         if let Ok(file) = self.0.try_clone() {
             drop(Flock::lock(file, FlockArg::LockExclusive));
         }
@@ -445,8 +445,8 @@ mod tests {
         for start in 1..=2_u32 {
             let (name, bytes) = written_at_start(folder.path());
             let part = folder.path().join(format!("{name}.generating"));
-            // sled writes the file in three parts: the content, 8 bytes for its length, 4 for the
-            // checksum.
+            // sled writes the file in three parts: the content, the content's length (8 bytes), and
+            // a checksum (4 bytes).
             for length in [0, 5, bytes.len() - 12, bytes.len() - 4, bytes.len() - 1, bytes.len()] {
                 let before = names_in(folder.path());
                 fs::write(&part, &bytes[..length]).unwrap();
@@ -519,7 +519,8 @@ mod tests {
     }
 
     // Invariant: CRASH-6
-    /// Batches can be large, for example if thousands of nodes must be rolled back.
+    /// The test uses large batches, because real batches can be large too, for example if thousands
+    /// of nodes must be rolled back.
     #[test]
     fn interrupted_batch_is_written_completely_or_not_at_all() {
         let large = |round: u32| {

@@ -36,12 +36,12 @@ impl Exchange {
         Ok(Self { present: present.to_owned(), other, finished: false, _lock: lock })
     }
 
-    /// The folder for the store that replaces the existing one.
+    /// The folder in which the replacement store is created.
     pub fn folder(&self) -> &Path {
         &self.other
     }
 
-    /// Returns whether there is no store to replace, because no coordinator has created one yet.
+    /// Returns true if no coordinator has created a store yet. There is then no store to replace.
     pub fn replaces_nothing(&self) -> Result<bool, StoreError> {
         let failed = |source| StoreError::Io { path: self.present.clone(), what: "read", source };
         has_only_a_lock(&self.present).map_err(failed)
@@ -72,7 +72,7 @@ impl Drop for Exchange {
     )]
     fn drop(&mut self) {
         if !self.finished {
-            // There is nowhere to report a failure.
+            // Ignore an error, because `drop` has no way to report it.
             let _ = fs::remove_dir_all(&self.other);
         }
     }

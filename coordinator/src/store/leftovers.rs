@@ -1,16 +1,16 @@
-//! Removes the unfinished snapshot file that sled leaves behind if its start is interrupted. sled
-//! would mistake this file for damage.
+//! Removes the incomplete snapshot file that sled leaves behind if its start is interrupted. With
+//! this file in place, sled would report that the store is damaged.
 //!
 //! At each start, sled writes the positions of its pages to `snap.<number>.generating`, followed by
 //! the length and the checksum of this content. sled syncs the file, renames it to `snap.<number>`,
 //! and only then removes the previous snapshot file. A kill, a power cut or a full disk can leave
-//! an incomplete file. The name of this file comes last, so at the next start sled reads it as if
-//! it were the newest finished file. Then sled reports a damaged store (sled 0.34.7,
+//! an incomplete file. Its name sorts after the names of the other snapshot files, so at the next
+//! start sled reads it as the newest snapshot. Then sled reports a damaged store (sled 0.34.7,
 //! `write_snapshot` and `read_snapshot`).
 //!
-//! Removing an incomplete file loses nothing: the previous finished file still exists, and sled's
-//! log has the rest. A complete file stays even if sled has not renamed it, because sled reads it
-//! like a renamed one.
+//! Removing an incomplete file loses no data: the previous snapshot file still exists, and sled's
+//! log has all later changes. A complete file is kept even if sled has not renamed it yet, because
+//! sled can read it under either name.
 
 use std::fs;
 use std::io;

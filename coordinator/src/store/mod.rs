@@ -23,7 +23,7 @@ mod witness;
 pub use embedded::SledStore;
 pub use exchange::Exchange;
 
-/// Keeps records through crashes and power cuts.
+/// Stores records so that they survive crashes and power cuts.
 pub trait Store: Send + Sync {
     /// All records that were committed and not removed, by key.
     fn load(&self) -> Result<BTreeMap<String, Vec<u8>>, StoreError>;
@@ -119,9 +119,9 @@ pub enum StoreError {
          {known}: install the newer version of Liftlock that wrote this database"
     )]
     Format {
-        /// The format of the store.
+        /// The version number of the store's format.
         found: u32,
-        /// The format that this version writes.
+        /// The store format that this version of Liftlock writes.
         known: u32,
     },
     /// An earlier batch failed.

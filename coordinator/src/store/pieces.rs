@@ -69,8 +69,8 @@ pub(super) fn keys_from(key: &str, number: usize) -> Range<Vec<u8>> {
     piece_key(key, number)..format!("{key}\u{1}").into()
 }
 
-/// Adds a piece to the records. Pieces must come in the order of their keys. Returns false if the
-/// piece belongs to no record.
+/// Adds one stored piece of a record to `records`. The caller must pass the pieces in the order of
+/// their keys. Returns false if the piece continues a record that is not in `records`.
 pub(super) fn join(records: &mut BTreeMap<String, Vec<u8>>, key: String, piece: Vec<u8>) -> bool {
     if piece.is_empty() {
         return true;
@@ -84,10 +84,10 @@ pub(super) fn join(records: &mut BTreeMap<String, Vec<u8>>, key: String, piece: 
     }
 }
 
-/// Splits writes into portions that are written one after the other. If there are several portions,
-/// all writes are first stored under temporary keys. After a crash, the next start
-/// [applies](TO_TAKE_UP) these writes only if all of them were stored. So the store ends up with
-/// all of the writes or with none.
+/// Splits `writes` into portions that are written one after the other. If there are several
+/// portions, all writes are first stored under temporary keys. If the coordinator crashes, it
+/// [applies](TO_TAKE_UP) these writes at its next start, but only if all of them were stored. So
+/// the store ends up with all of the writes or with none.
 pub(super) fn steps(writes: Vec<Write>) -> Vec<Vec<Write>> {
     let belongs = portions(writes);
     if belongs.len() == 1 {

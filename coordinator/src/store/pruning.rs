@@ -23,9 +23,9 @@ pub(super) const GRANTED_KEY: &str = "granted";
 /// The limits for the old records that the store keeps.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Kept {
-    /// The limit for the total number of nodes in the rollouts that the store keeps. The oldest
-    /// rollouts are removed first. The newest rollout and the other rollouts of its path are always
-    /// kept.
+    /// The maximum number of nodes in all stored rollouts together. Above this limit, the oldest
+    /// rollouts are removed first. The newest rollout is always kept, and so are the other rollouts
+    /// of the same path.
     pub(super) nodes: usize,
     /// Keep this many of the newest history records.
     pub(super) records: usize,
@@ -46,7 +46,7 @@ impl Default for Kept {
 pub(super) struct Granted(Vec<(u64, u64)>);
 
 impl Granted {
-    /// Returns whether the lease was granted and its records were removed.
+    /// Returns whether `lease` is one of the granted leases whose history records were removed.
     pub(super) fn contains(&self, lease: FencingToken) -> bool {
         self.0.iter().any(|(first, last)| (*first..=*last).contains(&lease.0))
     }
@@ -96,9 +96,9 @@ impl Saved {
         Ok(())
     }
 
-    /// Returns the number of the oldest rollout to keep. The newest rollouts are kept as long as
-    /// they upgrade at most `nodes` nodes in total. The newest rollout and the other rollouts of
-    /// its path are kept even if they exceed this limit.
+    /// Returns the number of the oldest rollout to keep. Rollouts are kept from the newest
+    /// backwards, until their total number of nodes would exceed `nodes`. The newest rollout and
+    /// the other rollouts of its path are kept even if they exceed this limit.
     fn first_kept_rollout(&self, nodes: usize) -> u64 {
         let Some((newest, rollout)) = self.newest() else { return 0 };
         let path = newest.saturating_sub(u64::from(rollout.path.stop.saturating_sub(1)));
@@ -134,9 +134,9 @@ mod tests {
         }
     }
 
-    /// Fills a store with one rollout for each entry of `rollouts`. The entry is the number of
-    /// nodes in that rollout. Each rollout has one lease with three history records:
-    /// `LeaseGranted`, `StepStarted` and `LeaseEnded`.
+    /// Adds one rollout to the store for each number in `rollouts`. The number says how many nodes
+    /// the rollout has. Each rollout has one lease with three history records: `LeaseGranted`,
+    /// `StepStarted` and `LeaseEnded`.
     fn filled(store: &Arc<MemoryStore>, rollouts: &[u32]) -> Saved {
         let mut saved = Saved::load(store).unwrap();
         for (number, nodes) in (1..).zip(rollouts) {

@@ -68,7 +68,7 @@ pub struct Saved {
     /// The sequence numbers of the history records that are warnings. This is a set because pruning
     /// removes thousands of records at once, and must find each number fast.
     warnings: BTreeSet<u64>,
-    /// The numbers of granted leases whose records were removed.
+    /// The fencing tokens of the granted leases whose history records were removed.
     pub(super) granted: Granted,
     /// The limits for the old records that are kept when a new rollout starts. Only tests change
     /// these limits.
@@ -77,7 +77,8 @@ pub struct Saved {
     pub tokens: BTreeMap<String, TokenRecord>,
     /// Nodes whose agents have a certificate.
     pub enrolled: BTreeMap<NodeName, Enrolled>,
-    /// The agents and users whose earlier certificates are revoked.
+    /// The revocations, by agent or user. Each one covers all certificates that this agent or user
+    /// had at a certain time.
     pub revocations: BTreeMap<Subject, Revocation>,
     /// The last `UpgradePlan` document that the coordinator has handled from the folder of
     /// `liftlock serve --plans`. The document either started a rollout or needed no upgrade.
@@ -90,8 +91,8 @@ pub struct Saved {
     pub approved: Option<Approved>,
 }
 
-/// A document in the folder of `liftlock serve --plans` that the coordinator has handled: either
-/// the document has started a rollout, or it needed no upgrade.
+/// Records that the coordinator has handled a document from the folder that `liftlock serve
+/// --plans` watches. The document either started a rollout or needed no upgrade.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ActedOn {
@@ -107,8 +108,8 @@ pub struct ActedOnObject {
     /// SHA-256 of the object's content at the time when the coordinator acted on it, in lower-case
     /// hexadecimal.
     pub document: String,
-    /// The number of the rollout that the `UpgradePlan` object started. On a path, this is the
-    /// rollout of the first stop. `None` if no upgrade was needed.
+    /// The number of the rollout that was started for the `UpgradePlan` object. If the upgrade has
+    /// several stops, this is the rollout of the first stop. `None` if no upgrade was needed.
     pub rollout: Option<u64>,
 }
 
@@ -118,8 +119,8 @@ pub struct ActedOnObject {
 pub struct Enrolled {
     /// The time at which the agent enrolled, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// The version of the package liftlock-agent that the node's package manager is installing.
-    /// `None` as soon as the agent has this version, or the installation has failed. Older
+    /// The version of the liftlock-agent package that the node's package manager is installing. It
+    /// is reset to `None` when the agent has this version or when the installation fails. Older
     /// versions of Liftlock ignore this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_agent: Option<String>,
@@ -127,8 +128,8 @@ pub struct Enrolled {
     /// not shown the role yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<NodeRole>,
-    /// The agent's newest short-lived certificate. `None` if the agent has only got certificates
-    /// that are valid for 30 days, as older agents do.
+    /// The agent's newest short-lived certificate. `None` if the agent has never received one.
+    /// Older agents receive only certificates that are valid for 30 days.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<Issued>,
 }
@@ -237,7 +238,8 @@ struct Format {
 }
 
 impl Saved {
-    /// Reads all records of a store. An empty store gets the current format version.
+    /// Reads all records of a store. If the store is empty, writes the current format version into
+    /// it.
     pub fn load(store: &dyn Store) -> Result<Self, StoreError> {
         let mut entries = Entries(store.load()?);
         let format = match entries.take::<Format>(FORMAT_KEY)? {
@@ -320,7 +322,7 @@ pub struct Change {
     pub enrolled: Option<(NodeName, Enrolled)>,
     /// New revocations. Each revokes all earlier certificates of one agent or user.
     pub revocations: Vec<Revocation>,
-    /// Nodes that have left the cluster, and whose agents are no longer expected.
+    /// Nodes that have left the cluster. The coordinator no longer expects their agents to connect.
     pub unenrolled: Vec<NodeName>,
     /// A new value for [`Saved::approved`]: new plans for operators to sign, or the same plans with
     /// changed signatures.
@@ -503,9 +505,9 @@ fn put_node(batch: &mut Batch, number: u64, rollout: &Rollout, index: usize) -> 
     batch.put(format!("{}/node/{index:05}", head_key(number)), &record)
 }
 
-/// Makes the batches that store the node lists of a rollout's plan and of the plans of its later
-/// stops. These lists never change. Their records have no effect until the rollout's main record
-/// (its head) is stored.
+/// Makes the batches that store a rollout's node lists: one list for its plan, and one for each
+/// later stop. These lists never change. The stored lists have no effect until the rollout's main
+/// record (its head) is stored too.
 fn plan_batches(number: u64, rollout: &Rollout) -> Result<Vec<Batch>, StoreError> {
     let head = head_key(number);
     let mut batches = parts(&format!("{head}/plan"), &rollout.plan.nodes)?;
@@ -758,7 +760,7 @@ pub(super) mod tests {
         saved.rollouts[&1].after(&Event::PrepareReported { node, failure: None }).unwrap()
     }
 
-    /// A store on the disk, which is closed and opened again to load the records.
+    /// A store on disk. Tests close and reopen it to load its records.
     struct Disk {
         folder: tempfile::TempDir,
         store: SledStore,
@@ -822,7 +824,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn progress_of_a_node_changes_only_one_record() {
+    fn only_one_record_is_written_when_a_node_makes_progress() {
         let store = Arc::new(MemoryStore::default());
         let mut saved = Saved::load(&store).unwrap();
         saved.commit(&store, only(&rollout(3))).unwrap();

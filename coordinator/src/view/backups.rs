@@ -1,4 +1,4 @@
-//! The backups of a node, the result of verifying them, and what was removed.
+//! Shows a node's backups, the results of their verification, and the backups that were removed.
 
 use std::fmt::Write as _;
 
@@ -21,7 +21,7 @@ pub struct BackupsView {
     pub backups: Vec<BackupView>,
     /// The folders that kubeadm has left behind in the directory that also holds the backups.
     pub kubeadm_leftovers: Vec<LeftoverView>,
-    /// The size of all of kubeadm's folders.
+    /// The total size of the folders that kubeadm has left behind.
     pub kubeadm_leftovers_bytes: u64,
 }
 

@@ -36,7 +36,8 @@ impl Change {
 /// Lists the changes since `before`. If `before` is `None`, describes the whole current state.
 pub fn changes(before: Option<&RolloutView>, now: &RolloutView) -> Vec<Change> {
     let mut changes = Vec::new();
-    // Each stop of a path has a rollout of its own.
+    // Ignore `before` if it belongs to another plan. This happens on a path, where each stop has
+    // its own rollout.
     let before = before.filter(|before| before.plan == now.plan);
     if before.is_none() {
         let RolloutView { plan, from_version, to_version, nodes, .. } = now;

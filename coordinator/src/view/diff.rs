@@ -1,4 +1,5 @@
-//! The differences between a document and the current rollout or the nodes.
+//! Shows how an `UpgradePlan` document differs from the current rollout or, if there is no rollout,
+//! from the nodes.
 
 use liftlock_proto::version::KubernetesVersion;
 use serde::Serialize;

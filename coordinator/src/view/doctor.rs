@@ -79,7 +79,7 @@ impl fmt::Display for Place {
 }
 
 impl Place {
-    /// Converts the result of a check for the output. `self` is the place that was checked.
+    /// Converts the result of a check to its output form. `self` says where the check was made.
     pub fn checked(self, check: Check) -> CheckView {
         let state = match check.result() {
             CheckResult::Passed => State::Fine,
@@ -130,7 +130,7 @@ impl DoctorView {
     }
 }
 
-/// Prints the problems last, because a terminal shows the end of a long output.
+/// Prints the problems last, so that they are still visible in a terminal after a long output.
 impl View for DoctorView {
     fn table(&self, paint: Paint) -> String {
         let mut checks: Vec<&CheckView> = self.checks.iter().collect();

@@ -1,4 +1,5 @@
-//! Shows what an upgrade does to operators' settings in files that kubeadm rewrites.
+//! Shows what happens to an operator's custom settings when kubeadm rewrites files during an
+//! upgrade.
 
 use std::fmt::Write as _;
 

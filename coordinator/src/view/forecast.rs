@@ -52,7 +52,8 @@ pub struct FindingView {
     pub kind: String,
     /// The node that is drained.
     pub node: String,
-    /// The target version of the stop in which this drain happens.
+    /// This drain happens during the upgrade to this version, which is one stop of the upgrade
+    /// path.
     pub to_version: String,
     /// The affected workload, such as `Deployment shop/cart`.
     pub workload: String,

@@ -23,7 +23,7 @@ pub struct HistoryEventView {
     pub sequence: u64,
     /// The time at which the event happened.
     pub time: Option<Timestamp>,
-    /// What happened, as a fixed name for programs: `plan-applied`, `lease-granted`, …
+    /// The kind of event, as a stable, machine-readable name: `plan-applied`, `lease-granted`, …
     pub kind: String,
     /// The plan's id, or null.
     pub plan: Option<String>,
@@ -64,8 +64,8 @@ impl HistoryView {
     /// again keeps its id.
     #[must_use]
     pub(crate) fn since(self, start: Option<Timestamp>) -> Self {
-        // Remove events only from the start of the list. If the clock was set back during the
-        // rollout, a later event can have a time before `start`, and must stay.
+        // Remove only the leading events of the list. If the clock was set back during the rollout,
+        // an event further down the list can have a time before `start`. Such an event must stay.
         Self(self.0.into_iter().skip_while(|event| event.time < start).collect())
     }
 }

@@ -61,8 +61,8 @@ impl RolloutNodeDetails {
         text
     }
 
-    /// Makes a table of the events of the node's last lease. A `step-started` event is listed only
-    /// if no later event reports the start or the end of a step.
+    /// Makes a table of the events of the node's last lease. The table leaves out a `step-started`
+    /// event if that step has since ended or another step has started.
     fn steps(&self) -> Table {
         let is_of_step =
             |event: &HistoryEventView| event.kind.starts_with("step-") && event.kind != "step-remarked";
@@ -90,8 +90,8 @@ impl RolloutView {
         if node.failure.is_some() || !is_rolled_back {
             return node.failure.clone();
         }
-        // A rollback runs under a separate lease. Skip that lease, because the previous lease shows
-        // whether the node failed.
+        // A rollback runs under a separate lease. Skip that lease, because the outcome of the lease
+        // before it shows whether the node's upgrade failed.
         let rollback = node.fencing_token.filter(|_| node.phase != NodePhase::ToRollBack);
         let last_end = events.iter().rfind(|event| {
             event.node.as_ref() == Some(&node.name)

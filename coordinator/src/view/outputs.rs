@@ -4,12 +4,12 @@ use liftlock_proto::v1::{OutputText, ReadOutput};
 
 use crate::view::logs::{CommandView, LogsView};
 
-/// Fetches the output of commands from the node's agent into `view`. Skips each command whose
-/// `output` is `None`. The callback `ask` sends a question to the agent. `last` limits each output
-/// to its final lines, about `last` bytes in total. If `last` is 0, the whole output is kept.
+/// Fetches the output of commands from the node's agent and stores it in `view`. Skips each command
+/// whose `output` is `None`. The callback `ask` sends a question to the agent. Only the final lines
+/// of each output are fetched, up to about `last` bytes. If `last` is 0, the whole output is
+/// fetched.
 ///
-/// # Errors
-/// The first error of `ask`.
+/// # Errors The first error of `ask`.
 pub(crate) async fn read<E, F>(
     view: &mut LogsView,
     last: usize,
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_output_is_cut_at_the_start_of_a_line() {
+    fn long_output_is_shortened_to_its_last_complete_lines() {
         assert_eq!(last_lines("one\ntwo\n", 8), "one\ntwo\n");
         assert_eq!(last_lines("one\ntwo\n", 4), "two\n");
         assert_eq!(last_lines("one\ntwö\n", 4), "");

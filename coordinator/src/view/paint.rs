@@ -42,7 +42,7 @@ impl Paint {
     /// No colours, and tables of any width.
     pub const OFF: Self = Self { on: false, columns: None, wide: false };
 
-    /// Colours, and tables of any width.
+    /// Turns colours on, and does not limit the width of tables.
     pub const ON: Self = Self { on: true, ..Self::OFF };
 
     /// Chooses whether text is coloured, as the option `--color` says. `auto` means colours on a

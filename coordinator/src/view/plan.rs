@@ -140,7 +140,7 @@ pub struct PolicyView {
     /// What to do when a worker cannot be drained; omitted if it is `pause`.
     #[serde(skip_serializing_if = "OnBlocked::is_pause")]
     pub on_blocked: OnBlocked,
-    /// Settings for single workers; omitted if there are none.
+    /// Settings for individual workers; omitted if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<NodePolicy>,
 }
@@ -392,7 +392,8 @@ impl PlanAnswerView {
         let stops = self.onward.len() + 1;
         let mut way = vec![first.from_version.to_string()];
         way.extend(self.plans().map(|plan| plan.to_version.to_string()));
-        // Plans that replace machines keep the version, so remove repeated versions.
+        // A plan that replaces machines does not change the Kubernetes version, so the same version
+        // can appear twice in a row. List it only once.
         way.dedup();
         let way = format!("Path: {}, {stops} stops, one after the other", way.join(" → "));
         let mut text = format!(
@@ -572,8 +573,9 @@ impl PlanView {
         match (&self.way_back, &self.point_of_no_return) {
             (way_back, Some(end)) => {
                 let line = format!("Point of no return: {} on {}.", end.step, end.node);
-                // With `Cause::ApiMinor`, single nodes can still be rolled back after the point of
-                // no return, until the last node is upgraded. Other causes do not allow this.
+                // With `Cause::ApiMinor`, individual nodes can still be rolled back after the point
+                // of no return. This is possible until the last node is upgraded. Other causes do
+                // not allow it.
                 let until = match way_back {
                     PointOfNoReturn::At { cause: Cause::ApiMinor, .. } => {
                         " After the last node is upgraded, nothing can be rolled back."

@@ -96,8 +96,8 @@ impl Preview {
             use NodePhase::{Leased, Pending, Prepared, ToRetry};
             matches!(phase, Pending | Prepared | ToRetry | Leased)
         });
-        // No node is left to upgrade. Only workers that could not be drained remain, so describe
-        // their rollback.
+        // No node is left to upgrade, except for workers that could not be drained. The preview
+        // therefore describes the rollback of these workers.
         if next.is_empty() {
             return self.rollback(paint);
         }
@@ -151,8 +151,9 @@ impl Preview {
     fn rollback(&self, paint: Paint) -> String {
         let mut waiting = self.in_phase(|phase| phase == NodePhase::ToRollBack);
         waiting.reverse();
-        // A control plane with `Part::End` is rolled back last. It deletes the Node objects of
-        // other machines, and these machines must leave the cluster first.
+        // The control plane with `Part::End` is rolled back last, because it deletes the Node
+        // objects of other machines. It can do that only after those machines have left the
+        // cluster.
         waiting.sort_by_key(|node| node.part() == Part::End);
         let back = [self.in_phase(|phase| phase == NodePhase::Leased), waiting].concat();
         let (from, to) = (self.plan.to_version, self.plan.from_version);
@@ -299,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn preview_of_a_resumed_rollback_lists_the_node_that_holds_the_lease_first() {
+    fn lease_holder_comes_first_in_the_preview_of_a_resumed_rollback() {
         use NodePhase::{Leased, Prepared, Raised, ToRollBack};
         let one = preview(RolloutPhase::RollingBack, [Raised, Leased, Prepared]).continuation(Paint::OFF);
         assert!(one.starts_with("Rolls back 1 node, v1.31.2 → v1.30.4\n   1  w1, worker\n"), "{one}");

@@ -47,7 +47,7 @@ pub struct ProtectedPathView {
     pub copied: bool,
 }
 
-/// The state of the protected paths that the agent recorded at the start of a lease.
+/// Identifies the state of the protected paths that was recorded when a lease started.
 #[derive(Debug, Serialize)]
 pub struct SealView {
     /// The name of the backup that contains the recorded state.

@@ -29,7 +29,7 @@ pub struct RestorationView {
 /// The snapshot from which etcd is restored. Liftlock has tested that the snapshot can be restored.
 #[derive(Debug, Serialize)]
 pub struct SnapshotView {
-    /// The node on which the backup is.
+    /// The node that has the backup.
     pub node: String,
     /// The backup's name.
     pub backup: String,

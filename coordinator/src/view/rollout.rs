@@ -1,4 +1,4 @@
-//! A rollout with the progress and the lease times of each node.
+//! Shows a rollout: the progress of each node, and how long its lease took.
 
 use std::fmt::Write as _;
 
@@ -27,7 +27,7 @@ pub struct RolloutView {
     /// What the rollout is doing, such as `running` or `halted`.
     #[serde(serialize_with = "by_name")]
     pub phase: RolloutPhase,
-    /// Why the rollout halted or waits, or null.
+    /// Why the rollout has halted or is waiting; null otherwise.
     pub reason: Option<String>,
     /// The time at which the waiting rollout will continue by itself; omitted if this time is
     /// unknown.
@@ -159,8 +159,8 @@ pub struct LeaseTime {
     pub wait_s: Option<f64>,
     /// The time that the snapshot of etcd took, in seconds.
     pub snapshot_s: Option<f64>,
-    /// The part of the lease that Liftlock itself needed, in seconds: `lease_s` minus the time for
-    /// commands, waits and the snapshot.
+    /// Liftlock's own overhead during the lease, in seconds: `lease_s` minus the time for commands,
+    /// waits and the snapshot.
     pub overhead_s: Option<f64>,
 }
 
@@ -181,7 +181,8 @@ impl From<v1::Rollout> for RolloutView {
         let phase = message.phase();
         let plan = message.plan.unwrap_or_default();
         let onward: Vec<StopView> = message.onward.into_iter().map(Into::into).collect();
-        // Older coordinators do not report stops.
+        // An older coordinator does not report the number of the current stop, so the field is 0.
+        // Treat this as stop 1.
         let stop = message.stop.max(1);
         let nodes: Vec<RolloutNodeView> = message.nodes.into_iter().map(Into::into).collect();
         Self {
@@ -389,7 +390,8 @@ impl RolloutView {
     /// settings that an operator has changed.
     pub fn can_retry(&self, node: &RolloutNodeView) -> bool {
         use NodePhase::{Failed, Quarantined, RolledBack};
-        // If the rollback of another node has failed, the rollback as a whole has not ended.
+        // If another node has failed to roll back, the rollback of the cluster does not count as
+        // ended.
         let has_rollback_ended = || !self.nodes.iter().any(|other| other.phase == Failed);
         let has_failed = self.phase != RolloutPhase::RollingBack
             && (matches!(node.phase, Failed | Quarantined)

@@ -1,5 +1,5 @@
-//! Decides whether a rollout makes progress. For a rollout that makes none, this module reports
-//! since when it has waited, why it waits, and what an operator can do.
+//! Decides whether a rollout is making progress. If it is not, this module reports when the wait
+//! began, why the rollout is waiting, and what an operator can do.
 
 use jiff::{SignedDuration, Timestamp};
 use liftlock_proto::blocked::NOT_EVICTED;
@@ -127,8 +127,9 @@ impl RolloutView {
         }
         let mut nodes = self.nodes.iter();
         match self.phase {
-            // All connected nodes prepare at the same time, so only a disconnected node can delay
-            // the rollout.
+            // During the preparation, the rollout counts as waiting for a node only if this node is
+            // disconnected. Connected nodes do not wait for their turn: they all prepare at the
+            // same time.
             RolloutPhase::Preparing => nodes.find(|node| node.phase == NodePhase::Pending && !node.connected),
             RolloutPhase::Running => nodes.find(|node| {
                 matches!(node.phase, NodePhase::Pending | NodePhase::Prepared | NodePhase::ToRetry)
@@ -148,8 +149,8 @@ impl RolloutView {
     }
 
     fn waiting(&self, now: Timestamp) -> Option<Standstill> {
-        // During a rollback, `reason` does not prove that the rollout waits. It can also describe
-        // the failure that started the rollback.
+        // During a rollback, `reason` may describe the failure that started the rollback. So only
+        // `waits_for` shows whether a rollback is waiting.
         if self.phase == RolloutPhase::RollingBack && self.waits_for.is_none() {
             return None;
         }
@@ -330,10 +331,10 @@ mod tests {
         }
     }
 
-    /// A rollback counts as on hold only if the coordinator reports what it waits for
-    /// (`waits_for`).
+    /// The view shows a rollback as "on hold" only if the coordinator has set the field
+    /// `waits_for`.
     #[test]
-    fn automatic_rollback_is_shown_as_on_hold_only_if_it_waits_for_something() {
+    fn automatic_rollback_is_shown_as_waiting_only_if_the_coordinator_says_what_it_waits_for() {
         let rollout = |waits_for: &str| v1::Rollout {
             phase: v1::RolloutPhase::RollingBack.into(),
             reason: "w2: step drain: a budget allows none".to_owned(),
@@ -397,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn status_blames_the_coordinators_full_disk_and_not_the_node_for_a_halted_rollout() {
+    fn status_names_the_coordinators_full_disk_as_the_cause_of_a_halt() {
         let why = "the store /var/lib/liftlock/store cannot be written: No space left on device; make room";
         let halted = v1::Rollout {
             phase: v1::RolloutPhase::Halted.into(),

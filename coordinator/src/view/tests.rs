@@ -1,4 +1,5 @@
-//! Tests of the output for people and programs, with fixed messages.
+//! Tests of the human-readable and machine-readable output. The tests use fixed gRPC messages as
+//! input.
 
 use insta::assert_snapshot;
 use jiff::{SignedDuration, Timestamp};
@@ -600,9 +601,9 @@ fn rollout_json_contains_lease_times() {
     assert_snapshot!(render(&RolloutView::from(running()), Format::Json, Paint::OFF).unwrap());
 }
 
-/// The overhead is the time that Liftlock itself needs.
+/// The overhead is the part of a lease's duration that Liftlock spends on its own work.
 #[test]
-fn rollout_view_shows_how_much_of_each_finished_lease_was_liftlocks_own_overhead() {
+fn rollout_view_shows_liftlocks_overhead_for_each_finished_lease() {
     let view = RolloutView::from(running());
     let time = view.nodes.first().unwrap().time;
     assert_eq!((time.lease_s, time.overhead_s), (Some(61.2), Some(0.45)));

@@ -23,7 +23,7 @@ pub struct TokensView(pub Vec<TokenView>);
 pub struct TokenView {
     /// The token's id, for `liftlock token revoke`.
     pub id: String,
-    /// The role of the token's user: `node`, `operator` or `viewer`.
+    /// The role of whoever uses the token: `node`, `operator` or `viewer`.
     pub subject: String,
     /// The node's or the operator's name.
     pub name: String,
@@ -51,7 +51,7 @@ pub struct NewTokenView {
     pub expires_at: Option<Timestamp>,
 }
 
-/// The commands that connect the agents of several nodes.
+/// The join commands for several nodes. Each command enrols the agent of one node.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
 pub struct JoinCommandsView(pub Vec<JoinCommandView>);

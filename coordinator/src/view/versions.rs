@@ -10,8 +10,8 @@ use crate::view::paint::{Paint, Tone};
 use crate::view::table::{Cell, Table};
 use crate::view::{View, said, value_name};
 
-/// The largest number of nodes that a cell names. If there are more, the cell shows only their
-/// number.
+/// A cell lists at most this many nodes by name. If there are more nodes, the cell shows only a
+/// count.
 const NAMED: usize = 3;
 
 /// Every Kubernetes version that a node runs or can install, or that the operator's catalogue

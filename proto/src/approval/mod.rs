@@ -29,13 +29,13 @@ pub const MOST_SIGNATURES: usize = 64;
 pub struct Share {
     /// The plan's hash.
     pub plan: String,
-    /// The place of the plan among all signed plans.
+    /// The position of this plan in the sequence of all signed plans.
     pub position: Position,
     /// The node that may run the steps.
     pub node: NodeName,
     /// The steps that prepare the node.
     pub prepare: Vec<Step>,
-    /// The steps under the node's lease.
+    /// The steps that the node runs while it holds its lease.
     pub steps: Vec<Step>,
     /// The steps of a rollback. `None` if a rollback only undoes `steps`.
     pub rollback_steps: Option<Vec<Step>>,
@@ -58,7 +58,7 @@ pub struct Share {
 pub struct Position {
     /// When the path was first signed, in milliseconds since the Unix epoch.
     pub proposed_at_ms: u64,
-    /// The place of the plan in its path, counted from 0.
+    /// The index of the plan in its upgrade path, counted from 0.
     pub stop: usize,
 }
 
@@ -68,13 +68,13 @@ pub struct Position {
 pub enum Work {
     /// Prepare the node, or run the steps that upgrade it.
     Upgrade,
-    /// Undo steps that have failed or were interrupted. This is allowed even after the signatures
-    /// have expired, so that no node stays half upgraded.
+    /// Undo the steps of an upgrade that has failed or was interrupted. This is allowed even after
+    /// the signatures have expired, so that no node stays half upgraded.
     UndoUnfinished,
-    /// Roll back because the plan says so after a failure.
+    /// Roll back after a failure, because the plan's policy requires it.
     RollBackOnFailure,
-    /// Roll back because an operator has ordered it. This needs an additional signature for the
-    /// rollback, so the coordinator cannot order it alone.
+    /// Roll back because an operator has ordered it. Such a rollback needs an additional signature,
+    /// so that the coordinator cannot start it without an operator.
     RollBackOnOrder,
 }
 
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn rollback_with_its_own_signature_also_needs_the_upgrade_signatures_which_may_be_expired() {
+    fn signed_rollback_also_needs_the_upgrade_signatures_but_accepts_expired_ones() {
         let upgrade = [signed("alice", Purpose::Raise, 10), signed("bob", Purpose::Raise, 10)];
         let rollback = [signed("carol", Purpose::RollBack, 100)];
         let both = [upgrade.as_slice(), &rollback].concat();

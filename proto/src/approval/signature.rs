@@ -28,7 +28,7 @@ pub struct Signature {
 
 same_fields! { Signature { purpose, expires_at_ms, pem } }
 
-/// What a verified signature says.
+/// The contents of a verified signature: its key, its purpose and its expiry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Signed {
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signature_is_invalid_if_its_merkle_root_purpose_expiry_or_namespace_differs() {
+    fn signature_is_invalid_for_a_different_merkle_root_or_purpose_or_expiry_or_namespace() {
         let (key, root) = (PrivateKey::from(Ed25519Keypair::from_seed(&[7; 32])), [1; 32]);
         let sign = |namespace| {
             let text = statement(&root, Purpose::Raise, 5);

@@ -20,8 +20,8 @@ impl PackageCommands for Apt {
         argv(&["apt-get", "update", "--quiet", "--option=APT::Update::Error-Mode=any"])
     }
 
-    /// Downloads the newest build of `version`, with a pattern such as `1.36.2-*`. The command does
-    /// not use `_folder`, because apt has its own folder for downloads.
+    /// Downloads the newest build of `version`. The command selects the build with a pattern such
+    /// as `1.36.2-*`. `_folder` is not used, because apt has its own folder for downloads.
     fn fetch(&self, packages: &[&str], version: KubernetesVersion, _folder: &str) -> Argv {
         let install = argv(&["apt-get", "install", "--download-only"]);
         [install, apt_options(), with_version(packages, "=", &format!("{}-*", version.bare()))].concat()
@@ -35,8 +35,8 @@ impl PackageCommands for Apt {
     }
 }
 
-/// `apt-get install --allow-downgrades` of exact package versions, such as (`kubeadm`,
-/// `1.35.3-1.1`).
+/// `apt-get install --allow-downgrades`: installs exact package versions. `packages` has pairs of
+/// name and version, such as (`kubeadm`, `1.35.3-1.1`).
 pub fn apt_install_exact(packages: &[(&str, &str)]) -> Argv {
     let mut argv = argv(&["apt-get", "install", "--allow-downgrades"]);
     argv.extend(apt_options());
@@ -158,7 +158,7 @@ pub fn apt_update_from(file: &str) -> Argv {
 }
 
 /// `apt-get install` of package files, which may be older than the installed packages. The command
-/// installs and downloads no other packages.
+/// does not download or install any other package.
 pub fn apt_install_files(files: &[impl AsRef<str>]) -> Argv {
     let mut argv = argv(&["apt-get", "install", "--allow-downgrades"]);
     argv.extend(apt_options());

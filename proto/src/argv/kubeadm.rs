@@ -34,7 +34,7 @@ fn and(ignored: &[String], checks: &[&str]) -> Vec<String> {
     ignored.iter().cloned().chain(more.map(|&check| check.to_owned())).collect()
 }
 
-/// The first minor in which `kubeadm upgrade apply` has phases that can be skipped.
+/// The first Kubernetes minor version in which `kubeadm upgrade apply` can skip phases.
 pub const PHASES: u16 = 32;
 
 /// The preflight checks that fail if the cluster runs a newer `CoreDNS` than kubeadm would install.
@@ -133,7 +133,7 @@ pub fn ignores(names: &[String], check: &str) -> bool {
 fn ignore_preflight_errors(names: &[String]) -> Argv {
     let mut names: Vec<&str> =
         names.iter().map(String::as_str).filter(|name| preflight_check_name(name)).collect();
-    // kubeadm refuses `all` together with other names.
+    // kubeadm refuses a list that contains both `all` and other names.
     if names.iter().any(|name| name.eq_ignore_ascii_case(ALL)) {
         names = vec![ALL];
     }
@@ -164,9 +164,10 @@ pub fn with_patches(mut kubeadm: Argv, folder: Option<&str>) -> Argv {
 
 /// Makes `kubeadm upgrade` skip the given add-ons. From 1.32 on, kubeadm would otherwise install
 /// add-ons that the cluster does not use (kubernetes/kubeadm issue 3137). Earlier versions need no
-/// option: they skip an add-on if its `ConfigMap` is missing. If the command runs only a single
-/// phase, it is returned unchanged. Such a command applies no add-ons and does not accept
-/// `--skip-phases`.
+/// option: they skip an add-on if its `ConfigMap` is missing.
+///
+/// A command that runs only a single phase is returned unchanged, because it applies no add-ons and
+/// does not accept `--skip-phases`.
 pub fn without_addons(mut kubeadm: Argv, version: KubernetesVersion, addons: &[&str]) -> Argv {
     if version.minor >= PHASES && !kubeadm.iter().any(|word| word == "phase") {
         kubeadm.extend(addons.iter().map(|addon| format!("--skip-phases=addon/{addon}")));

@@ -64,15 +64,15 @@ pub fn kubelet_version() -> Argv {
 /// The packages of a node's Kubernetes programs.
 pub const KUBERNETES_PACKAGES: [&str; 3] = ["kubeadm", "kubelet", "kubectl"];
 
-/// The commands of a package manager during an upgrade. The plan shows them and the agent runs
-/// them.
+/// The commands that the agent runs with a package manager during an upgrade. The plan shows the
+/// same commands.
 pub trait PackageCommands: Send + Sync {
     /// Updates the package lists of the repositories.
     fn refresh(&self) -> Argv;
     /// Downloads packages of a version without installing them. A package manager without a
     /// download folder of its own stores them in `folder`.
     fn fetch(&self, packages: &[&str], version: KubernetesVersion, folder: &str) -> Argv;
-    /// Installs packages of a version. Accepts any build of this version.
+    /// Installs any build of `packages` at the given version.
     fn install(&self, packages: &[&str], version: KubernetesVersion) -> Argv;
 }
 

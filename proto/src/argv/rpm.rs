@@ -5,7 +5,7 @@ use super::{Argv, PackageCommands, argv};
 /// The folder for downloaded packages.
 pub const RPMS: &str = "/var/lib/liftlock/rpms";
 
-/// The additional commands of a package manager that uses rpm.
+/// The commands that an rpm-based package manager needs in addition to [`PackageCommands`].
 pub trait RpmCommands: PackageCommands {
     /// Prints the version of the package manager.
     fn version(&self) -> Argv;
@@ -42,7 +42,7 @@ pub fn rpm_verify(package: &str) -> Argv {
     argv(&["rpm", "--verify", "--nodeps", "--noscripts", "--noconfig", "--nomtime", package])
 }
 
-/// `rpm --checksig`: compares a package file with the digests in it.
+/// `rpm --checksig`: checks a package file against the digests that the file contains.
 pub fn rpm_check(file: &str) -> Argv {
     argv(&["rpm", "--checksig", "--nosignature", file])
 }

@@ -38,7 +38,8 @@ pub fn systemctl_show_service(service: &str) -> Argv {
     argv(&["systemctl", "show", &service, "--property=LoadState,ActiveState,UnitFileState"])
 }
 
-/// `journalctl`: prints the newest lines of a service's log as the service has written them.
+/// `journalctl`: prints the newest lines of a service's log, without journald's timestamps or other
+/// prefixes.
 pub fn journalctl(service: &str) -> Argv {
     let unit = format!("--unit={service}.service");
     argv(&["journalctl", &unit, "--lines=5000", "--output=cat", "--no-pager", "--quiet"])

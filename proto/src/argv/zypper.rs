@@ -7,7 +7,8 @@ use crate::version::KubernetesVersion;
 #[derive(Debug, Clone, Copy)]
 pub struct Zypper;
 
-/// The option that makes zypper find no repository. It names a folder that never exists.
+/// This option hides all repositories from zypper. It points zypper to a repository folder that
+/// never exists.
 const NO_REPOSITORIES: &str = "--reposd-dir=/var/lib/liftlock/no-repositories";
 
 /// The start of every `zypper install`. It contains `--oldpackage`, because without this option
@@ -38,9 +39,9 @@ impl RpmCommands for Zypper {
         argv(&["zypper", "--version"])
     }
 
-    /// Makes zypper read the repository files in `folder`. zypper names each cache after its
-    /// repository. The repositories of all minor versions have the same name and would share one
-    /// cache. So the command uses the separate cache folder `cache`.
+    /// Makes zypper read the repository files in `folder` and keep its cache in the separate folder
+    /// `cache`. zypper identifies a cache by the repository's name, and this name is the same for
+    /// all minor versions. Without a separate folder, these repositories would share one cache.
     fn with_repositories(&self, mut argv: Argv, folder: &str, cache: &str) -> Argv {
         argv.splice(1..1, [format!("--reposd-dir={folder}"), format!("--cache-dir={cache}")]);
         argv

@@ -38,15 +38,14 @@ const POLLS: usize = 2000;
 /// A busy agent gets the next message after this number of polls. An idle agent gets it at once.
 const POLLS_BETWEEN_MESSAGES: usize = 100;
 
-/// Gives the root half of an agent a series of messages from the network half. Each message is
-/// prefixed with its length. If the first byte of the input is odd, the agent requires a signature
-/// that nobody can make.
+/// Sends a series of messages to an agent's root half, as the network half would. Each message is
+/// prefixed with its length. If the first byte of the input is odd, the agent is configured to
+/// require a signature, and nobody can produce a valid one.
 ///
-/// Returns `Some` if the agent has reported the end of a successful lease. If the agent requires a
-/// signature, the end of a failed lease counts too.
+/// Returns `Some` if the agent reports that a lease ended successfully. If a signature is required,
+/// also returns `Some` for a lease that failed.
 ///
-/// # Panics
-/// If the agent starts a step without the required signature.
+/// # Panics If the agent starts a step without the required signature.
 pub fn to_agent(bytes: &[u8]) -> Option<()> {
     static KEY: LazyLock<SecretKey> = LazyLock::new(SecretKey::generate);
     let (first, mut bytes) = bytes.split_first()?;

@@ -150,9 +150,9 @@ impl Coordinator {
             while let Some(Ok(order)) = orders.recv().await {
                 let Last { facts, answer } = last.borrow().clone();
                 let said = match order {
-                    // Answer only requests for facts that have no delay. After invalid facts, the
-                    // coordinator asks again with a delay. Repeating the same facts then would
-                    // cause an endless loop.
+                    // Answer a request for facts only if its `pause_ms` is 0. The coordinator sets
+                    // a pause when it asks again after invalid facts. Answering that request with
+                    // the same facts would cause an endless loop.
                     Order::FactsRequest(asked) if asked.pause_ms == 0 => {
                         Said::Facts(Box::new(v1::NodeFacts { answers: asked.number, ..*facts }))
                     }

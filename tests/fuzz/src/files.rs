@@ -8,8 +8,9 @@ pub fn etcd_file(bytes: &[u8]) -> Option<()> {
     liftlock_agent::backup::bolt::contents(&mut bytes.to_vec()).ok().map(drop)
 }
 
-/// Reads the bytes as a journal. A fuzzer can hardly guess a checksum, so this target also builds a
-/// journal with correct checksums, in which each line of the bytes is one record.
+/// Parses the input as a journal. A fuzzer rarely produces a correct checksum. So this target also
+/// turns each line of the input into a record with correct checksums, and parses the resulting
+/// journal.
 pub fn journal(bytes: &[u8]) -> Option<()> {
     let read = |file: &[u8]| {
         let (disk, path) = (MemoryDisk::default(), Utf8Path::new("/journal"));

@@ -76,7 +76,7 @@ fn proposal(answer: v1::GetProposalResponse) -> Option<String> {
     flaw.is_none().then_some(text)
 }
 
-/// Prints the answer of an agent.
+/// Formats an agent's answer as the text that an operator sees.
 fn reply(kind: Kind) -> Option<String> {
     let node: NodeName = "cp1".parse().ok()?;
     Some(match kind {
@@ -88,8 +88,9 @@ fn reply(kind: Kind) -> Option<String> {
         Kind::Commands(commands) => text(&LogsView::new(&node, commands, true)),
         Kind::Checkup(checkup) => checks(checkup.checks),
         Kind::Etcd(etcd) => restore(node, etcd),
-        // These answers get only debug formatting. The fuzz target `to_coordinator` covers
-        // workloads, add-ons and invitations. The other kinds contain only plain values.
+        // These answers are only formatted with `Debug` here. The fuzz target `to_coordinator`
+        // tests the answers about workloads, add-ons and invitations. The remaining answers contain
+        // only plain values.
         other @ (Kind::Workloads(_)
         | Kind::Addons(_)
         | Kind::Invitation(_)
@@ -100,7 +101,8 @@ fn reply(kind: Kind) -> Option<String> {
     })
 }
 
-/// Returns the instructions for restoring the etcd that `node` has described.
+/// Returns the instructions for restoring etcd, based on the description of etcd that `node` has
+/// sent.
 fn restore(node: NodeName, etcd: v1::EtcdDescription) -> String {
     let mut situation = Situation {
         members: Vec::new(),

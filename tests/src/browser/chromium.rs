@@ -1,5 +1,5 @@
-//! A headless Chromium with the screen of a phone. A test controls it with the keyboard, through
-//! chromedriver (<https://www.w3.org/TR/webdriver2/>).
+//! A headless Chromium that emulates the screen of a phone. A test controls the browser by sending
+//! key presses through chromedriver (<https://www.w3.org/TR/webdriver2/>).
 
 use std::env;
 use std::fs;

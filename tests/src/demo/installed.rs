@@ -1,5 +1,5 @@
-//! `liftlock playground`: the cluster of `cargo demo --hold`, for people who have installed Liftlock
-//! and have no copy of its source code.
+//! `liftlock playground`: starts the same simulated cluster as `cargo demo --hold`. It is for
+//! people who have installed Liftlock but do not have its source code.
 
 use std::path::Path;
 use std::process::ExitCode;

@@ -55,8 +55,8 @@ pub async fn main() -> ExitCode {
         narrator.line("Building the programs, if they are not built yet");
         return hold(&narrator, options.releases, tempo).await;
     }
-    // Every process and folder of the fleet is removed when the fleet is dropped, whatever ends the
-    // demo.
+    // However the demo ends, the fleet is dropped. This stops all its processes and removes its
+    // folders.
     let ended = tokio::select! {
         ended = story::tell(&narrator, tempo) => ended,
         () = interrupted() => return was_interrupted(&narrator),

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::demo::report::Report;
 
-/// The column at which a line of steps is wrapped.
+/// The column at which the printed list of a node's steps wraps.
 const WIDTH: usize = 108;
 /// The column at which a node's steps start.
 const INDENT: usize = 7;

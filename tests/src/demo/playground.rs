@@ -1,5 +1,5 @@
-//! `cargo demo --hold` and `liftlock playground`: a stand-in cluster for the commands that the user
-//! types in another terminal.
+//! Implements `cargo demo --hold` and `liftlock playground`. Both run a stand-in cluster, on which
+//! the user can try commands from another terminal.
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpListener};
@@ -31,8 +31,8 @@ const RESTART: Duration = Duration::from_secs(1);
 /// The node on which the user of the demo can cause a failure.
 const FAILS: &str = "w1";
 
-/// A loopback address that no stand-in node uses. If a port is in use at this address, another
-/// program must be listening on that port at the wildcard address.
+/// A loopback address that no stand-in node uses. If a port is taken on this address, that shows
+/// that another program listens on this port on all addresses (the wildcard address).
 const SPARE: Ipv4Addr = Ipv4Addr::new(127, 64, 0, 1);
 
 /// The Kubernetes releases of the cluster.
@@ -70,7 +70,8 @@ impl Releases {
     }
 }
 
-/// Starts the cluster, prints how to use it, and ends it after a signal.
+/// Starts the cluster and prints how to use it. Stops the cluster when this process receives a
+/// signal.
 pub(super) async fn hold(narrator: &Narrator, releases: Releases, tempo: Tempo) -> Result<ExitCode> {
     // Build the programs before the signal handlers are installed, so that Ctrl-C during the build
     // ends both this program and cargo.

@@ -28,14 +28,14 @@ pub(super) struct NodeReport {
     pub(super) role: &'static str,
     /// The time from the arrival of the lease to the end of its last step.
     pub(super) lease_s: f64,
-    /// The time for which kubeadm, the package manager and systemctl ran, in seconds.
+    /// The time that kubeadm, the package manager and systemctl spent running, in seconds.
     pub(super) child_s: f64,
     /// The duration of the lease, minus the time for child processes, for waiting on Kubernetes,
     /// and for the snapshot of etcd.
     pub(super) overhead_s: f64,
 }
 
-/// The agent that the demo has killed.
+/// How an agent recovered after the demo killed it.
 #[derive(Debug, Serialize)]
 pub(super) struct Recovered {
     pub(super) node: String,

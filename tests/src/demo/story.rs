@@ -17,7 +17,7 @@ use crate::standin::cluster::Shape;
 use crate::standin::fault::{Action, Fault, Point};
 use crate::standin::node::Tempo;
 
-// The help of `liftlock playground` names these versions as its defaults.
+// The help text of `liftlock playground` lists these two versions as the defaults.
 pub(super) const FROM: KubernetesVersion = KubernetesVersion::new(1, 35, 3);
 pub(super) const TO: KubernetesVersion = KubernetesVersion::new(1, 36, 2);
 /// The node whose agent the demo kills.
@@ -116,7 +116,7 @@ struct Told {
     /// The number of nodes whose progress line was printed. The demo upgrades the nodes one after
     /// the other.
     nodes: usize,
-    /// How many steps the last printed line shows.
+    /// The number of steps that are already printed on the current node's progress line.
     steps: usize,
     killed: Option<Killed>,
 }
@@ -141,9 +141,9 @@ async fn follow(narrator: &Narrator, fleet: &mut Fleet, fault: &Fault) -> Result
                     _ => last = Some(rollout),
                 }
             }
-            // At each tick, check in the body whether a program has reached the fault. The `if`
-            // guard cannot make this check, because `select!` would evaluate the guard again only
-            // after a message from the coordinator.
+            // At each tick, check whether a program has reached the injected fault. This check is
+            // in the body of the branch, not in its `if` guard, because `select!` would evaluate
+            // the guard again only after a message from the coordinator.
             _ = looks.tick(), if told.killed.is_none() => {
                 if !fault.was_reached() {
                     continue;

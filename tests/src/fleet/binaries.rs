@@ -59,9 +59,10 @@ impl Binaries {
             if folder.file_name() == Some("release") {
                 build.arg("--release");
             }
-            // cargo sets these variables for the tests of this package. Some build scripts, such as
-            // ring's, read them too. With these variables they would run again, and half of all
-            // crates would be rebuilt.
+            // Remove the environment variables that cargo sets for the tests of this package. Some
+            // build scripts, such as the one of the crate `ring`, read these variables. If the
+            // variables stayed set, cargo would run these scripts again and rebuild half of all
+            // crates.
             for (name, _) in env::vars_os() {
                 if name.to_str().is_some_and(|name| PACKAGE_VARIABLES.iter().any(|of| name.starts_with(of))) {
                     build.env_remove(name);

@@ -141,7 +141,8 @@ impl Victim {
             stream::iter([from_network::Kind::Opened(true)]).chain(orders.map(from_network::Kind::Message));
         tokio::spawn(async move {
             loop {
-                // An empty message shows the root half that the network half is alive.
+                // An empty message is a heartbeat: it tells the root half that the network half is
+                // alive.
                 let kind = match tokio::time::timeout(Duration::from_secs(1), answers.next()).await {
                     Ok(None) => return anyhow::Ok(()),
                     next => next.ok().flatten(),

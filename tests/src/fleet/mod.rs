@@ -72,7 +72,7 @@ pub struct Fleet {
     folder: TempDir,
 }
 
-/// The path of the program that each node's hook `note` runs.
+/// The path of the program that the hook named `note` runs on each node.
 pub const NOTE: &str = "/usr/local/sbin/note";
 
 /// The folder with packages and images for nodes that have neither a package repository nor an

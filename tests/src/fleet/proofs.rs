@@ -203,8 +203,8 @@ pub fn most_leases_at_once(history: &[HistoryEvent]) -> usize {
     holders(history).iter().map(BTreeMap::len).max().unwrap_or_default()
 }
 
-/// The active leases after each event in the history that grants or ends a lease. Each map goes
-/// from the fencing token of a lease to the name of its node.
+/// Replays the history, and returns the active leases after each event that grants or ends a lease.
+/// In each map, the key is a lease's fencing token and the value is the node's name.
 pub fn holders(history: &[HistoryEvent]) -> Vec<BTreeMap<u64, String>> {
     let mut held = BTreeMap::new();
     let mut all = Vec::new();

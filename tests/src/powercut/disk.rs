@@ -1,9 +1,10 @@
-//! Computes the states in which a power cut may leave a disk, from recorded system calls.
+//! Uses recorded system calls to compute the possible states of a disk after a power cut.
 //!
 //! The rules are those of POSIX. Bytes survive the power cut if their file was synced after they
-//! were written. A name survives if its folder was synced after the name was added. Any other bytes
-//! and names may survive or be lost, in any combination, and a write may survive in part. Appended
-//! bytes reach the disk in their order only if [`Recording::appended_in_order`] is true.
+//! were written. A directory entry survives if its folder was synced after the entry was added. All
+//! other bytes and entries may survive or be lost, in any combination, and a write may survive in
+//! part. Appended bytes reach the disk in the order of writing only if
+//! [`Recording::appended_in_order`] is true.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{DirBuilder, File};
@@ -31,7 +32,7 @@ pub enum Call {
     Write {
         /// The number that identifies the file in the recording.
         file: u64,
-        /// The position of the first byte in the file.
+        /// The position in the file at which the write starts.
         offset: u64,
         /// The bytes that are written.
         bytes: Vec<u8>,
@@ -97,14 +98,14 @@ pub enum Mixture {
     Everything,
     /// All unsynced data survives, except a part of the last write.
     LastWriteTorn,
-    /// Unsynced changes of file names survive, but unsynced file contents do not. So a file can be
-    /// empty after a rename.
+    /// Unsynced renames and other changes to file names survive, but unsynced file contents do not.
+    /// So a file can be empty after a rename.
     NamesOnly,
     /// Unsynced file contents survive, but unsynced changes of file names do not.
     BytesOnly,
-    /// A random part of the unsynced data survives: random blocks of the file contents, and a
-    /// random number of the oldest changes of file names. The value is the seed for these random
-    /// choices.
+    /// A random part of the unsynced data survives. Of the file contents, random blocks survive. Of
+    /// the changes to file names, those up to a random point in time survive. The value is the seed
+    /// for these choices.
     Some(u64),
 }
 
@@ -249,8 +250,8 @@ fn entries(made: &[Call], mixture: Mixture, contents: &BTreeMap<u64, Vec<u8>>, d
         let folder = call.name()?.parent()?;
         Some((call, synced_at.get(folder).is_some_and(|synced| at < *synced)))
     });
-    // The number of unsynced changes of file names that survive the power cut. The oldest changes
-    // survive first.
+    // How many unsynced changes to directory entries survive the power cut. The surviving changes
+    // are the oldest ones.
     let mut left = match mixture {
         Mixture::Nothing | Mixture::BytesOnly => 0,
         Mixture::Some(_) => dice.within(0..changes.clone().filter(|(_, synced)| !synced).count() as u64 + 1),
@@ -284,7 +285,8 @@ fn apply(names: &mut BTreeMap<PathBuf, Option<u64>>, call: &Call) {
             let moved: Vec<PathBuf> = names.keys().filter(|path| path.starts_with(from)).cloned().collect();
             for path in moved {
                 if let (Some(file), Ok(rest)) = (names.remove(&path), path.strip_prefix(from)) {
-                    // Joining an empty path would add a slash.
+                    // Do not call `join` with an empty path, because it would append a trailing
+                    // slash.
                     let path = if rest.as_os_str().is_empty() { to.clone() } else { to.join(rest) };
                     add(names, path, file);
                 }
@@ -342,7 +344,7 @@ impl State {
         self.entries.keys().any(|path| path.as_os_str().as_encoded_bytes().ends_with(ending.as_bytes()))
     }
 
-    /// Describes the state in the message of a failing test.
+    /// Returns a description of this state, for use in test failure messages.
     pub fn name(&self) -> String {
         format!(
             "power cut after {} calls ({:?}), with {} acknowledged writes",

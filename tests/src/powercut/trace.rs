@@ -51,8 +51,8 @@ pub fn record(command: &mut Command, folder: &Path) -> Result<Recording> {
             }
             WaitStatus::Signaled(thread, signal, _) if thread == process => bail!("the child got {signal}"),
             WaitStatus::Exited(..) | WaitStatus::Signaled(..) => continue,
-            // The first SIGSTOP of a thread announces a new thread. Set the ptrace options for this
-            // thread.
+            // ptrace reports a new thread by stopping it with SIGSTOP. At this first stop, set the
+            // thread's ptrace options.
             WaitStatus::Stopped(thread, Signal::SIGSTOP) if known.insert(thread) => {
                 let options = Options::PTRACE_O_TRACECLONE
                     | Options::PTRACE_O_TRACESYSGOOD
@@ -124,7 +124,7 @@ enum Entered {
 struct Tracer {
     folder: PathBuf,
     recording: Recording,
-    /// The number that the recording gives each file, by the file's inode.
+    /// Maps the inode of each file to the file's number in the recording.
     files: BTreeMap<u64, u64>,
     last_file: u64,
 }
@@ -257,8 +257,8 @@ impl Tracer {
         self.files.get(&status.ino()).map(|file| Call::SyncFile(*file))
     }
 
-    /// Returns the file to which a file descriptor refers. Returns `None` unless the file is part
-    /// of the recording or is the file [`acknowledgements`].
+    /// Returns the file to which a file descriptor refers. Only the recorded files and the
+    /// [`acknowledgements`] file count. For any other file, returns `None`.
     fn open_file(&self, thread: Pid, descriptor: u64) -> Option<OpenFile> {
         let link = descriptor_link(thread, descriptor);
         let path = fs::read_link(&link).ok()?;

@@ -36,7 +36,7 @@ impl Dice {
         range.start + self.number() % range.end.saturating_sub(range.start).max(1)
     }
 
-    /// A random time in a range of milliseconds.
+    /// A random duration within `range`, which is given in milliseconds.
     pub fn time(&mut self, range: Range<u64>) -> Duration {
         Duration::from_millis(self.within(range))
     }

@@ -56,7 +56,8 @@ impl SimulatedDisk {
         Self { node: node.to_owned(), laws: laws.clone(), sabotage, machine: None, state: Arc::default() }
     }
 
-    /// Connects the disk to a machine whose whole system the rollout replaces.
+    /// Attaches the disk to `machine`. This is for a rollout that replaces the machine's whole
+    /// system.
     pub(super) fn in_machine(self, machine: &Twin) -> Self {
         Self { machine: Some(machine.clone()), ..self }
     }

@@ -1,5 +1,5 @@
-//! Checks each invariant where it could be broken: before each change of a node, at each grant of a
-//! lease, and at each commit to the store.
+//! Checks the invariants at every point where they could be broken: before each change of a node,
+//! at each grant of a lease, and at each commit to the store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -34,7 +34,7 @@ pub(super) struct State {
     begun: BTreeMap<u64, String>,
     /// Whether every node is upgraded, according to the store.
     pub(super) raised: bool,
-    /// The highest fencing token under which each node was changed.
+    /// For each node, the highest fencing token of any lease that has changed the node.
     acted: BTreeMap<String, u64>,
     /// The state of the newest rollout, as the coordinator's store has recorded it.
     pub(super) ledger: Ledger,
@@ -54,8 +54,8 @@ struct NodeLaws {
     /// The time at which each lease of the agent expires, as far as the agent knows.
     held_until: BTreeMap<u64, Duration>,
     /// The last plan for which the node was backed up. Later leases of the same plan reuse this
-    /// backup. So they may repair the node before their own backup step is complete, without
-    /// breaking `Law::BackupFirst`.
+    /// backup. So such a lease does not violate `Law::BackupFirst` if it repairs the node before
+    /// its own backup step is complete.
     backed_up: Option<String>,
     /// True while the node imports the data that was saved before its system was replaced.
     imports: bool,
@@ -82,7 +82,8 @@ const BACKUPS: &str = "/etc/kubernetes/tmp/liftlock-";
 /// new one.
 const EXPORTS: &str = "/mnt/persistent/liftlock/";
 
-/// The text with which the simulated cluster describes the replacement of a node's whole system.
+/// The entry that the simulated cluster writes to its log of changes when a node's whole system is
+/// replaced.
 const REPLACES_SYSTEM: &str = "child: replace the system";
 /// The time from the replacement of a node's system until the new system runs.
 const STARTS_ANEW: Duration = Duration::from_secs(20);
@@ -101,7 +102,8 @@ impl Laws {
         laws
     }
 
-    /// Locks the state of the checks. All other methods wait until the guard is dropped.
+    /// Locks the state that the invariant checks share. All other methods block until the returned
+    /// guard is dropped.
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
         lock(&self.0)
     }
@@ -144,8 +146,8 @@ impl Laws {
     /// agent requested the renewal.
     pub(super) fn renewed(&self, node: &str, token: u64, sent: Duration, ttl: Duration) {
         let mut state = self.lock();
-        // The answer may arrive after the agent has reported the end of its lease. Then it must not
-        // extend the lease.
+        // A renewal may arrive after the agent has reported the end of its lease. Such a late
+        // renewal must not extend the lease.
         if let Some(held) = state.node(node).held_until.get_mut(&token) {
             *held = (*held).max(sent + ttl);
         }
@@ -159,7 +161,8 @@ impl Laws {
         state.node(node).held_until.remove(&token);
     }
 
-    /// Records that the coordinator sends a lease, and checks that the lease was stored before.
+    /// Records that the coordinator is sending a lease. Checks that the coordinator has already
+    /// stored this lease.
     pub(super) fn sends_lease(&self, node: &str, token: u64) {
         let mut state = self.lock();
         state.tell(|| format!("the coordinator sends lease {token} to {node}"));
@@ -287,8 +290,8 @@ impl Laws {
         arrives
     }
 
-    /// Counts one wait of a node's agent. A planned fault may end the agent or its machine during
-    /// this wait.
+    /// Increments the number of times that this node's agent has waited. If a fault is scheduled
+    /// for this wait, the fault stops the agent or its machine.
     pub(super) fn awaits(&self, node: &str) {
         let mut state = self.lock();
         let awaits = &mut state.node(node).awaits;

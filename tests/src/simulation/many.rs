@@ -56,11 +56,12 @@ const SCHEDULES: u64 = 100_000;
 pub struct Report {
     /// How many schedules ran.
     pub schedules: u64,
-    /// The number of messages that arrived, plus the number of points in time that were simulated.
+    /// The number of events. One event is the arrival of a message at the coordinator, or an
+    /// advance of the simulated clock.
     pub events: u64,
     /// How often each kind of fault occurred.
     pub faults: BTreeMap<&'static str, u64>,
-    /// In how many schedules a plan was applied.
+    /// The number of simulated runs (schedules) in which a plan was applied.
     pub applied: u64,
     /// How many rollouts ended with every node at the target.
     pub raised: u64,

@@ -1,5 +1,5 @@
-//! Simulates the coordinator's hooks and its queries to Prometheus. The real coordinator makes
-//! these calls outside of its module `keeper`.
+//! Simulates the coordinator's hook calls and its queries to Prometheus. The module `keeper` does
+//! not make these calls; in the real coordinator, other modules make them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use super::surroundings::Surroundings;
 /// How long Prometheus takes to answer.
 const ANSWER: Duration = Duration::from_millis(300);
 
-/// The state of the hooks and of the request to Prometheus.
+/// Simulates the hooks and Prometheus, and tracks the calls to them.
 pub(super) struct Outside {
     around: Surroundings,
     sabotage: Option<Sabotage>,

@@ -16,19 +16,20 @@ use super::run::Outcome;
 use super::schedule::{Arrives, Commit, End, Misfortune, Moment, Outage, Schedule, Way};
 use super::violation::{Law, Violation};
 
-/// The time for which a fault suspends an agent or cuts it off from the network. A lease expires
-/// within this time.
+/// How long a fault suspends an agent or cuts it off from the network. This is long enough for the
+/// agent's lease to expire.
 const AWAY: Duration = Duration::from_secs(45);
 
 /// The interval between the start times of the simulated outages. In the nth run, the outage starts
 /// after n times this interval.
 const EVERY: Duration = Duration::from_secs(3);
 
-/// The number of the change that fails on the worker `w1`, counted from 1. The failed step is not
+/// Selects which of the changes to the worker `w1` fails, counted from 1. The failed step is not
 /// retried, so the failure causes a rollback of the cluster.
 const FAILS: u64 = 6;
 
-/// Every kind of fault. [`at_point`] sets the point at which a fault occurs.
+/// Returns one fault of each kind. The caller uses [`at_point`] to set when in the rollout each
+/// fault occurs.
 fn faults() -> Vec<Misfortune> {
     let mut faults = Vec::new();
     for node in ["cp1", "cp2", "w1"].map(str::to_owned) {
@@ -48,7 +49,7 @@ fn faults() -> Vec<Misfortune> {
     faults
 }
 
-/// Returns a copy of `fault` that occurs at the nth possible point, counted from 1.
+/// Returns `fault`, changed so that it occurs at the nth of its possible points, counted from 1.
 fn at_point(mut fault: Misfortune, n: u64) -> Misfortune {
     match &mut fault {
         Misfortune::Ends { at: Moment::Change(nth) | Moment::Append(nth, _), .. }

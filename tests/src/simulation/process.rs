@@ -1,4 +1,5 @@
-//! The process of an agent: the real session, engine and steps. The simulation polls them.
+//! Simulates the process of an agent. It runs the agent's real session, engine and steps as futures
+//! that the simulation polls.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -52,7 +53,7 @@ impl Wake for Woken {
 pub(super) enum Polled {
     /// The poll found no task that could make progress.
     Nothing,
-    /// The poll let a task make progress.
+    /// A task made progress during the poll.
     Moved,
     /// The agent has ended.
     Ended,

@@ -57,11 +57,11 @@ const OLD_FIRST: Duration = Duration::from_mins(3);
 /// The time after which systemd restarts a program that has ended (`RestartSec`).
 const RESTART: Duration = Duration::from_secs(1);
 
-/// The result of a schedule.
+/// The result of one simulation run.
 #[derive(Debug, Clone, Default)]
 pub struct Ended {
-    /// The state in which the rollout stopped for the first time, even if an operator continued it
-    /// later.
+    /// The state of the rollout when it first stopped. The value stays the same if an operator
+    /// later continues the rollout.
     pub end: Option<Outcome>,
     /// Whether a plan was ever applied.
     pub applied: bool,
@@ -146,7 +146,7 @@ struct Operator {
     refused: String,
     /// The time at which the simulated operator checks the rollout again.
     looks_at: Duration,
-    /// The state in which the rollout stopped for the first time.
+    /// The outcome of the rollout when it first ended or halted.
     rest: Option<Outcome>,
     retries: u32,
     rollbacks: u32,
@@ -532,8 +532,8 @@ impl<'a> Simulation<'a> {
         } else if let Some(lasts) = self.store.full()
             && self.coordinator_back.is_none()
         {
-            // The coordinator continues without its store, until an operator makes room and
-            // restarts it.
+            // The store is full. The coordinator continues without it until an operator frees disk
+            // space and restarts the coordinator.
             self.coordinator_back = Some(self.now + lasts);
         }
     }
@@ -684,8 +684,8 @@ impl<'a> Simulation<'a> {
         true
     }
 
-    /// Returns whether an agent's message must be hidden from the coordinator. A message is hidden
-    /// if it concerns the lease that the deliberate bug `Sabotage::OldFirst` has forged. If the
+    /// Returns whether an agent's message must be hidden from the coordinator. The deliberate bug
+    /// `Sabotage::OldFirst` forges a lease, and messages about that lease are hidden. If the
     /// message asks to renew that lease, this function sends the renewal itself.
     fn listens_to_no(&self, node: &str, said: Option<&Said>) -> bool {
         if self.old_first() != Some(node) {
@@ -850,10 +850,10 @@ impl<'a> Simulation<'a> {
                     let why: Vec<&str> = refusals.iter().map(|refusal| refusal.message.as_str()).collect();
                     self.operator.refused = why.join("; ");
                     self.laws.tell(|| format!("no plan is made: {}", self.operator.refused));
-                    // The facts may date from an outage, and would then cause every plan to be
-                    // refused. So request new facts if there is still no plan after 30 minutes.
-                    // Until then, the facts from the agents' start are used, although the real
-                    // `liftlock plan` always requests new ones.
+                    // If the facts were collected during an outage, every plan is refused. So
+                    // request new facts if there is still no plan after 30 minutes. Until then, the
+                    // simulation uses the facts that the agents sent when they started. (The real
+                    // `liftlock plan` always requests new facts.)
                     if self.now > self.began + Duration::from_mins(30) {
                         keeper.request_facts();
                     }
@@ -900,7 +900,8 @@ impl<'a> Simulation<'a> {
         self.now >= since + AFTERMATH
     }
 
-    /// Whether everything runs, and no more faults are planned.
+    /// Whether all agents and the coordinator are running, no disk is full, and no more faults are
+    /// planned.
     fn all_is_well(&self) -> bool {
         let nodes = self.nodes.values().all(|node| {
             node.process.is_some() && node.stopped_until.is_none() && node.disk_full_until.is_none()
@@ -968,7 +969,8 @@ impl<'a> Simulation<'a> {
         self.order(&verb)
     }
 
-    /// The state of the rollout and its nodes, for the report of a rollout that does not end.
+    /// Describes the state of the rollout and its nodes. The simulation reports this text if the
+    /// rollout never ends.
     fn whereabouts(&self) -> String {
         let Some(rollout) = self.rollout() else { return "there is no rollout".to_owned() };
         let nodes = rollout.nodes.iter().map(|node| {
@@ -1134,9 +1136,9 @@ impl<'a> Simulation<'a> {
     }
 }
 
-/// Gives the workers the labels and zones that the schedule specifies. If the schedule blocks a
-/// worker's drain, also adds a disruption budget that blocks the drain, and annotates the Node with
-/// its setting for blocked drains.
+/// Gives the workers the labels and zones that the schedule specifies. The schedule may also say
+/// that the drain of one worker is blocked. In that case, adds a disruption budget that blocks this
+/// drain, and sets the Node's annotation that says what to do about a blocked drain.
 fn stand_in_pools(world: &mut World, schedule: &Schedule) {
     let Some(pools) = schedule.wanted.pools() else { return };
     for (position, standing) in pools.workers.iter().enumerate() {

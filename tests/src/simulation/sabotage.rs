@@ -33,7 +33,7 @@ pub enum Sabotage {
     CordonStays,
     /// The coordinator never gets the message that a lease has ended.
     EndsAreLost,
-    /// The coordinator loses a plan when it is applied.
+    /// The coordinator loses the plan that the operator applies.
     PlansAreLost,
     /// The results of hooks are ignored.
     HooksUnread,
@@ -74,7 +74,7 @@ enum StepFault {
     /// The step uncordons the node even if an operator has cordoned it.
     Uncordons,
     NeverUndone,
-    /// The step runs this kubeadm command, and does not check the manifests before.
+    /// The step runs this kubeadm command without first checking the static pod manifests.
     BareKubeadm(Argv),
 }
 

@@ -10,7 +10,7 @@ use super::dice::Dice;
 use super::surroundings::Surroundings;
 use super::workload::Wanted;
 
-/// A rollout and all its faults.
+/// The description of one simulated rollout, including all faults that occur during it.
 #[derive(Debug, Clone)]
 pub struct Schedule {
     /// The random seed from which all other fields and all network delays are derived.
@@ -36,30 +36,30 @@ pub struct Schedule {
 /// A fault that occurs during a simulated rollout.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Misfortune {
-    /// A node's agent, or the whole machine, ends and starts again.
+    /// A node's agent, or its whole machine, stops and later starts again.
     Ends {
         /// The node's name.
         node: String,
-        /// The moment at which the agent or its machine ends.
+        /// The moment at which the agent or its machine goes down.
         at: Moment,
         /// The target of the fault: only the agent, or its whole machine.
         what: End,
         /// The time until the agent or the machine starts again.
         away: Duration,
     },
-    /// A change on a node fails once, as on a full disk.
+    /// A change on a node fails once, as it would if the disk were full.
     ChangeFails {
         /// The node's name.
         node: String,
-        /// The number of the change on this node, counted from 1.
+        /// Which of the changes on this node fails, counted from 1.
         nth: u64,
     },
-    /// A command that the agent runs is killed.
+    /// A fault kills one of the agent's running commands.
     ChildDies {
         /// The node's name.
         node: String,
-        /// The command is killed before the nth change on this node, counted from 1. Only changes
-        /// that commands make are counted.
+        /// The command is killed just before the nth change that commands make on this node. The
+        /// count starts at 1.
         nth: u64,
     },
     /// Something does not work for some time.
@@ -80,7 +80,7 @@ pub enum Misfortune {
     },
     /// The coordinator ends and starts again.
     CoordinatorEnds {
-        /// The moment at which the coordinator ends.
+        /// The commit to the store before or after which the coordinator's process ends.
         at: Commit,
         /// The time until the coordinator starts again.
         away: Duration,
@@ -106,7 +106,7 @@ pub enum Misfortune {
     ClockSet {
         /// The node's name; `None` for the coordinator's machine.
         node: Option<String>,
-        /// The time at which the clock is set, measured from the start of the simulation.
+        /// When the clock is changed, measured from the start of the simulation.
         at: Duration,
         /// The clock's offset from the true time, in milliseconds. If the number is negative, the
         /// clock is behind.
@@ -134,7 +134,7 @@ pub enum Outage {
     Api,
 }
 
-/// The moment at which an agent or a machine ends.
+/// The moment at which a fault stops an agent or its machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Moment {
     /// The fault occurs before the nth change on the node, counted from 1.
@@ -210,7 +210,7 @@ impl Way {
 pub enum Commit {
     /// The coordinator ends before the nth commit to the store, counted from 1.
     Before(u64),
-    /// The coordinator ends after the nth commit to the store, counted from 1. It does not learn
+    /// The coordinator crashes after the nth commit to the store, counted from 1. It does not learn
     /// that the commit succeeded.
     After(u64),
     /// The fault occurs at this time, measured from the start of the simulation.
@@ -291,9 +291,9 @@ impl Schedule {
             1 | 2 => OnFailure::RollBackCluster,
             _ => OnFailure::Halt,
         };
-        // Use a separate random sequence to decide whether workers are upgraded in parallel. So
-        // this decision does not affect schedules with one worker, and their seeds from earlier
-        // runs stay reproducible.
+        // Decide with a separate random sequence whether workers are upgraded in parallel. The main
+        // sequence is not affected, so a seed from an earlier run with one worker still produces
+        // the same schedule.
         let side_by_side = workers > 1 && Dice::apart(seed, 5).percent(60);
         let mut schedule = Self {
             seed,
@@ -322,11 +322,11 @@ impl Schedule {
         control_planes.chain(workers).chain(self.wanted.joins().map(str::to_owned)).collect()
     }
 
-    /// Returns whether the rollout must succeed without an operator. It must if the only faults are
-    /// temporary failures of processes, machines and networks. There are three exceptions:
-    /// - The plan itself needs a decision.
-    /// - Several commands are killed.
-    /// - The power fails in a rollout that replaces whole systems.
+    /// Returns whether the rollout must succeed without an operator. This is required if all faults
+    /// are temporary failures of processes, machines or networks, except in three cases:
+    /// - The plan itself needs an operator's decision.
+    /// - More than one command is killed.
+    /// - The power fails in a rollout that replaces the nodes' operating systems.
     pub fn needs_nobody(&self) -> bool {
         let children =
             self.misfortunes.iter().filter(|one| matches!(one, Misfortune::ChildDies { .. })).count();

@@ -37,7 +37,7 @@ struct State {
     misfortunes: Vec<Misfortune>,
     /// The time for which the coordinator stays down. Set only if it has crashed at a commit.
     dead: Option<std::time::Duration>,
-    /// The time for which the store stays full; `None` if the store has room.
+    /// How long the store stays full; `None` if the store has room.
     full: Option<std::time::Duration>,
 }
 

@@ -36,13 +36,13 @@ pub struct Surroundings {
     pub split_repositories: bool,
     /// Whether the control planes have add-on manifests for the target version.
     pub add_ons: bool,
-    /// Whether hosts are replaced as a whole.
+    /// Whether the upgrade replaces the whole operating system of each host.
     pub redeploy: bool,
     /// The behaviour of the coordinator's hook, if there is one. The hook runs before and after the
     /// whole plan, and also before and after each node.
     pub hooks: Option<HookTerms>,
-    /// The offset by which the coordinator's clock is ahead when the simulation starts. The offset
-    /// decides whether a maintenance window is open at the start.
+    /// How far the coordinator's clock is ahead when the simulation starts. This offset decides
+    /// whether a maintenance window is open at that time.
     pub clock_ahead: Duration,
     /// The periods in which an alert or an outage of Prometheus blocks upgrades. `None` if the
     /// coordinator does not query Prometheus.

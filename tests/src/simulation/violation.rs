@@ -19,7 +19,8 @@ pub enum Law {
     OneLease,
     /// A worker gets a lease although its pool has too many unavailable workers.
     Budget,
-    /// A worker gets a lease before its pool's canaries are upgraded and their soak time is over.
+    /// A worker gets a lease too early: its pool's canaries are not all upgraded yet, or their soak
+    /// time is not over.
     CanaryFirst,
     /// A worker gets a lease before every control plane is upgraded.
     ControlPlanesFirst,
@@ -33,7 +34,8 @@ pub enum Law {
     PutBackFirst,
     /// A node gets a lease outside of the maintenance windows.
     InWindow,
-    /// A node gets a lease before its `before-node` hook or the `before-plan` hook has succeeded.
+    /// A node gets a lease although the `before-plan` hook or the node's `before-node` hook has not
+    /// succeeded yet.
     HookFirst,
     /// A node gets a lease while an alert fires or Prometheus does not answer.
     AlertsHeard,
@@ -48,8 +50,8 @@ pub enum Law {
     Quorum,
     /// A node leaves before its replacement is Ready.
     NewBeforeOld,
-    /// A new lease's fencing token is not higher than the tokens of all leases that have already
-    /// started, or two leases have the same token.
+    /// A new lease gets a fencing token that is lower than or equal to the token of a lease that
+    /// has already started. Or two leases have the same token.
     TokensRise,
     /// The coordinator sends a lease that it has never stored.
     LeaseDurable,
@@ -70,7 +72,7 @@ pub enum Law {
     Cordons,
     /// A rollout waits for an operator's decision, although no fault makes one necessary.
     AsksNobody,
-    /// A rollout does not end.
+    /// A rollout never ends.
     Ends,
     /// A node's final state differs from the state that the rollout reports.
     EndIsTrue,

@@ -393,8 +393,8 @@ impl State {
     fn hand_down(&mut self, number: u64, told: Result<Told, Status>) {
         let Some(connection) = self.connections.get(&number) else { return };
         let node = connection.node.clone();
-        // An error is delivered even if the network is cut off, because the agent itself detects a
-        // lost connection.
+        // An error stands for a lost connection, which the agent detects on its own. So an error is
+        // delivered even if the network is cut off.
         if told.is_ok()
             && let Some(until) = self.cut_off_until(&node, Way::Down)
         {
@@ -406,7 +406,8 @@ impl State {
         let gone = connection.tell.send(message).is_err();
         if ends || gone {
             if connection.session.is_some() || !connection.hung_up {
-                // The coordinator notices the end of the stream later.
+                // The coordinator does not notice at once that the stream has ended. It finds out
+                // from the delivery that is sent below.
                 if let Some(connection) = self.connections.get_mut(&number) {
                     connection.hung_up = true;
                 }
@@ -432,7 +433,7 @@ impl Connection {
         }
     }
 
-    /// The next message of the coordinator.
+    /// Takes the coordinator's next message to the agent.
     fn take_told(&mut self) -> Option<Result<Told, Status>> {
         let session = self.session.as_mut()?;
         match session.inbox.try_recv() {

@@ -38,8 +38,9 @@ const WINDOWS_EVERY: Duration = Duration::from_hours(3);
 /// The deliberate bug `Sabotage::LongWindows` extends each maintenance window by this time.
 pub(super) const TOO_LONG: Duration = Duration::from_mins(29);
 
-/// How long the coordinator expects a node's upgrade to take until it has measured one. The upgrade
-/// starts only if the maintenance window stays open for at least this time.
+/// The coordinator's estimate of how long a node's upgrade takes. The coordinator uses it until it
+/// has measured an upgrade. A node's upgrade starts only if the maintenance window stays open for
+/// at least this time.
 const UNKNOWN_LEASE: Duration = Duration::from_mins(30);
 
 /// What a rollout does.
@@ -109,7 +110,8 @@ pub struct Blocked {
     pub node: String,
     /// The plan's setting for blocked drains.
     pub policy: OnBlocked,
-    /// The setting for blocked drains in the Node's annotation. It overrides the plan's setting.
+    /// The Node's annotation that says what to do if the drain is blocked. It overrides the plan's
+    /// setting.
     pub annotation: Option<OnBlocked>,
 }
 
@@ -289,8 +291,8 @@ impl Schedule {
     }
 }
 
-/// Returns rollout settings (`Conduct`) with maintenance windows of the length `long`, and without
-/// hooks.
+/// Returns rollout settings (`Conduct`) that have maintenance windows and no hooks. `long` is the
+/// duration of each window.
 fn inside_of_windows(long: Duration) -> Conduct {
     let minutes = long.as_secs() / 60;
     let hours = (0_u64..24).step_by(3);

@@ -217,7 +217,7 @@ impl Cluster {
         self.machines.get(node).with_context(|| format!("the stand-in cluster has no node {node}"))
     }
 
-    /// Every machine, by name.
+    /// All machines, sorted by name.
     pub fn machines(&self) -> impl Iterator<Item = &Machine> {
         self.machines.values()
     }
@@ -367,7 +367,7 @@ impl Cluster {
         self.objects.get(&Key::new("nodes", "", node)).unwrap_or_default()
     }
 
-    /// The kubelet's version that the Node reports.
+    /// The kubelet version that this node's Node object reports.
     pub fn kubelet_version(&self, node: &str) -> String {
         text(&self.node(node), "/status/nodeInfo/kubeletVersion").unwrap_or_default().to_owned()
     }

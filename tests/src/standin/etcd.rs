@@ -52,11 +52,12 @@ struct State {
     members: Vec<Member>,
     alarms: Vec<AlarmMember>,
     corrupt_snapshots: bool,
-    /// True once all etcd members have run at the same time.
+    /// Whether there has been a moment at which all etcd members were running.
     complete: bool,
     most_stopped: usize,
     corrupt_database: bool,
-    /// The number of keys in the database, for each revision at which the database was read.
+    /// Maps a revision to the number of keys that the database had at that revision. An entry is
+    /// added whenever the database is read.
     counts: BTreeMap<u64, usize>,
 }
 
@@ -162,8 +163,8 @@ impl Ensemble {
             (state.corrupt_database, state.corrupt_snapshots)
         };
         if corrupt_database {
-            // Damage the database page that lists bbolt's buckets: flip a byte of the page number
-            // that is stored in this page.
+            // Damage the database page that lists bbolt's buckets. Each page stores its own page
+            // number, so flip a byte of that number.
             flip(&mut bytes, 3 * PAGE);
         }
         let mut bytes = bolt::snapshot(bytes);
@@ -173,7 +174,7 @@ impl Ensemble {
         bytes
     }
 
-    /// The services of the member at an address.
+    /// Returns a router with the gRPC services of the etcd member at `address`.
     pub fn router(&self, address: Ipv4Addr) -> Router {
         let id = self.members().iter().find(|member| member.address == address).map_or(0, |member| member.id);
         let service = Service { ensemble: self.clone(), id };
@@ -289,7 +290,7 @@ impl Cluster for Service {
 }
 
 fn message(member: Member) -> MemberMessage {
-    // A member that has not started has announced no client URLs.
+    // A member has client URLs only after it has started.
     let client_urls =
         if member.name.is_empty() { Vec::new() } else { vec![format!("https://{}:2379", member.address)] };
     MemberMessage {

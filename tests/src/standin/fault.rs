@@ -1,8 +1,8 @@
-//! Points in the stand-in programs at which a test can pause or break them reliably.
+//! Points in the stand-in programs at which a test can reliably pause a program or make it fail.
 //!
-//! A test arms a fault at a point, and waits until a program reaches it. Only then does the test
-//! kill a process, so nothing depends on timing. An armed fault is a file beside the node's root. A
-//! program that reaches the fault writes a second file.
+//! A test arms a fault at one of these points, and waits until a program reaches the point. Only
+//! then does the test kill a process, so nothing depends on timing. To arm a fault, the test writes
+//! a file beside the node's root folder. A program writes a second file when it reaches the point.
 
 use std::fs;
 use std::time::Duration;
@@ -87,7 +87,7 @@ impl Fault {
         Ok(Self::at(node, point).armed)
     }
 
-    /// Whether a program has reached the fault.
+    /// Whether a program has reached the point at which this fault is injected.
     pub fn was_reached(&self) -> bool {
         self.reached.exists()
     }
@@ -111,7 +111,7 @@ impl Fault {
         Ok(nix::unistd::Pid::from_raw(number.parse()?))
     }
 
-    /// Disarms the fault. A program that pauses at it continues.
+    /// Disarms the fault. If the fault has paused a program, that program continues.
     pub fn disarm(&self) -> Result<()> {
         fs::remove_file(&self.armed).with_context(|| format!("cannot disarm {}", self.armed))
     }

@@ -1,5 +1,5 @@
-//! A stand-in kubelet. It turns manifests and bound pods into running containers, and reports its
-//! Node.
+//! A stand-in kubelet. It runs the containers of static pods and of the pods that are bound to its
+//! node, and reports the status of its Node.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -54,10 +54,10 @@ pub struct Kubelet {
     noticed: Option<Noticed>,
     /// The minor version of the kubelet that has started the running static pods.
     minor: Option<u16>,
-    /// Set only after the kubelet's minor version has changed. The first value is the number of
-    /// times that the kubelet has started. The second is the time at which it will stop the
-    /// containers of the previous kubelet. After another restart the number no longer matches, so a
-    /// new time is chosen.
+    /// Schedules when the kubelet stops the containers of the previous kubelet. Set only after the
+    /// kubelet's minor version has changed. The first value is the number of times that the kubelet
+    /// had started when the stop was scheduled. The second is the time of the stop. If the kubelet
+    /// restarts, that number is outdated, and the stop is scheduled again.
     looks_at: Option<(u32, Instant)>,
 }
 
@@ -90,7 +90,7 @@ struct StaticPod {
     since_ns: Option<i64>,
 }
 
-/// The next change of a pod that is bound to this node: its start or its end.
+/// A pod start or pod removal that this node's kubelet will carry out later.
 #[derive(Debug)]
 struct Pending {
     starts: bool,
@@ -189,8 +189,8 @@ impl Kubelet {
                 self.report(now);
             }
         }
-        // Update both etcd and the API server before returning an error. An old API server must
-        // stop even if etcd cannot start because its address is still in use.
+        // Run both `run_etcd` and `run_api`, even if the first one fails. An old API server must
+        // stop even if etcd cannot start because etcd's address is still in use.
         let (etcd, api) = (self.run_etcd(), self.run_api());
         self.runtime.set_containers(self.containers());
         etcd.and(api)
@@ -220,9 +220,9 @@ impl Kubelet {
         Key::new("nodes/proxy", "", &self.facts.name)
     }
 
-    /// Returns the minor version of the kubelet that started the running static pods. After a
-    /// change to another minor version, the new kubelet treats each static pod as a new pod. It
-    /// stops the old containers shortly after it has reported its Node's status.
+    /// Returns the minor version of the kubelet that started the running static pods. A kubelet of
+    /// another minor version treats each static pod as a new pod. That kubelet first reports its
+    /// Node's status, and stops the old containers shortly afterwards.
     fn minor(&mut self, now: Instant) -> u16 {
         let service = self.systemd.kubelet();
         let own = service.running.as_deref().and_then(version_of_package).map_or(0, |version| version.minor);

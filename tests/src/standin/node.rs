@@ -78,8 +78,8 @@ impl NodeFacts {
 /// How long operations take in a stand-in cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tempo {
-    /// The time from a change of a manifest until the container runs, and from the binding of a pod
-    /// until the pod is ready.
+    /// How long a container takes to start after its manifest has changed. Also how long a pod
+    /// takes to become ready after it is bound to a node.
     pub container_start: Duration,
     /// The time from the eviction of a pod until the pod has ended.
     pub pod_grace: Duration,
@@ -148,7 +148,7 @@ impl NodeTree {
         self.at("/usr/bin")
     }
 
-    /// A link to the log of the node's liftlock-agent, which `journalctl` prints.
+    /// A link to the log of the node's liftlock-agent. `journalctl` prints this log.
     pub fn agent_log(&self) -> Utf8PathBuf {
         self.dir.join("agent.log")
     }
@@ -346,8 +346,8 @@ impl NodeTree {
         let current = "../../var/lib/kubelet/pki/kubelet-client-current.pem";
         let user = format!("client-certificate: {current}\n    client-key: {current}");
         // The kubelet of a control plane connects to the API server on its own node, as with
-        // kubeadm's feature gate ControlPlaneKubeletLocalMode. Through the load balancer, the
-        // kubelet could reach an API server that is older than the kubelet.
+        // kubeadm's feature gate ControlPlaneKubeletLocalMode. If it used the load balancer, it
+        // could reach an API server whose version is older than the kubelet's.
         let server = if facts.control_plane { facts.address } else { facts.load_balancer };
         write_secret(&self.at(KUBELET_CONF), &kubeconfig(server, &authority, "default-auth", &user))
     }
@@ -420,7 +420,7 @@ fn kubeconfig(server: Ipv4Addr, authority: &Authority, user: &str, credentials: 
     )
 }
 
-/// Base64, as Kubernetes writes bytes in JSON and YAML.
+/// Encodes `text` in Base64, the encoding that Kubernetes uses for bytes in JSON and YAML.
 fn base64(text: &str) -> String {
     let bytes = k8s_openapi::ByteString(text.as_bytes().to_vec());
     serde_json::to_value(bytes).ok().and_then(|value| value.as_str().map(str::to_owned)).unwrap_or_default()

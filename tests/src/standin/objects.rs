@@ -9,7 +9,8 @@ use liftlock_agent::twin::patches;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-/// An object's place: its resource (`pods`), its namespace (empty for Nodes) and its name.
+/// The key that identifies an API object: its resource (such as `pods`), its namespace (empty for
+/// Nodes) and its name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Key {
     /// The resource, such as `nodes`, `pods` or `poddisruptionbudgets`.
@@ -230,7 +231,8 @@ impl Objects {
         Ok(object)
     }
 
-    /// Changes an object atomically, if it exists. A change without an effect gets no revision.
+    /// Changes an object atomically, if it exists. If `change` leaves the object as it was, no new
+    /// revision is created.
     pub fn update(&self, key: &Key, change: impl FnOnce(&mut Value)) -> Option<Value> {
         let update = |known: Option<&Value>| {
             let before = known.ok_or(())?;
@@ -300,7 +302,7 @@ mod tests {
         assert_eq!(objects.revision(), 1001, "each change has its own revision");
     }
 
-    /// An update that is refused must not change the revision either.
+    /// The test also checks that a refused update does not change the revision.
     #[test]
     fn revision_stays_the_same_if_an_update_changes_nothing() {
         let objects = Objects::default();

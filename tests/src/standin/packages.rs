@@ -117,8 +117,8 @@ impl Repository {
         write_list(path, &self.packages)
     }
 
-    /// The newest version of a package that matches a pattern. As in apt's `NAME=PATTERN`, a
-    /// pattern is an exact version, or a prefix and a `*`.
+    /// The newest version of the package `name` that matches `pattern`. As in apt's `NAME=PATTERN`,
+    /// the pattern is either an exact version or a prefix followed by `*`.
     pub fn select(&self, name: &str, pattern: &str) -> Option<&str> {
         self.of(name).find(|version| match pattern.strip_suffix('*') {
             Some(prefix) => version.starts_with(prefix),
@@ -132,7 +132,7 @@ impl Repository {
     }
 }
 
-/// Reads a list with the name and the version of a package in each line.
+/// Reads a list of packages from a file. Each line has a package's name and version.
 pub fn read_list(path: &Utf8Path) -> Result<Vec<(String, String)>> {
     let text = fs::read_to_string(path).with_context(|| format!("cannot read {path}"))?;
     let pair = |line: &str| line.split_once(' ').map(|(name, version)| (name.to_owned(), version.to_owned()));

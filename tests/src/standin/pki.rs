@@ -122,7 +122,7 @@ pub fn server_config(
 pub struct Subject {
     /// CN: the user's name.
     pub common_name: String,
-    /// O: the user's groups.
+    /// The user's groups, from the subject's O (organization) attributes.
     pub organizations: Vec<String>,
 }
 

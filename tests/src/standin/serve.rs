@@ -45,8 +45,9 @@ pub fn bind(address: Ipv4Addr, port: u16) -> Result<TcpListener> {
     Ok(TcpListener::from_std(listener)?)
 }
 
-/// Serves TLS on connections to the listener, and on connections that a load balancer hands over.
-/// Each request carries the client's [`Subject`] if the client has a certificate.
+/// Runs a TLS server. It accepts connections from `listener`, and also connections that a load
+/// balancer hands over. Each request carries the client's [`Subject`] if the client has a
+/// certificate.
 pub fn tls(
     listener: TcpListener,
     handed_over: Option<mpsc::Receiver<TcpStream>>,

@@ -57,7 +57,7 @@ pub enum Ask {
 pub struct Transient {
     /// The unit's name, with `.service`.
     pub unit: String,
-    /// The description for people.
+    /// The unit's human-readable description.
     pub description: String,
     /// Properties such as `RemainAfterExit=yes`.
     pub properties: Vec<(String, String)>,
@@ -135,7 +135,7 @@ struct Unit {
 pub struct KubeletService {
     /// The package version of the running binary; `None` if the kubelet does not run.
     pub running: Option<String>,
-    /// How often the kubelet was started.
+    /// The number of times that the kubelet was started.
     pub starts: u32,
     started_us: u64,
 }
@@ -224,7 +224,7 @@ impl Systemd {
         (state.main_pid != 0).then_some(state.main_pid)
     }
 
-    /// The transient units whose processes run.
+    /// The transient units that are running.
     pub fn running_units(&self) -> Vec<String> {
         let names: Vec<String> = self.lock().transient.keys().cloned().collect();
         names.into_iter().filter(|name| self.show(name).sub == "running").collect()

@@ -50,9 +50,9 @@ impl Webhook {
         self.answer.store(status, Ordering::Relaxed);
     }
 
-    /// Waits until the webhook has received this many notifications, and returns them.
-    /// Notifications with the same id count as one. The coordinator may send such a duplicate if it
-    /// is killed while the webhook answers.
+    /// Waits until the webhook has received `times` notifications, and returns them. Notifications
+    /// with the same id count as one. The coordinator may send a notification twice if the
+    /// coordinator is killed while the webhook answers.
     pub async fn told(&self, times: usize) -> Result<Vec<Value>> {
         let mut told = self.told.clone();
         let heard = told.wait_for(|told| told.len() >= times).await?;

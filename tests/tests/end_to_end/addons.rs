@@ -1,5 +1,5 @@
-//! Add-on manifests on the control planes: the plan shows what they change, and the upgrade applies
-//! them.
+//! Tests of the add-on manifests that are stored on control planes. The plan must show what the
+//! manifests change, and the upgrade must apply them.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -37,8 +37,8 @@ fn map(name: &str) -> Key {
     Key::new("configmaps", "kube-system", name)
 }
 
-/// Creates the objects that an earlier upgrade has applied: an older Deployment, and a `ConfigMap`
-/// that is no longer in the manifests.
+/// Creates objects as if an earlier upgrade had applied them: an older version of the Deployment,
+/// and a `ConfigMap` that is no longer in the manifests.
 fn applied_before(fleet: &Fleet) {
     let ours = |kind: &str, key: &Key, more: Value| {
         let metadata =

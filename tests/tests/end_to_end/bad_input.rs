@@ -34,8 +34,8 @@ async fn upgrade_to_an_impossible_version_is_refused_with_a_reason() {
     ] {
         let refused = fails(&fleet, 3, &["plan", version, "--accept", "api-outage"]).await;
         refused.must_contain(&[why, version]);
-        // `apply` refuses the version before it reports that there is no terminal for a
-        // confirmation.
+        // There is no terminal on which `apply` could ask for confirmation. `apply` must report the
+        // invalid version, and not the missing terminal.
         let apply = ["apply", version, "--accept", "api-outage"];
         assert_eq!(fails(&fleet, 3, &apply).await, refused);
         assert_eq!(fails(&fleet, 3, &[&apply[..], &["--dry-run"]].concat()).await, refused);
@@ -219,13 +219,14 @@ async fn certificate_issued_by_another_coordinator_is_refused() {
         let ended = session(channel, vec![says("w1", hello())]).await;
         assert_ne!(ended.code(), Code::Ok, "a foreign certificate was accepted");
     }
-    // The coordinator still serves its own operator.
+    // The coordinator still answers an operator whose certificate comes from the coordinator's own
+    // CA.
     let mut operator = Operator::connect(&fleet.operator_identity()).await.unwrap();
     assert!(operator.nodes().await.is_ok(), "the coordinator still answers");
     fleet.kill_agent("w1").unwrap();
 }
 
-/// The only journal on a node.
+/// Returns the path of a node's journal. Panics unless the node has exactly one journal.
 fn journal_of(fleet: &Fleet, node: &str) -> Utf8PathBuf {
     let folder = tree(fleet, node).agent_state().join("journal");
     let files = folder.read_dir_utf8().unwrap().map(|entry| entry.unwrap().into_path());

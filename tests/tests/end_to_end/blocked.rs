@@ -37,7 +37,8 @@ async fn only_w1_is_skipped(fleet: &Fleet, policy: Policy, why: &str) {
     node(&rollout, "w1").failure.must_contain(&[why]);
 }
 
-/// Checks that w1 is skipped. Then removes the budget and upgrades w1 with a retry.
+/// Checks that w1 is skipped. Then removes the disruption budget that blocked its drain, and
+/// upgrades w1 with `liftlock retry`.
 async fn passes_over_w1(fleet: &Fleet, policy: Policy) {
     only_w1_is_skipped(fleet, policy, "The disruption budget shop").await;
     run(fleet, &["status"]).await.must_contain(&["liftlock retry w1"]);
@@ -76,9 +77,10 @@ async fn pod_with_two_disruption_budgets_blocks_the_drain_of_its_node() {
     raised(&fleet, TO).await;
 }
 
-/// The setting and the annotation both say what happens if the node's drain is blocked.
+/// Both the plan's setting for w1 and w1's annotation say what to do if its drain is blocked. The
+/// plan's setting takes precedence.
 #[tokio::test]
-async fn plan_overrides_a_node_annotation_that_says_how_to_handle_a_blocked_drain() {
+async fn plan_setting_for_blocked_drains_overrides_the_node_annotation() {
     let fleet = protected_on_w1().await;
     fleet.cluster.objects.update(&Key::new("nodes", "", "w1"), |node| {
         node["metadata"]["annotations"][ON_BLOCKED] = json!("force");

@@ -142,7 +142,7 @@ async fn forecast_includes_the_capacity_of_new_machines() {
 }
 
 #[tokio::test]
-async fn forecast_says_that_a_pod_with_a_local_volume_waits_for_its_node() {
+async fn forecast_says_that_a_pod_with_a_local_volume_is_down_until_its_node_is_back() {
     let fleet = small_fleet().await;
     workload_on(&fleet, "w2", "w1", 1).await;
     let pod = fleet.cluster.objects.list("pods", Some("default")).iter().map(name).next().unwrap();

@@ -247,8 +247,8 @@ async fn plan_is_refused_if_a_container_runtime_is_too_old() {
 async fn etcd_alarm_during_a_rollout_blocks_the_next_node() {
     let fleet = small_fleet().await;
     apply(&fleet, policy()).await;
-    // Wait until cp1 has passed the gate check at the start of its lease. An earlier etcd alarm
-    // would fail that check and end cp1's lease.
+    // Wait until cp1 has passed the gate check at the start of its lease. If the test raised the
+    // etcd alarm earlier, that check would fail and cp1's lease would end.
     until(&fleet, "cp1 to pass its own gate", |rollout| node(rollout, "cp1").step_number > 1).await;
     fleet.cluster.etcd.raise_nospace("cp1");
     let held = until_reason(&fleet, "etcd-alarm").await;

@@ -35,8 +35,8 @@ pub(crate) fn window(opens_in_hours: i64) -> String {
 #[tokio::test]
 async fn rollout_still_waits_for_its_maintenance_window_after_a_coordinator_restart() {
     let mut fleet = small_fleet().await;
-    // The window opens in 80 seconds, rounded down to a whole minute. This leaves enough time to
-    // prepare the nodes first.
+    // The window's opening time is 80 seconds from now, rounded down to a whole minute. This leaves
+    // enough time to prepare the nodes before the window opens.
     let opens = Timestamp::now() + SignedDuration::from_secs(80);
     let closes = time(opens + SignedDuration::from_hours(6));
     let window = format!("{EVERY_DAY}, from: \"{}\", to: \"{closes}\", timeZone: UTC", time(opens));
@@ -115,9 +115,9 @@ async fn next_node_waits_while_an_alert_fires() {
 
 // Invariant: HOLD-6
 #[tokio::test]
-async fn rollout_continues_when_liftlock_edit_moves_its_maintenance_window_to_now() {
+async fn waiting_rollout_continues_after_liftlock_edit_sets_a_maintenance_window_that_is_open() {
     let fleet = small_fleet().await;
-    // Neither window opens or closes during the test.
+    // During the whole test, the first window stays closed and the second window stays open.
     let (shut, open) = (document(&window(2)), document(&window(-1)));
     apply_document(&fleet, &shut).await;
     until_reason(&fleet, "waits for the window").await;

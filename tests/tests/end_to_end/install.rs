@@ -26,7 +26,7 @@ fn read(path: &Utf8Path) -> String {
 }
 
 #[tokio::test]
-async fn liftlock_init_configures_and_starts_the_coordinator_and_can_run_again() {
+async fn liftlock_init_sets_up_a_running_coordinator_and_is_safe_to_repeat() {
     let own = scratch::folder().unwrap();
     let own = Utf8Path::from_path(own.path()).unwrap();
     let (programs, calls) = fake_systemctl(own);
@@ -47,7 +47,8 @@ async fn liftlock_init_configures_and_starts_the_coordinator_and_can_run_again()
     refused.stderr.must_contain(&["+ names = [\"lift.example\"]", "give --yes"]);
     assert_eq!((read(&config), read(&calls)), (before.clone(), String::new()));
 
-    // Starts the coordinator as systemd would, when `liftlock init` asks for it.
+    // Acts as systemd: waits until `liftlock init` asks systemd to restart the service, and then
+    // starts the coordinator.
     let start = async {
         see("the start of the service", || read(&calls).contains("restart liftlock.service")).await;
         let arguments = ["serve", "--config", config.as_str()];

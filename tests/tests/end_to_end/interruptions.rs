@@ -144,7 +144,7 @@ async fn missing_manifest_is_restored_before_kubeadm_runs_again() {
 }
 
 #[tokio::test]
-async fn killed_package_installation_is_repaired_and_runs_again() {
+async fn upgrade_succeeds_after_the_package_manager_is_killed_during_an_installation() {
     let fleet = small_fleet().await;
     let fault = upgrade_until(&fleet, "w1", &Point::AptUnpacked("kubelet".to_owned())).await;
     let (_, pid) = running_unit(&fleet.cluster.machine("w1").unwrap().systemd);

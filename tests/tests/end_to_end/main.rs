@@ -72,7 +72,7 @@ const APPLY: [&str; 6] = ["apply", "v1.31.2", "--accept", "api-outage", "--yes",
 const LIMIT: Duration = Duration::from_mins(3);
 
 /// A cluster of one control plane and two workers. Its API is unavailable during a part of the
-/// upgrade, so a policy must accept this outage.
+/// upgrade, so a test must accept the gate `api-outage`.
 async fn small_fleet() -> Fleet {
     Fleet::start(&Shape::new(1, 2)).await.unwrap()
 }
@@ -89,7 +89,8 @@ fn two_stops(control_planes: usize, workers: usize) -> Shape {
     Shape { version, offered: vec![FROM, TO], ..Shape::new(control_planes, workers) }
 }
 
-/// The policy for a small fleet. It accepts the outage of the API.
+/// The policy for a small fleet. It accepts the gate `api-outage`, so the upgrade starts even
+/// though the API will be unavailable for a while.
 fn policy() -> Policy {
     accepting(&["api-outage"])
 }
@@ -196,7 +197,8 @@ async fn until(fleet: &Fleet, what: &str, condition: impl FnMut(&Rollout) -> boo
     }
 }
 
-/// Follows the rollout until the reason why it waits or has halted contains these words.
+/// Follows the rollout until its `reason` contains `words`. The reason says why the rollout waits
+/// or has halted.
 async fn until_reason(fleet: &Fleet, words: &str) -> Rollout {
     until(fleet, &format!("the reason {words:?}"), |rollout| rollout.reason.contains(words)).await
 }
@@ -206,8 +208,8 @@ async fn until_node(fleet: &Fleet, name: &str, phase: NodePhase) -> Rollout {
     until(fleet, &format!("{name} to be {phase:?}"), |rollout| node(rollout, name).phase() == phase).await
 }
 
-/// Starts the tests' default upgrade, and makes it fail at the drain of the node `name`. The
-/// earlier nodes in the plan are upgraded.
+/// Starts the default test upgrade, and makes it fail while it drains the node `name`. The nodes
+/// before `name` in the plan are upgraded successfully.
 async fn fails_at_the_drain_of(fleet: &Fleet, name: &str) {
     fleet.cluster.add_unmanaged_pod("debug", name);
     apply(fleet, policy()).await;
@@ -309,12 +311,12 @@ fn below(folder: Utf8PathBuf) -> Vec<Utf8PathBuf> {
     found
 }
 
-/// Makes the programs of a node pause at a point.
+/// Makes the stand-in programs on `node` pause when they reach `point`.
 fn pause_at(fleet: &Fleet, node: &str, point: &Point) -> Fault {
     Fault::arm(&tree(fleet, node), point, &Action::Pause).unwrap()
 }
 
-/// Waits until a program has reached the fault.
+/// Waits until a stand-in program has reached the point at which `fault` is injected.
 async fn reached(fleet: &Fleet, fault: &Fault) {
     if let Err(error) = fault.reached(LIMIT).await {
         panic!("{error:#}\n{}", fleet.last_words());

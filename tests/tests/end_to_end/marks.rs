@@ -73,7 +73,7 @@ async fn evicted_pods_move_to_upgraded_nodes() {
     assert_eq!(taints("w2"), Some(json!([other])));
     assert_eq!(taints("w1"), None);
 
-    // w1 was upgraded before w2 was drained, so it gets the pods of w2.
+    // The pods that are evicted from w2 must move to w1, because w1 is already upgraded.
     let mut begun = None;
     for change in fleet.cluster.objects.changes_after(0) {
         let cordoned = change.object.pointer("/spec/unschedulable") == Some(&json!(true));
@@ -123,7 +123,7 @@ async fn no_taint_is_left_after_a_rollback() {
 
 // Invariant: NODE-5
 #[tokio::test]
-async fn taint_that_cannot_be_removed_is_reported_and_removed_later() {
+async fn failed_taint_removal_is_reported_until_a_later_attempt_succeeds() {
     let mut fleet = small_fleet().await;
     let fault = until_w1_is_in_hand(&fleet).await;
     fleet.kill_agent("cp1").unwrap();

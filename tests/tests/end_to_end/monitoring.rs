@@ -86,8 +86,8 @@ async fn every_metric_is_documented() {
     let parts = ["_bucket", "_sum", "_count"];
     let mut whole = existing;
     // Ignore names that are not separate metrics: the parts of histograms, and `liftlock_build`.
-    // That name appears only in the line `# TYPE liftlock_build info`, which describes the metric
-    // `liftlock_build_info`.
+    // `liftlock_build` appears only in the line `# TYPE liftlock_build info`, which describes the
+    // metric `liftlock_build_info`.
     whole.retain(|name| !parts.iter().any(|part| name.ends_with(part)) && !name.ends_with("_build"));
     assert_eq!(documented, whole);
 }

@@ -71,9 +71,9 @@ async fn retry_after_a_failed_step_skips_completed_steps() {
 }
 
 // Invariant: LEASE-5
-/// The required option of `liftlock token revoke` is `--fenced`.
+/// `liftlock token revoke` refuses to revoke the certificate of such a node without `--fenced`.
 #[tokio::test]
-async fn revoking_the_certificate_of_a_node_that_holds_a_lease_requires_the_option_fenced() {
+async fn revoking_a_nodes_certificate_during_its_lease_requires_the_fenced_option() {
     let fleet = small_fleet().await;
     let fault = pause_at(&fleet, "cp1", &Point::KubeadmStarted);
     run(&fleet, &[&APPLY[..], &["--on-failure", "roll-back-cluster"]].concat()).await;
@@ -99,7 +99,7 @@ async fn revoking_the_certificate_of_a_node_that_holds_a_lease_requires_the_opti
 }
 
 #[tokio::test]
-async fn viewer_can_only_read_and_operator_can_also_start_upgrades() {
+async fn viewer_has_read_only_access_unlike_an_operator() {
     let fleet = small_fleet().await;
     let folder = |name: &str| fleet.folder().join("home").join(name);
     for (kind, name) in [("--viewer", "vera"), ("--operator", "otto")] {
@@ -143,7 +143,7 @@ async fn viewer_can_only_read_and_operator_can_also_start_upgrades() {
 }
 
 #[tokio::test]
-async fn altered_plan_is_refused_and_no_plan_is_applied_twice() {
+async fn only_an_unaltered_plan_can_be_applied_and_only_once() {
     let fleet = small_fleet().await;
     let mut operator = fleet.operator().await.unwrap();
     let request = MakePlanRequest { to_version: TO.to_string(), policy: Some(policy()), conduct: None };

@@ -106,8 +106,8 @@ async fn full_disk_halts_the_rollout_before_any_lease() {
     proofs::everything_runs(&fleet, FROM).unwrap();
     proofs::holds_are_back(&fleet).unwrap();
 
-    // Now there is room for packages, but not for images: the new images need four times the space
-    // of the current ones.
+    // Now there is room for packages, but not for images. The test makes the current images huge,
+    // and the agent estimates that the new images need four times as much space.
     full.disarm().unwrap();
     w1.runtime.set_image_bytes(1 << 60);
     run(&fleet, &["retry", "w1"]).await;
@@ -126,9 +126,10 @@ async fn full_disk_halts_the_rollout_before_any_lease() {
     raised(&fleet, TO).await;
 }
 
-/// Puts the packages of the current and the target version, and the images of the target version,
-/// into a folder on every node. After that, the nodes cannot download packages or images. `called`
-/// maps a package's name and version to its file name.
+/// Prepares every node for an offline upgrade. A folder on the node gets the packages of the
+/// current and the target version, and the images of the target version. Afterwards the nodes
+/// cannot download packages or images. The function `called` returns the file name for a package's
+/// name and version.
 pub(crate) fn put_offline(fleet: &Fleet, called: fn(&str, &str) -> String) {
     for machine in fleet.cluster.machines() {
         let folder = machine.tree.at(OFFLINE);

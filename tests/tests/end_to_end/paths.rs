@@ -45,8 +45,8 @@ async fn path_continues_after_a_coordinator_crash_between_its_stops() {
     assert_eq!((first.stop, first.onward[0].to_version.as_str()), (1, "v1.31.2"));
     let plan_id = first.plan.unwrap().id;
 
-    // Kill an agent just before the first stop is complete. The upgrade must not continue to the
-    // next stop while this agent is disconnected.
+    // Kill an agent just before the upgrade to the first stop is complete. The upgrade must not
+    // continue to the next stop while this agent is disconnected.
     until(&fleet, "the last node's lease", |rollout| is_at(rollout, "w2", "drain")).await;
     fleet.kill_agent("cp2").unwrap();
     let between = until(&fleet, "the stop", |rollout| rollout.phase() == RolloutPhase::BetweenStops).await;
@@ -59,7 +59,8 @@ async fn path_continues_after_a_coordinator_crash_between_its_stops() {
     assert_eq!(waits.await.phase(), RolloutPhase::BetweenStops);
     fleet.start_agent("cp2").await.unwrap();
 
-    // A client that follows the first stop's rollout sees the whole path.
+    // A client that watches the rollout of the first stop also gets the progress of all later
+    // stops.
     let mut operator = fleet.operator().await.unwrap();
     let mut stream = operator.client.watch(GetRequest { plan_id }).await.unwrap().into_inner();
     let mut seen = Vec::new();

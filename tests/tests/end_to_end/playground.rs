@@ -21,7 +21,7 @@ async fn shell(script: &str) -> String {
     output.success().unwrap().stdout
 }
 
-/// The folders in /proc of the processes that a process has started.
+/// Returns the `/proc` folder of each child of the process `pid`.
 fn children(pid: u32) -> Vec<Utf8PathBuf> {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).unwrap().flatten();
     let children = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok());
@@ -29,7 +29,7 @@ fn children(pid: u32) -> Vec<Utf8PathBuf> {
 }
 
 #[tokio::test]
-async fn demo_prints_commands_that_work_and_cleans_up_after_sigterm() {
+async fn demo_session_works_from_the_printed_commands_to_the_cleanup_on_sigterm() {
     let own = scratch::folder().unwrap();
     let own = Utf8Path::from_path(own.path()).unwrap();
     let (screen, temporary) = (own.join("screen"), own.join("tmp"));
@@ -56,8 +56,9 @@ async fn demo_prints_commands_that_work_and_cleans_up_after_sigterm() {
 
     let fails = text.lines().find(|line| line.starts_with("  touch ")).unwrap_or_else(|| panic!("{text}"));
     shell(&format!("{fails}\n{}", fails.replace("touch", "rm"))).await;
-    // Kill the coordinator first, because the demo restarts agents only after the coordinator
-    // answers again. `count` is the expected number of processes: each of the six agents has two.
+    // Kill the coordinator before an agent, because the demo restarts agents only after the
+    // coordinator answers again. `count` is the expected number of processes. There are six agents
+    // with two processes each.
     for (program, count) in [("liftlock", 1), ("liftlock-agent", 12)] {
         let runs = |process: &Utf8PathBuf| {
             std::fs::read_to_string(process.join("comm")).is_ok_and(|name| name.trim() == program)

@@ -51,7 +51,7 @@ fn has_index(tree: &NodeTree) -> bool {
 
 // Invariant: HOST-1
 #[tokio::test]
-async fn replaced_hosts_keep_their_protected_paths() {
+async fn protected_paths_survive_the_replacement_of_the_operating_system() {
     let mut fleet = fleet(&Shape::new(1, 1)).await;
     fleet.cluster.cordon("w1", true);
     let nodes = ["cp1", "w1"];
@@ -188,8 +188,8 @@ async fn protected_paths_survive_a_host_replacement_at_every_stop_of_a_multi_min
     for _stop in ["v1.30.4", "v1.31.2"] {
         for name in nodes {
             start_new_system(&mut fleet, name).await;
-            // `start_new_system` waits until this file exists, so it must not exist at the next
-            // stop.
+            // Remove this file before the next stop, because `start_new_system` waits for the file
+            // to appear.
             fs::remove_file(tree(&fleet, name).at("/etc/os-release")).unwrap();
         }
     }

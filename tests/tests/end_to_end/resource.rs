@@ -76,8 +76,8 @@ async fn start() -> Fleet {
     Fleet::start_on(&Shape::new(1, 2), terms).await.unwrap()
 }
 
-/// Creates the `UpgradePlan` object `autumn`, and waits until its rollout reaches a fault that
-/// pauses the first lease.
+/// Creates the `UpgradePlan` object `autumn`, and waits until an injected fault has paused the
+/// first lease of its rollout.
 async fn begin(fleet: &Fleet) -> Fault {
     let fault = pause_at(fleet, "cp1", &Point::KubeadmImagePull);
     deliver(fleet, "autumn", "v1.31.2", CONSENT);
@@ -153,8 +153,8 @@ async fn maintenance_window_added_to_a_running_upgradeplan_takes_effect_at_once(
     let shut = format!(
         "policy: {CONSENT}\n  windows: [{{days: [{day}], from: \"02:00\", to: \"06:00\", timeZone: UTC}}]"
     );
-    // The object `autumn` has started the rollout. So the object `same` must not change the
-    // rollout's maintenance windows.
+    // The `UpgradePlan` named `autumn` has started the rollout. A second `UpgradePlan`, named
+    // `same`, must not change this rollout's maintenance windows.
     deliver_with(&fleet, "same", "v1.31.2", &shut);
     until(&fleet, "same", "Accepted", "Unknown", "Waiting").await;
     assert!(events(&fleet, "edited").await.is_empty());

@@ -60,7 +60,8 @@ fn nothing_of_ours_is_left(fleet: &Fleet) {
     }
 }
 
-/// Waits until the new nodes have the pods of the old ones, and the soak time has started.
+/// Waits until the pods have moved from the old nodes to the new nodes, and the soak time has
+/// started.
 async fn until_soaking(fleet: &Fleet) -> Rollout {
     until_reason(fleet, "the soak time of the new nodes ends").await
 }
@@ -80,7 +81,7 @@ async fn n1_returns(fleet: &Fleet) {
 }
 
 #[tokio::test]
-async fn machine_of_a_replaced_worker_joins_again_as_the_replacement_for_the_next_worker() {
+async fn surge_reuses_the_machine_of_a_replaced_worker_to_replace_the_next_worker() {
     let fleet = fleet(2, 1).await;
     let wanted = ["v1.31.2", "--accept", "api-outage", "--strategy", "surge", "--drain-timeout", "1m"];
     run(&fleet, &[&["plan"], &wanted[..]].concat()).await.must_contain(&[

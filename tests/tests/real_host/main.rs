@@ -58,7 +58,7 @@ impl Place {
         folder
     }
 
-    /// Waits until a node runs no unit.
+    /// Waits until no systemd unit is running on the node.
     async fn until_idle(&self, node: &str) {
         let systemd = self.cluster.machine(node).unwrap().systemd.clone();
         let idle = |_: &Cluster| systemd.running_units().is_empty();
@@ -129,7 +129,8 @@ fn argv(words: &[&str]) -> Vec<String> {
     words.iter().map(|&word| word.to_owned()).collect()
 }
 
-/// A command that records its start, continues when the file `go` exists, and exits with `status`.
+/// A command that records its start, waits until the file `go` exists, and then exits with
+/// `status`.
 fn child(folder: &Utf8Path, status: u8) -> Vec<String> {
     let script = format!(
         "echo start >> {folder}/starts; echo begun; while [ ! -e {folder}/go ]; do sleep 0.01; done; echo done; exit {status}"
@@ -204,7 +205,8 @@ async fn restarted_agent_waits_for_a_running_command_and_does_not_start_it_again
 }
 
 // Invariant: CRASH-5
-/// A leftover command is a command that still runs after its agent was killed.
+/// A command keeps running after its agent was killed. The node must not count as idle until this
+/// command ends.
 #[tokio::test]
 async fn node_counts_as_idle_only_after_the_commands_of_a_killed_agent_have_ended() {
     let place = Place::new(1, 0).await;
@@ -218,14 +220,14 @@ async fn node_counts_as_idle_only_after_the_commands_of_a_killed_agent_have_ende
         host.commands.until_idle(&|_| ()).await.unwrap();
         systemd.running_units()
     };
-    // `join!` polls `idle` first. So `idle` is already waiting when the file `go` lets the command
-    // finish.
+    // `join!` polls `idle` first. So `idle` is already waiting when the test creates the file `go`,
+    // which lets the command finish.
     let (running, ()) = tokio::join!(idle, async { fs::write(folder.join("go"), "").unwrap() });
     assert_eq!(running, [""; 0]);
 }
 
 #[tokio::test]
-async fn restarted_agent_reads_the_result_of_an_ended_command() {
+async fn restarted_agent_reads_the_result_of_a_command_that_ended_while_the_agent_was_down() {
     for (status, well) in [(0, true), (3, false)] {
         let place = Place::new(1, 0).await;
         let (host, folder) = (place.host("cp1"), place.scratch("cp1"));
@@ -331,7 +333,8 @@ async fn error_describes_the_failed_command() {
     assert_released(&host, "liftlock-7-x").await;
 }
 
-/// One limit is for the total run time. The other limit is for the time without any output.
+/// A command has two time limits: one for its total run time, and one for how long it may print
+/// nothing.
 #[tokio::test]
 async fn command_is_stopped_when_it_exceeds_a_time_limit() {
     let place = Place::new(1, 0).await;
@@ -492,7 +495,7 @@ async fn kubeadm_from_a_package_with_a_wrong_checksum_is_not_run() {
 }
 
 #[tokio::test]
-async fn status_of_each_etcd_member_is_read_and_a_stopped_one_is_reported() {
+async fn etcd_member_list_shows_which_members_are_running() {
     let place = Place::new(3, 0).await;
     let etcd = place.host("cp2").etcd;
     let members = etcd.members().await.unwrap();

@@ -35,8 +35,8 @@ struct Sealed {
 }
 
 impl Sealed {
-    /// Records the state of a worker's protected paths. Before that, `prepare` creates files on the
-    /// worker.
+    /// Calls `prepare` to create files on a worker, and then records the state of the worker's
+    /// protected paths.
     async fn new(prepare: impl FnOnce(&NodeTree)) -> Self {
         let place = Place::new(1, 1).await;
         prepare(&place.tree("w1"));
@@ -159,9 +159,9 @@ fn seal_shop(node: &NodeTree) {
     put(&node.at("/etc/liftlock/protect.d/shop.conf"), b"/etc/default/shop\n", 0o644);
 }
 
-/// An edit is unrelated if the upgrade cannot have caused it.
+/// The upgrade has no write access to the files that this test edits in `/root`.
 #[tokio::test]
-async fn edit_of_a_protected_file_is_kept_if_the_upgrade_cannot_have_caused_it() {
+async fn edit_of_a_protected_file_is_kept_if_it_is_unrelated_to_the_upgrade() {
     let node = Sealed::new(|tree| put(&tree.at("/root/notes"), b"before", 0o600)).await;
     fs::write(node.at("/root/notes"), "after").unwrap();
     fs::write(node.at("/root/new"), "").unwrap();
@@ -252,7 +252,8 @@ async fn protected_file_is_restored_from_its_other_hard_link() {
     })
     .await;
     let before = node.picture();
-    // An editor replaces the file, so the other hard link keeps the old content.
+    // Replace the file as a text editor does: write a new file and rename it. The other hard link
+    // keeps the old content.
     put(&node.at("/etc/default/shop/new"), b"other", 0o600);
     fs::rename(node.at("/etc/default/shop/new"), node.at("/etc/default/shop/a")).unwrap();
     fs::set_permissions(node.at("/etc/default/shop/large"), fs::Permissions::from_mode(0o644)).unwrap();

@@ -386,8 +386,8 @@ fn second_lease_uses_the_node_state_that_the_first_lease_captured() {
     let bench = Bench::new(Behaviour { fail: all(1), ..Behaviour::default() });
     assert!(bench.ended(header(7)).failure.is_some());
     bench.journals().close(&header(7).plan, FencingToken(7)).unwrap();
-    // During this second lease, each fake step asserts that its captured state shows the unchanged
-    // node, and not the half-changed node that the first lease left.
+    // The first lease left the node half changed. During the second lease, each fake step asserts
+    // that the state captured for it is still the node's original state.
     assert_eq!(bench.ended(header(8)).failure, None);
     assert_eq!(bench.effects(), 6);
 }

@@ -19,7 +19,7 @@ const THROUGH: OFlags = OFlags::PATH.union(OFlags::DIRECTORY).union(OFlags::NOFO
 /// Whether the kernel has reported that it does not support openat2.
 static WITHOUT_OPENAT2: AtomicBool = AtomicBool::new(false);
 
-/// Whether the path may cross a mount.
+/// Whether a path that is opened may cross a mount point.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mounts {
     Crossed,

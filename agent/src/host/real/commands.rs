@@ -61,8 +61,8 @@ impl RealCommands {
         self.programs.output(&argv::systemctl_restart_journal(), JOURNAL).await.map(drop)
     }
 
-    /// Starts the agent's own service now and at every boot. An agent that runs already is
-    /// restarted. This returns before the agent has connected.
+    /// Starts the agent's own service, and enables it so that it starts at every boot. Restarts the
+    /// agent if it is already running. Does not wait for the agent to connect.
     pub async fn start_agent(&self) -> HostResult<()> {
         self.programs.output(&argv::systemctl_enable_agent(), AGENT).await?;
         self.programs.output(&argv::systemctl_restart_agent(), AGENT).await.map(drop)

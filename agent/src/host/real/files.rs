@@ -29,7 +29,7 @@ pub struct RealFiles {
 }
 
 impl RealFiles {
-    /// Gives access to the files of this layout.
+    /// Gives access to a node's files. `layout` says where these files are.
     pub fn new(layout: Layout) -> Self {
         Self { layout }
     }

@@ -1,4 +1,4 @@
-//! Finds the mounted file system of an open file.
+//! Finds the mounted file system that contains an open file.
 
 use std::os::fd::{AsRawFd, OwnedFd};
 
@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn mount_of_an_open_file_is_found() {
+    fn mount_that_contains_an_open_file_is_found() {
         let file = rustix::fs::open("/proc", rustix::fs::OFlags::PATH, rustix::fs::Mode::empty()).unwrap();
         assert_eq!(of(&file).unwrap().unwrap().kind, "proc");
     }

@@ -154,7 +154,8 @@ fn next(records: &[Record], origin: &Origin, started: &Started) -> Record {
 }
 
 fn as_json(record: &Record) -> Vec<u8> {
-    // Serialization fails only for maps whose keys are not strings, and a record has none.
+    // Serialization fails only for a map with keys that are not strings, and a `Record` contains no
+    // such map.
     serde_json::to_vec_pretty(record).unwrap_or_default()
 }
 
@@ -168,7 +169,8 @@ fn write_end(folder: &Utf8Path, record: Record, how: &str, well: bool) -> HostRe
 pub(super) struct Kept {
     folder: Utf8PathBuf,
     record: Record,
-    /// The log of the unit. `at` is the position up to which the log was read.
+    /// The log file of the systemd unit. The field `at` is the position up to which this file has
+    /// been read.
     log: File,
     at: u64,
     /// The beginning of a line that is not complete yet.
@@ -258,7 +260,7 @@ impl Kept {
             lines.extend(self.ending.drain(..));
             self.write(&lines)
         });
-        // The end is recorded even if the output is incomplete.
+        // Record how the command ended, even if its output could not be written completely.
         write_end(&self.folder, self.record, how, well)?;
         written.map_err(failed("cannot write", &path))
     }

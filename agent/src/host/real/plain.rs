@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn terminal_codes_are_removed_completely() {
+    fn ansi_escape_sequences_are_removed_completely() {
         // The input is a coloured line as kubeadm's system check prints it.
         assert_eq!(
             line(b"\x1b[0;37mCGROUPS_BLKIO\x1b[0m: \x1b[0;32menabled\x1b[0m\n"),

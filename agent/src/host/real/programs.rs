@@ -1,4 +1,4 @@
-//! Finds programs, sets their environment, and runs short ones.
+//! Finds programs and sets their environment. Also runs commands that finish quickly.
 
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::ExitStatusExt;

@@ -1,4 +1,5 @@
-//! Waits for a descriptor in tokio's event loop: for the end of a process, or a change of a file.
+//! Waits in tokio's event loop until a file descriptor is readable. The agent uses this to wait
+//! until a process ends or a file changes.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};

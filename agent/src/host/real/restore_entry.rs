@@ -1,5 +1,5 @@
-//! Restores single entries of a folder, such as a file or a link. One rename puts each entry in its
-//! place. The entry is durable when the call returns.
+//! Restores an individual entry of a folder, such as a file or a link. The entry is put in place
+//! with a single rename, and is durable when the call returns.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom, Write};

@@ -70,7 +70,7 @@ impl Folder {
         &self.0
     }
 
-    /// Creates the folder again, without its old content. Its parent must exist.
+    /// Replaces the folder with a new, empty one. The parent folder must exist.
     pub(crate) fn renew(&self) -> HostResult<()> {
         let made = remove(&self.0).and_then(|()| DirBuilder::new().mode(0o700).create(&self.0));
         made.map_err(failed("cannot create the folder", &self.0))

@@ -101,21 +101,22 @@ struct Walk<'a> {
 #[derive(Default)]
 struct Queue {
     work: Yield,
-    /// How many threads are running a job of this survey.
+    /// The number of threads that are running a job of this folder scan.
     busy: usize,
     failure: Option<HostError>,
 }
 
-/// The waiting jobs of a folder survey, and the entries that finished jobs have found. A job
-/// examines one folder, or reads some files of a folder.
+/// The work list of a folder scan ([`Survey`]): the jobs that have not run yet, and the entries
+/// that the finished jobs have found. Each job examines one folder, or reads some of a folder's
+/// files.
 #[derive(Default)]
 struct Yield {
     jobs: Vec<Job>,
     found: Vec<Found>,
 }
 
-/// The result of one job of a survey. In each variant, the first field is the path of the folder
-/// that the job examined.
+/// The result of one job in the scan of a folder tree. In each variant, the first field is the path
+/// of the folder that the job examined.
 enum Found {
     /// A preliminary list of a folder's entries, made without reading any file or subfolder. Later
     /// jobs add the missing entries, and replace the entries that have changed.
@@ -153,8 +154,9 @@ impl<'a> Walk<'a> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs jobs of the survey. Returns when the queue is empty and no other thread is running a
-    /// job that could add new jobs.
+    /// Runs queued jobs of the folder scan. Returns when a job has failed, or when the queue is
+    /// empty and no other thread is running a job. A running job could still add new jobs to the
+    /// queue.
     fn work(&self) {
         let mut buffer = vec![0; CHUNK];
         let mut queue = self.lock();
@@ -245,8 +247,8 @@ impl<'a> Walk<'a> {
                 FileType::Directory => {
                     let (above, name, path) = (Arc::clone(&folder), name.into(), path.clone());
                     yielded.jobs.push(Job::Folder { above, name, path, status: Box::new(status) });
-                    // Keep the subfolder's entry from the previous survey for now. The job that was
-                    // just queued for this subfolder replaces the entry later.
+                    // For now, keep the entry that the previous scan recorded for this subfolder.
+                    // The job that was just queued replaces this entry later.
                     same.extend(known);
                 }
                 FileType::RegularFile => match known.filter(|(_, known)| self.unchanged(known, &status)) {
@@ -285,8 +287,9 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Reads a regular file to its end; `None` if it no longer exists. The metadata are read first.
-    /// So if a program writes to the file during the read, the next survey notices the change.
+    /// Reads a regular file to its end. Returns `None` if the file no longer exists. The metadata
+    /// is read before the content. So if a program writes to the file in the meantime, the next
+    /// scan finds different metadata and notices the change.
     fn file(
         &self,
         folder: impl AsFd,
@@ -375,8 +378,8 @@ fn merged(found: Vec<Found>) -> BTreeMap<Name, Arc<Listing>> {
                 let listing = folders.entry(folder).or_default();
                 for (name, entry) in entries {
                     if listing.get(&name) != entry.as_ref() {
-                        // The previous survey may share this listing. `make_mut` then copies the
-                        // listing, so the previous survey stays unchanged.
+                        // This folder listing may be shared with the result of the previous scan.
+                        // If so, `make_mut` copies the listing, and that result stays unchanged.
                         match (Arc::make_mut(listing), entry) {
                             (listing, Some(entry)) => listing.insert(name, entry),
                             (listing, None) => listing.remove(&name),

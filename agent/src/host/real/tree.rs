@@ -188,7 +188,8 @@ fn walk(path: &Utf8Path, mounts: Mounts, visit: &mut Visit<'_>) -> HostResult<()
 }
 
 /// Calls `visit` for everything below `at`, and then for `at` itself. Enters only folders on the
-/// file system with the number `device`. `None` means the file system of `at`.
+/// file system whose device number is `device`. If `device` is `None`, the device number of `at` is
+/// used.
 fn walk_from(at: Spot<'_>, device: Option<u64>, mounts: Mounts, visit: &mut Visit<'_>) -> HostResult<()> {
     let Spot { folder, name, path } = at;
     // A running node may remove a file or folder after it was listed. This is not an error.

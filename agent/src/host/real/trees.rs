@@ -1,5 +1,5 @@
-//! Surveys and restores files and folders. A survey lists and hashes everything below a folder, on
-//! several threads. This module uses open descriptors instead of paths.
+//! Scans and restores files and folders. A scan ([`Survey`]) lists and hashes everything below a
+//! folder, on several threads. This module uses open file descriptors instead of paths.
 
 use async_trait::async_trait;
 use camino::{Utf8Component, Utf8Path};
@@ -11,7 +11,7 @@ use super::{restore_entry, survey};
 use crate::host::trees::{Content, Entry, Name, Place, Survey, Tree, Trees};
 use crate::host::{ChunkSink, Clearance, HostResult, Layout};
 
-/// Surveys and restores files and folders of this node. Refuses paths outside [`Layout::root`].
+/// Scans and restores the files and folders of this node. Refuses paths outside [`Layout::root`].
 #[derive(Debug, Clone)]
 pub struct RealTrees {
     layout: Layout,

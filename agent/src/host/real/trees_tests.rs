@@ -93,9 +93,9 @@ fn acl() -> Vec<u8> {
     acl
 }
 
-/// The survey does not follow symbolic links.
+/// `survey` does not follow symbolic links when it scans a folder.
 #[tokio::test]
-async fn folder_survey_describes_each_type_of_file() {
+async fn folder_scan_describes_each_type_of_file() {
     let bench = Bench::new();
     bench.put("d/file", "content");
     symlink("/etc", bench.at("away")).unwrap();
@@ -115,9 +115,10 @@ async fn folder_survey_describes_each_type_of_file() {
     assert_eq!(serde_json::from_str::<Tree>(&json).unwrap(), tree);
 }
 
-/// A survey skips excluded paths. A survey of a missing folder succeeds, and has no entries.
+/// `survey` skips excluded paths when it scans a folder. If the folder does not exist, `survey`
+/// succeeds and returns no entries.
 #[tokio::test]
-async fn folder_survey_skips_excluded_paths() {
+async fn folder_scan_skips_excluded_paths() {
     let bench = Bench::new();
     bench.put("d/file", "content");
     let tree = bench.try_to_look(None, vec!["d".into()]).await.unwrap();
@@ -128,7 +129,7 @@ async fn folder_survey_skips_excluded_paths() {
 
 // Invariant: PROTECT-3
 #[tokio::test]
-async fn folder_survey_does_not_enter_a_mount_point() {
+async fn scan_of_a_folder_does_not_enter_a_mount_point() {
     let trees = RealTrees::new(Layout { root: "/".into(), state_dir: "/var/lib/liftlock".into() });
     let tree = trees.survey(whole("/dev")).await.unwrap();
     assert_eq!(kind(&tree, "shm"), Some(Kind::MountPoint));
@@ -158,8 +159,8 @@ async fn second_scan_of_a_folder_rereads_only_files_that_may_have_changed() {
     let bench = Bench::new();
     let path = bench.put("d/file", "content");
     let was = bench.look(None).await;
-    // Put a false digest into the result of the first survey. If the second survey returns this
-    // false digest, it has not read the unchanged file again.
+    // Put a wrong digest into the result of the first scan. If the second scan returns this wrong
+    // digest, it has not read the unchanged file again.
     let mut claimed = was.clone();
     claimed.began = Moment(i64::MAX, 0);
     let other = blake3::hash(b"other").into();
@@ -168,10 +169,10 @@ async fn second_scan_of_a_folder_rereads_only_files_that_may_have_changed() {
         .unwrap()
         .kind = Kind::File { blake3: Some(other), sparse: false };
     assert_eq!(kind(&bench.look(Some(&claimed)).await, "d/file"), kind(&claimed, "d/file"));
-    // A file that changed less than two seconds before the earlier survey is read again.
+    // A file is read again if it changed less than two seconds before the earlier scan began.
     claimed.began = was.began;
     assert_eq!(kind(&bench.look(Some(&claimed)).await, "d/file"), kind(&was, "d/file"));
-    // A changed file with the same size and modification time is detected too.
+    // The survey also detects a change that keeps the file's size and modification time.
     let time = fs::metadata(&path).unwrap().modified().unwrap();
     fs::write(&path, "c0ntent").unwrap();
     fs::File::options().write(true).open(&path).unwrap().set_modified(time).unwrap();
@@ -185,10 +186,11 @@ async fn second_scan_of_a_folder_rereads_only_files_that_may_have_changed() {
 /// A change to a tree, with its description.
 type Happening = (&'static str, fn(&Bench));
 
-/// An incremental survey reuses the results of an earlier survey.
+/// A survey scans a folder tree. An incremental survey does not reread files that are unchanged
+/// since an earlier survey.
 // Invariant: PROTECT-4
 #[tokio::test]
-async fn incremental_folder_survey_finds_every_change() {
+async fn incremental_scan_of_a_folder_finds_every_change() {
     let bench = Bench::new();
     let changes: [Happening; 9] = [
         ("nothing", |_| ()),
@@ -271,7 +273,7 @@ async fn file_is_restored_with_all_its_metadata() {
     assert_eq!((status.mtime(), status.mtime_nsec()), (1_000_000_000, 7));
     assert_eq!(fs::read_dir(bench.at("d")).unwrap().count(), 1, "no temporary file is left");
 
-    // Restore only the metadata.
+    // Change only the metadata, and check that it is restored without replacing the file.
     rustix::fs::removexattr(path.as_str(), "user.note").unwrap();
     fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o4777)).unwrap();
     let inode = fs::metadata(&path).unwrap().ino();
@@ -387,12 +389,12 @@ async fn restore_during_swaps(swaps: u64) {
 
 // Invariant: PROTECT-3
 #[tokio::test]
-async fn restore_follows_no_link_even_if_its_temporary_file_is_replaced_by_a_link() {
+async fn restore_does_not_follow_a_link_that_replaces_its_temporary_file() {
     restore_during_swaps(20_000).await;
 }
 
 #[tokio::test]
 #[ignore = "takes minutes"]
-async fn restore_follows_no_link_if_a_link_replaces_its_temporary_file_ten_million_times() {
+async fn restore_follows_no_link_in_ten_million_swaps_of_its_temporary_file() {
     restore_during_swaps(10_000_000).await;
 }

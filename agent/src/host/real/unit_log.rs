@@ -17,17 +17,17 @@ use super::programs::LAST_LINES;
 use super::readiness::Readable;
 use crate::host::{HostResult, Lines};
 
-/// The longest line that [`UnitLog`] reports, in bytes. The rest of a longer line is cut off,
-/// because the lines are for people.
+/// The maximum length of a line that [`UnitLog`] reports, in bytes. Longer lines are truncated,
+/// because the lines are only meant for people to read.
 const LONGEST_LINE: usize = 4096;
 
 /// The largest number of bytes that are read at once. If the log has more new output, the older
 /// part of it is skipped.
 const AT_ONCE: u64 = 1024 * 1024;
 
-/// The largest number of non-empty lines that one read passes on. Earlier lines are skipped.
-/// Without this limit, one read of [`AT_ONCE`] bytes could yield half a million lines, and
-/// processing them would delay the renewal of the lease.
+/// The largest number of non-empty lines that are reported from one read of the log. If there are
+/// more, the oldest lines are skipped. Without this limit, one read of [`AT_ONCE`] bytes could
+/// yield half a million lines, and processing them would delay the renewal of the lease.
 const LINES_AT_ONCE: usize = 10_000;
 
 /// The largest log in bytes. A command that writes more is stopped, because it could fill the disk.
@@ -36,7 +36,7 @@ const LARGEST: u64 = 64 * 1024 * 1024;
 /// How often the agent polls a log if it cannot watch the log with inotify.
 const LOOK: Duration = Duration::from_millis(250);
 
-/// Reads the new part of a log.
+/// A reader for the log of a systemd unit. It reads only what was appended since its last read.
 pub(super) struct UnitLog {
     path: Utf8PathBuf,
     file: File,

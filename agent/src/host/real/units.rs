@@ -53,12 +53,12 @@ pub(super) struct Units {
     outputs: Outputs,
 }
 
-/// The reason why the agent is allowed to run a command, such as a lease.
+/// The reason why the agent may run a command, for example because it holds a lease.
 #[derive(Clone, Copy)]
 pub(super) enum Allowed<'a> {
     /// The agent has a lease.
     ByLease(&'a Permit),
-    /// The command upgrades the agent while no lease runs on the node.
+    /// The command upgrades the agent while the node holds no lease.
     ToReplaceTheAgent,
     /// The command may run without a lease, because it does not disturb the node. If the agent is
     /// restarted, the new agent process stops the command.
@@ -96,12 +96,13 @@ impl Units {
         Self { programs, logs, outputs }
     }
 
-    /// Cleans up the systemd units of an earlier agent process. Stops the units that run without a
-    /// lease. If their work is still needed, the agent starts them again later.
+    /// Cleans up the systemd units of an earlier agent process. Stops those units whose commands
+    /// need no lease. If their work is still needed, the agent starts them again later.
     ///
     /// Also removes each log that has no unit. Such a log remains if the machine was restarted, or
     /// if the agent died between creating the log and starting the unit. Call this only before the
-    /// first command, because the log of a new unit is created before the unit.
+    /// agent runs its first command. Otherwise it could remove the log of a new unit, because the
+    /// log is created before the unit.
     pub(super) async fn forget_lost(&self) -> HostResult<()> {
         let logs = self.logs.clone();
         let names = on_a_thread(move || tree::names_in(&logs)).await?;
@@ -133,9 +134,10 @@ impl Units {
         Ok(())
     }
 
-    /// Waits until every unit that needs a lease has ended. The agent finds these units by their
-    /// log files. A log file exists from shortly before the unit's start until the agent has
-    /// processed the unit's result. Calls `waits` with the name of each unit that still runs.
+    /// Waits until every systemd unit whose command needs a lease has ended. The agent finds these
+    /// units by their log files. A log file exists from shortly before the unit's start until the
+    /// agent has processed the unit's result. Passes the name of each unit that still runs to the
+    /// callback `waits`.
     pub(super) async fn until_idle(&self, waits: &(dyn for<'a> Fn(&'a str) + Send + Sync)) -> HostResult<()> {
         let logs = self.logs.clone();
         let names = on_a_thread(move || tree::names_in(&logs)).await?;
@@ -165,9 +167,9 @@ impl Units {
         })
     }
 
-    /// Makes systemd forget the unit that upgraded the agent's package. The agent could not read
-    /// the result and release this unit as usual, because the upgrade restarted the agent. Does
-    /// nothing while the unit's command runs.
+    /// Makes systemd forget the unit that upgraded the agent's package. Normally the agent releases
+    /// a unit after it has read the unit's result. This unit is left over because the upgrade
+    /// restarted the agent. The function does nothing if the unit's command is still running.
     pub(super) async fn forget_ended(&self, name: &str) -> HostResult<()> {
         let unit = format!("{name}.service");
         let shown = self.show(&unit).await?;
@@ -254,9 +256,9 @@ impl Units {
         }
     }
 
-    /// Starts to store the output of a step's command on the node. The argument `there` is the
-    /// state of the command's systemd unit when the agent first asked systemd about it. If the
-    /// output cannot be stored, the command still runs.
+    /// Starts storing the output of a step's command on the node. `there` is the state of the
+    /// command's systemd unit at the agent's first query. If the output cannot be stored, the
+    /// command still runs.
     async fn keep_output(
         &self,
         log: &mut UnitLog,
@@ -327,8 +329,8 @@ impl Units {
         start.extend(["--".to_owned(), program.into_string()]);
         // systemd-run expands `$` in the command, as in a unit file.
         start.extend(argv.iter().skip(1).map(|argument| argument.replace('$', "$$")));
-        // Check the lease last. On a busy machine the requests to systemd before this line can take
-        // longer than the lease lasts.
+        // Check the lease immediately before the unit starts. On a busy machine, the lease can
+        // expire during the requests to systemd above.
         if let Allowed::ByLease(permit) = allowed {
             permit.still_holds(&RealClock)?;
         }
@@ -409,8 +411,8 @@ impl Units {
         let Some(pid_) = i32::try_from(pid).ok().and_then(Pid::from_raw) else {
             return Ok(true);
         };
-        // `pidfd_open` fails if the process has ended, and it does not exist before Linux 5.3. In
-        // both cases the caller asks systemd again after a pause.
+        // `pidfd_open` fails if the process has ended, or if the kernel is older than Linux 5.3 and
+        // lacks this system call. In both cases the caller asks systemd again after a pause.
         let Ok(process) = pidfd_open(pid_, PidfdFlags::NONBLOCK) else {
             return Ok(true);
         };
@@ -625,7 +627,8 @@ mod tests {
         assert!(admit_name("liftlock-7-apt-install-kubelet-kubectl-1.20.2").is_ok());
     }
 
-    /// The properties of a systemd unit make the protected paths read-only for the unit's command.
+    /// Each protected path becomes a `ReadOnlyPaths` property of the systemd unit, so the unit's
+    /// command cannot write to the path.
     // Invariant: PROTECT-5
     #[test]
     fn protected_paths_are_quoted_in_systemd_properties() {

@@ -38,7 +38,7 @@ fn ours(api_version: &str, kind: &str, name: &str, spec: &Value) -> Value {
     json!({"apiVersion": api_version, "kind": kind, "metadata": metadata, "spec": spec})
 }
 
-/// Stores the record of an earlier plan that applied these objects.
+/// Stores the add-on record that an earlier plan would have left after applying `objects`.
 fn record(leased: &Leased, objects: &[ObjectName]) {
     let record = Record {
         set: "v1.30".to_owned(),

@@ -125,9 +125,9 @@ fn ended_after_restart(step: &Step, workers: usize, has_kube_proxy: bool) -> Dur
     leased.since(restarted)
 }
 
-/// The two steps that wait after a restart of the API server, so that no pod is evicted too early:
-/// `drain` on a control plane, and `verify-node`. `verify-node` waits because the drain of the next
-/// node may follow it.
+/// The two steps that wait after the API server has restarted: `drain` on a control plane, and
+/// `verify-node`. The wait prevents pods from being evicted too early. `verify-node` evicts no
+/// pods, but the next node's drain may start right after it.
 fn steps_before_evictions() -> [Step; 2] {
     [drain_step(), Step::VerifyNode { version: FROM }]
 }
@@ -145,7 +145,7 @@ fn api_server_restart_delays_evictions_in_a_cluster_without_kube_proxy() {
 
 /// Evictions need no delay if the cluster uses kube-proxy, or if it has only one node.
 #[test]
-fn api_server_restart_does_not_delay_evictions_if_kube_proxy_runs() {
+fn api_server_restart_does_not_delay_evictions_if_the_cluster_uses_kube_proxy() {
     for step in steps_before_evictions() {
         for (workers, has_kube_proxy) in [(1, true), (0, false)] {
             let ended = ended_after_restart(&step, workers, has_kube_proxy);
@@ -185,8 +185,8 @@ fn eviction_succeeds_soon_after_the_disruption_budget_allows_it() {
     protect(&leased, "app", 1);
     let started = leased.twin.world().now();
     assert_eq!(leased.carry(&drain_step()), End::Done);
-    // The budget allows one eviction at a time. The new pod is ready 2 s after the first pod
-    // started to terminate.
+    // The disruption budget allows one eviction at a time. The replacement of the first evicted pod
+    // is ready 2 s after that pod starts to terminate.
     let took = leased.since(started);
     assert!(took < Duration::from_secs(6), "{took:?}");
     leased.reported("app-budget");

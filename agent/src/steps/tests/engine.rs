@@ -1,5 +1,6 @@
-//! Runs complete leases with the real engine and its journal. The tests repeat a lease once for
-//! each change that its steps make, and inject a fault right before that change.
+//! Runs complete leases with the real engine and its journal. The steps of a lease make a series of
+//! changes. For each of these changes, the tests run the lease again and inject a fault right
+//! before the change.
 
 use std::sync::Arc;
 

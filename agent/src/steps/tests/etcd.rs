@@ -11,7 +11,7 @@ use super::harness::{End, FROM, Leased, shape};
 use crate::engine::step::Observed;
 use crate::twin::Twin;
 
-/// A release that the simulated kubeadm would not install on its own.
+/// An etcd release that the simulated kubeadm does not install by default.
 const RELEASE: EtcdRelease = EtcdRelease::new(3, 5, 32);
 
 /// A control plane with a lease that upgrades only etcd.
@@ -30,8 +30,9 @@ fn leased(control_planes: usize, node: &'static str) -> Leased {
     leased
 }
 
-/// Two leases: for the second of three control planes, and for the only control plane of another
-/// cluster. In the second cluster the API is unavailable while etcd restarts.
+/// Returns two leases in separate clusters. The first lease is for `cp2` in a cluster with three
+/// control planes. The second is for `cp1` in a cluster with one control plane, where the API is
+/// unavailable while etcd restarts.
 fn each() -> [Leased; 2] {
     [leased(3, "cp2"), leased(1, "cp1")]
 }

@@ -66,7 +66,8 @@ pub(super) fn run_twice(kind: &str, mut leased: Leased) {
         let when = format!("{kind}: {}", step.name());
         assert_eq!(leased.carry(&step), End::Done, "{when}");
         let once = leased.picture();
-        // kubeadm refuses to join a second time without a reset. Another test covers this.
+        // Skip `kubeadm-join`, because kubeadm refuses to join a second time without a reset.
+        // Another test covers that step.
         if leased.captured.contains_key(step.name()) && step.name() != "kubeadm-join" {
             leased.run(&step).done().unwrap().unwrap();
             same(&leased, &once, &when);
@@ -155,8 +156,8 @@ pub(super) fn struck_everywhere(
     }
 }
 
-/// Injects each fault into the lease. Checks that the lease then continues, and that its result is
-/// the same as without a fault. Returns the number of injected faults.
+/// Interrupts the lease's steps with each fault at every possible point. Checks that the steps then
+/// continue, and give the same result as without a fault. Returns the number of injected faults.
 pub(super) fn continue_after_faults(kind: &str, leased: &Leased) -> usize {
     let mut undisturbed = leased.fork();
     undisturbed.carry_all();
@@ -278,8 +279,8 @@ pub(super) fn run_without_lease(kind: &str, leased: &Leased) {
             let cx = lost.context(&step);
             let undone = lost.twin.drive(lost.runner(&step).undo(&cx, pre)).done().unwrap();
             let refused = matches!(undone, Err(StepFailure::Host(HostError::LeaseLost(_))));
-            // The undo of `kubeadm-reset` may fail with another error, because a reset can never be
-            // undone.
+            // A reset can never be undone, so any error from the undo of `kubeadm-reset` is
+            // allowed.
             let allowed = refused || undone.is_ok() || step.name() == "kubeadm-reset";
             assert!(allowed, "undo of {when}: {undone:?}");
             assert_eq!(lost.changes(), changes, "undo of {when}");

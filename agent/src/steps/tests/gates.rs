@@ -15,7 +15,7 @@ fn first_of(control_planes: usize) -> Leased {
     Leased::new(&Twin::new(shape(control_planes, 1)), "cp1", Role::FirstControlPlane)
 }
 
-/// An etcd with one or two members is small: it loses its quorum while one member restarts.
+/// An etcd cluster with one or two members loses its quorum while a member restarts.
 // Invariant: ETCD-1
 #[test]
 fn quorum_gate_opens_for_one_or_two_etcd_members_only_if_an_api_outage_is_accepted() {

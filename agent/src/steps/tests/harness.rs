@@ -200,7 +200,7 @@ impl Leased {
     }
 
     pub(super) fn picture(&self) -> Picture {
-        // Let kubelets report and containers start.
+        // Wait, so that the kubelets can report their status and the containers can start.
         self.twin.settle(Duration::from_secs(30));
         self.twin.world().picture(self.node).unwrap()
     }
@@ -241,7 +241,7 @@ impl Leased {
         self.edit_manifest("kube-apiserver", command, &format!("{command}    - {flag}\n"));
     }
 
-    /// Puts a folder on a file system of its own with this many free bytes.
+    /// Mounts a separate file system with `free` bytes of free space at `path`.
     pub(super) fn mount(&self, path: &str, free: u64) {
         self.meddle(|machine| {
             let device = 2 + machine.mounts.len() as u64;
@@ -279,7 +279,7 @@ impl Leased {
             let failure = match self.attempt(step) {
                 Outcome::Done(Ok(())) => return End::Done,
                 Outcome::Done(Err(failure)) => failure,
-                // The step's own command has restarted the machine into the new system.
+                // The step's own command has rebooted the machine into its new operating system.
                 Outcome::Died if self.is_bare() => {
                     self.restart(Meanwhile::StillRunning);
                     if self.is_bare() {

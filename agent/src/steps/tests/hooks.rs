@@ -1,4 +1,4 @@
-//! Tests hooks from a node's own configuration.
+//! Tests of the hooks that are defined in a node's own configuration.
 
 use std::sync::Arc;
 
@@ -66,8 +66,8 @@ fn hook_is_started_again_after_a_power_cut_but_not_after_an_agent_crash() {
     ] {
         let mut leased = worker(&[OUT]);
         let step = leased.step("run-hooks-before");
-        // Inject the fault at the second change to the node, which the hook's command makes. The
-        // first change is the start of this command.
+        // The first change to the node is the start of the hook's command. The command itself makes
+        // the second change. Inject the fault at the second change.
         leased.twin.inject(leased.node, 2, fault);
         assert_eq!(leased.carry(&step), End::Died, "{fault:?}");
         leased.restart(meanwhile);

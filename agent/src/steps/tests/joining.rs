@@ -1,4 +1,4 @@
-//! Tests machines that join a cluster, and nodes that leave it.
+//! Tests in which machines join a cluster and nodes leave it.
 
 use liftlock_proto::plan::Role;
 use liftlock_proto::step::Step;
@@ -50,9 +50,9 @@ fn with_machine() -> Twin {
     twin
 }
 
-/// Returns one test lease for each of these cases: a machine joins the cluster, a node leaves it,
-/// and a control plane removes a node. Each case exists for a worker and for a control plane. No
-/// step has run yet.
+/// Returns six test leases in which no step has run yet. They cover three cases, each for a worker
+/// and for a control plane: the node joins the cluster, it leaves the cluster, or a control plane
+/// removes it.
 fn one_of_each() -> Vec<(&'static str, Leased)> {
     let mut worker = lease(&with_machine(), "n1", joining(Role::Worker));
     let mut control_plane = lease(&with_machine(), "n1", joining(Role::ControlPlane));
@@ -169,8 +169,8 @@ fn existing_node_cannot_join_a_cluster_again() {
     same(&leased, &before, "nothing may change");
 }
 
-/// Creates a data file of an etcd that kubeadm did not install, on the machine `n1`. Returns the
-/// path of this file.
+/// Creates an etcd data file on the machine `n1`, and returns its path. The file simulates an etcd
+/// that was installed without kubeadm.
 fn install_another_etcd(twin: &Twin) -> &'static str {
     let data = "/var/lib/etcd/member/snap/db";
     twin.world().change("n1", |machine| machine.disk.put(data, "of another etcd", 0o600));

@@ -21,8 +21,8 @@ fn pull(role: Role) -> Step {
 fn image_is_pulled_only_if_the_node_needs_it_and_lacks_it() {
     let leased = control_plane();
     leased.prepare(&pull(Role::Worker)).unwrap();
-    // The image of pause has not changed since the earlier version, and a worker does not need the
-    // image of etcd.
+    // The `pause` image is the same as in the earlier version, and a worker does not need the etcd
+    // image.
     let on_workers =
         ["pull registry.k8s.io/kube-proxy:v1.31.2", "pull registry.k8s.io/coredns/coredns:v1.11.3"];
     assert_eq!(leased.changes(), on_workers);
@@ -79,8 +79,9 @@ fn etcd_at(leased: &Leased, named: &str, folder: &str, bytes: usize) {
 fn disk_space_estimate_includes_etcd_data_in_any_folder() {
     let database = 8 * usize::try_from(MIB).unwrap();
     let step = Step::MeasureSpace { role: Role::ControlPlane };
-    // kubeadm copies the folder twice. If the folder is a symbolic link, kubeadm copies only the
-    // link. The snapshot and its trial restore always have the full size.
+    // The estimate counts two copies of etcd's data folder that kubeadm makes, plus the snapshot
+    // and its trial restore. If the folder is a symbolic link, kubeadm copies only the link. Then
+    // only the snapshot and its trial restore count.
     for (named, folder, copies) in [("/srv/etcd", "/srv/etcd", 4), ("/var/lib/etcd", "/srv/etcd", 2)] {
         let leased = control_plane();
         etcd_at(&leased, named, folder, database);
@@ -98,7 +99,7 @@ fn disk_space_estimate_includes_etcd_data_in_any_folder() {
 }
 
 #[test]
-fn external_etcd_on_the_same_machine_needs_no_space_for_backups() {
+fn backups_need_no_space_for_external_etcd_even_if_it_runs_on_the_same_machine() {
     let leased = control_plane();
     leased.twin.world().run_etcd_elsewhere();
     leased.meddle(|machine| machine.disk.put("/var/lib/etcd/member/snap/db", vec![0; 8 << 20], 0o600));
@@ -111,7 +112,7 @@ fn external_etcd_on_the_same_machine_needs_no_space_for_backups() {
 
 /// Only control planes have manifests, so workers are not checked.
 #[test]
-fn backups_and_manifests_must_be_on_the_same_file_system() {
+fn backups_must_be_on_the_same_file_system_as_the_static_pod_manifests() {
     let leased = control_plane();
     leased.mount("/etc/kubernetes/tmp", 1 << 40);
     says(&refused(&leased, &Step::MeasureSpace { role: Role::ControlPlane }), &["EXDEV"]);
@@ -147,8 +148,8 @@ fn oversized_image_archive_is_refused() {
 fn images_are_pulled_only_if_they_fit_on_the_disk() {
     let leased = control_plane();
     let room = |free| leased.mount("/var/lib/containerd", free);
-    // The pull needs 768 MiB. Each of the six images is assumed to have 32 MiB, like its earlier
-    // version, and needs another 96 MiB when it is unpacked.
+    // The pull needs 768 MiB for six images. Each image is assumed to be 32 MiB, the size of its
+    // earlier version. Unpacking an image needs another 96 MiB.
     room(767 * MIB);
     let why = refused(&leased, &pull(Role::ControlPlane));
     says(&why, &["kube-apiserver:v1.31.2", "768 MiB for /var/lib/containerd", "767 MiB are free"]);
@@ -156,10 +157,11 @@ fn images_are_pulled_only_if_they_fit_on_the_disk() {
     room(768 * MIB);
     leased.prepare(&pull(Role::ControlPlane)).unwrap();
     assert_eq!(leased.changes().len(), 6);
-    // Images that are on the node already need no space.
+    // No space is needed for images that the node already has.
     room(0);
     leased.prepare(&pull(Role::ControlPlane)).unwrap();
-    // The size of an image without an earlier version is unknown, so 64 MiB are assumed.
+    // The agent estimates an image's size from an earlier version of that image. If the node has no
+    // earlier version, the agent assumes 64 MiB.
     leased.meddle(|machine| machine.images.retain(|image| !image.contains("etcd")));
     room(255 * MIB);
     says(&refused(&leased, &pull(Role::ControlPlane)), &["256 MiB for /var/lib/containerd"]);

@@ -75,7 +75,7 @@ fn unready_control_plane_blocks_the_kubeadm_upgrade() {
     assert_eq!(leased.count("kubeadm upgrade apply"), 0);
 }
 
-/// Simulates a kubelet that creates its mirror pods only after this time.
+/// Simulates a kubelet whose mirror pods are missing from now until `time` has passed.
 fn lose_mirror_pods(leased: &Leased, time: Duration) {
     let until = leased.twin.world().now() + time;
     leased.meddle(|machine| machine.has_mirror_pods_from = until);
@@ -97,7 +97,7 @@ fn upgrade_and_rollback_start_kubeadm_only_after_the_mirror_pods_exist() {
 }
 
 #[test]
-fn error_names_a_mirror_pod_that_the_kubelet_never_creates() {
+fn error_names_the_missing_mirror_pod_if_the_kubelet_does_not_create_it() {
     let mut leased = first();
     leased.carry_until("kubeadm-upgrade-apply");
     lose_mirror_pods(&leased, Duration::from_hours(1));
@@ -183,7 +183,7 @@ fn missing_manifest_is_restored_even_if_its_static_pod_never_stops() {
 }
 
 #[test]
-fn error_names_a_missing_manifest_that_has_no_copy() {
+fn error_names_the_missing_static_pod_manifest_if_no_backup_copy_exists() {
     let mut leased = first();
     leased.meddle(|machine| machine.disk.remove("/etc/kubernetes/manifests/kube-scheduler.yaml".into()));
     leased.twin.world().change("cp2", |machine| {

@@ -242,12 +242,13 @@ fn redeploy_is_refused_without_disk_space_for_the_exported_files() {
 
 /// The agent's configuration lists the paths that must survive the replacement of the system.
 #[test]
-fn no_files_are_restored_if_the_redeploy_lost_a_path_that_it_had_to_keep() {
+fn no_files_are_restored_if_a_path_that_must_survive_the_redeploy_is_missing() {
     let mut leased = worker();
     configure(&leased, |replacement| replacement.keeps.push("/srv/shop/settings".into()));
     leased.carry_until("redeploy");
     leased.twin.inject("w1", 1, Fault::Fails);
-    // The simulated command keeps only the store, so /srv/shop/settings is missing afterwards.
+    // The simulated command keeps only /mnt/persistent, so /srv/shop/settings is missing
+    // afterwards.
     let step = leased.step("redeploy");
     while leased.twin.struck().is_none() {
         leased.carry(&step);
@@ -323,13 +324,13 @@ fn exported_files_are_restored_only_onto_a_fresh_system() {
         assert!(matches!(with(fence, journal), Imported::Nothing(_)), "{fence:?}, {journal}");
         assert_eq!(leased.read(CNI).as_deref(), Some("changed since"));
     }
-    // An interrupted import leaves the lease's open journal but no fencing token. In this state the
-    // import must run again.
+    // After an interrupted import, the node has the lease's open journal, but no fencing token. In
+    // this state the import must run again.
     assert!(matches!(with(None, "p-0123456789ab-7.journal"), Imported::Back { .. }));
 }
 
 // Invariant: HOST-3
-/// Foreign files are files that another node has exported.
+/// The test tries to restore files that another node has exported, and files that are damaged.
 #[test]
 fn redeploy_does_not_restore_files_that_are_damaged_or_belong_to_another_node() {
     let leased = bare();

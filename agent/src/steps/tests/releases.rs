@@ -59,7 +59,7 @@ fn node_is_verified_only_after_its_static_pods_have_restarted() {
 }
 
 #[test]
-fn new_kubelet_of_the_same_minor_does_not_restart_static_pods() {
+fn kubelet_patch_upgrade_does_not_restart_static_pods() {
     let (from, to) = (KubernetesVersion::new(1, 31, 1), minor(31));
     let (before, after) = verified(leased(&cluster(from, to), "cp1", Role::FirstControlPlane, to));
     assert_eq!(before, after);
@@ -96,7 +96,7 @@ fn rollback_keeps_the_coredns_settings_of_the_operator() {
     assert_eq!(twin.world().cluster.stored.get(PATH).unwrap()["spec"]["replicas"], 5);
 }
 
-/// Whether the node's backup shows a cluster without kube-proxy.
+/// Whether the cluster had no kube-proxy, according to the node's backup.
 fn lacked_kube_proxy(leased: &Leased) -> bool {
     let cx = leased.context(&leased.steps[0]);
     let look = async {
@@ -129,7 +129,7 @@ fn upgrade_does_not_add_kube_proxy_to_a_cluster_without_it() {
 }
 
 #[test]
-fn upgrade_without_kube_proxy_can_be_retried_or_rolled_back_after_an_agent_crash() {
+fn upgrade_of_a_cluster_without_kube_proxy_can_be_retried_or_rolled_back_after_an_agent_crash() {
     let twin = cluster(minor(32), minor(33));
     assert!(twin.world().cluster.stored.remove("/apis/apps/v1/namespaces/kube-system/daemonsets/kube-proxy"));
     let mut leased = leased(&twin, "cp1", Role::FirstControlPlane, minor(33));

@@ -12,7 +12,7 @@ pub fn config_map(name: &str) -> String {
     format!("/api/v1/namespaces/kube-system/configmaps/{name}")
 }
 
-/// The path of an add-on's workload.
+/// The API path of an add-on's Deployment or `DaemonSet`.
 pub fn workload(name: &str) -> String {
     let plural = if name == "coredns" { "deployments" } else { "daemonsets" };
     format!("/apis/apps/v1/namespaces/kube-system/{plural}/{name}")

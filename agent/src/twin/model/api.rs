@@ -1,7 +1,8 @@
 //! The API server's rules for evictions and for server-side apply, as far as the tests need them.
 //!
-//! Apply merges maps and replaces lists. It removes the fields that a manager applied before and no
-//! longer applies. Fields of other managers change only if the caller takes them over.
+//! Server-side apply merges maps and replaces lists. It removes a field if a field manager applied
+//! it before and now leaves it out. A field that another manager owns changes only if the caller
+//! takes over its ownership.
 
 use serde_json::{Map, Value, json};
 
@@ -33,7 +34,7 @@ pub fn over_budget(budget: &str, needed: usize, healthy: usize) -> Option<String
 pub struct Managed {
     /// The object as the API server returns it.
     pub object: Value,
-    /// The configuration that was applied last. Null if another manager created the object.
+    /// The most recently applied configuration. Null if another field manager created the object.
     pub applied: Value,
     /// The field manager, such as `kubectl`, that owns the remaining fields: those that are not in
     /// `applied`. `None` if there is no such manager.
@@ -81,7 +82,8 @@ pub fn settled(mut object: Value) -> Value {
     object
 }
 
-/// Adds to `found` the fields that another manager owns and that the configuration would change.
+/// Finds the fields that `wanted` would change although another field manager owns them, and adds
+/// their paths to `found`.
 fn conflicts(path: &str, now: &Value, applied: &Value, wanted: &Value, found: &mut Vec<String>) {
     match (now, wanted) {
         (Value::Object(now), Value::Object(wanted)) => {

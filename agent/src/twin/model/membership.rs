@@ -34,8 +34,8 @@ pub struct Newcomer {
     pub configuration: String,
     /// The kubelets' configuration in its `ConfigMap`.
     pub kubelet_config: String,
-    /// The members of etcd. If the machine becomes a control plane, they include its own new
-    /// member.
+    /// The members of etcd. If the machine joins as a control plane, the list includes the
+    /// machine's new member.
     pub members: Vec<Node>,
     /// The path to which kubeadm writes the cluster's CA.
     pub authority: Utf8PathBuf,

@@ -39,13 +39,14 @@ pub enum Action {
     Remove(Utf8PathBuf),
     /// Removes everything in a folder.
     Empty(Utf8PathBuf),
-    /// Writes the cluster's CA to this file. A control plane gets the keys of all CAs too.
+    /// Writes the cluster's CA to this file. On a control plane, also writes the private keys of
+    /// all CAs.
     WriteAuthority(Utf8PathBuf),
     /// Issues the certificates or the kubeconfig of a component again.
     IssueCertificates(&'static str),
     /// Prints the hash of a running static pod. The hash changes when the pod's manifest changes.
     ReadHash(&'static str),
-    /// Moves a manifest. If kubeadm fails later, it moves the old manifest back.
+    /// Moves a static pod manifest. If a later action fails, kubeadm restores the old manifest.
     MoveManifest(Utf8PathBuf, Utf8PathBuf),
     /// Waits until a static pod runs with its current manifest.
     AwaitStaticPod(&'static str),

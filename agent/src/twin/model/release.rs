@@ -56,7 +56,8 @@ impl Release {
         if self.0.minor >= 25 { "registry.k8s.io" } else { "k8s.gcr.io" }
     }
 
-    /// The image of a static pod, an add-on or pause.
+    /// The container image of `component`, which is a static pod, an add-on or the `pause`
+    /// container.
     pub fn image(self, component: &str, registry: &str) -> String {
         match component {
             "etcd" => format!("{registry}/etcd:{}", self.companions().0),

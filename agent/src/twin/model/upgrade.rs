@@ -1,9 +1,9 @@
-//! `kubeadm upgrade apply` and `kubeadm upgrade node`.
+//! Simulates `kubeadm upgrade apply` and `kubeadm upgrade node`.
 //!
-//! For every version, the output is that of kubeadm v1.20.2, which is recorded in
-//! `tests/fixtures/real/upgrade/`. Later releases word some lines differently, so no code may rely
-//! on the wording. For kubeadm 1.36, tests compare the model's decisions and resulting files with
-//! the recordings in `tests/fixtures/v1.36/upgrade/`.
+//! Every simulated version prints the output of kubeadm v1.20.2, which is recorded in
+//! `tests/fixtures/real/upgrade/`. Later releases of the real kubeadm print some lines differently,
+//! so no code may rely on the wording. For kubeadm 1.36, tests compare the simulated decisions and
+//! resulting files with the recordings in `tests/fixtures/v1.36/upgrade/`.
 
 use std::collections::BTreeMap;
 use std::slice;
@@ -101,8 +101,9 @@ impl State {
         }
     }
 
-    /// Fails if kubeadm needs the container runtime's socket, and neither the Node nor a file
-    /// contains it. kubeadm needs it up to 1.34 (`util/config/cluster.go`).
+    /// Fails if kubeadm needs the path of the container runtime's socket, but finds it neither in
+    /// the Node's annotation nor in the kubelet's instance configuration. kubeadm needs this path
+    /// up to version 1.34 (`util/config/cluster.go`).
     pub fn require_cri_socket(&self) -> Result<(), String> {
         if self.names_cri_socket || self.has_instance_config || !self.kubeadm.needs_cri_socket() {
             return Ok(());
@@ -416,7 +417,8 @@ impl Run<'_> {
             self.actions.push(Action::ApplyAddon("coredns", release));
             self.say("[addons] Applied essential addon: CoreDNS");
         }
-        // Releases without phases skip kube-proxy if its ConfigMap does not exist.
+        // Before v1.32, `kubeadm upgrade apply` has no phases, and skips kube-proxy if the
+        // ConfigMap of kube-proxy does not exist.
         let skips = !release.has_phases() && !cluster.has_kube_proxy;
         if !skips && !self.names("--skip-phases", "addon/kube-proxy") {
             self.actions.push(Action::ApplyAddon("kube-proxy", release));

@@ -1,4 +1,5 @@
-//! Finds out why no coordinator answers. Checks the identity, the coordinator's name and its port.
+//! Finds out why the coordinator does not answer. Checks the client's identity, the coordinator's
+//! host name and the coordinator's port.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
@@ -123,7 +124,8 @@ mod tests {
     use crate::identity::authority::Authority;
     use crate::view::doctor::State;
 
-    /// The names of the checks that fail if no coordinator answers at this address.
+    /// Runs the doctor's connection checks against `address`, where no coordinator answers. Returns
+    /// the names of the checks that failed.
     async fn failures(folder: &Path, address: SocketAddr) -> Vec<String> {
         let whereabouts = Whereabouts {
             identity: Some(folder.to_owned()),
@@ -145,7 +147,7 @@ mod tests {
         let authority = Authority::open(&folder.path().join("ca"), &SystemClock).unwrap();
         authority.local_operator(folder.path(), &SystemClock).unwrap();
         assert_eq!(failures(folder.path(), open).await, ["connection"]);
-        // This socket keeps its port but accepts no connection.
+        // This socket reserves a port but does not listen on it.
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         assert_eq!(failures(folder.path(), socket.local_addr().unwrap()).await, ["port"]);

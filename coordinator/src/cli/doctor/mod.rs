@@ -102,7 +102,8 @@ pub(super) async fn examine(
         async move {
             let place = Place::Node(entry.name.clone());
             let mut checks = nodes::check(&entry, is_reported, version);
-            // If `clock` is `None`, the coordinator is too old to let agents check their machines.
+            // `clock` is `None` if the coordinator's version is too old to ask agents to check
+            // their machines.
             if let Some(clock) = clock.filter(|_| entry.connected) {
                 checks.extend(of_agent(client, &entry, clock).await);
             }
@@ -160,8 +161,8 @@ async fn of_agent(mut client: Client, entry: &NodeEntry, coordinator_ahead_ms: i
             let ahead_ms = exchange.end().ahead_ms(&checkup).saturating_sub(coordinator_ahead_ms);
             [clocks::check(ahead_ms, &entry.name)].into_iter().chain(checkup.checks).collect()
         }
-        // An agent that is too old for this check returns an error, which tells the operator what
-        // to install.
+        // If the agent is too old for this check, the request fails with an error that tells the
+        // operator what to install.
         Ok(Err(error)) => vec![Check::warning(NAME, error.to_string(), "")],
         Err(_) => vec![Check::failed(
             NAME,

@@ -5,8 +5,8 @@ use toml::{Spanned, Value};
 
 use crate::serve::Names;
 
-/// The start of the commented-out line that shows an example of the setting `names` in the packaged
-/// coordinator.toml.
+/// The packaged coordinator.toml has a commented-out example of the setting `names`. That line
+/// starts with this text.
 const EXAMPLE: &str = "#names = ";
 
 /// The part of coordinator.toml that this module reads: only the setting `names`.

@@ -273,7 +273,7 @@ fn news<'a>(rollout: &RolloutView, node: &'a RolloutNodeView, now: Timestamp) ->
 }
 
 fn events(model: &Model, paint: Paint, room: usize) -> Vec<Line<'static>> {
-    // Leave out the starts of steps, because the table shows the current steps.
+    // Leave out the `step-started` events, because the table already shows the current steps.
     let events = model.events.iter().filter(|event| event.kind != "step-started");
     let shown = events.flat_map(|event| {
         let tone = if event.kind.ends_with("-failed") { Tone::Bad } else { Tone::Plain };

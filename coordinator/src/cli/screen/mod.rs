@@ -1,7 +1,7 @@
 //! The full-screen view of a rollout, for `apply` and `status --watch` on a terminal.
 //!
-//! [`model`] is the state of the view, [`draw`] shows it, and [`reader`] reads command output and
-//! events.
+//! [`model`] holds the state of the view, and [`draw`] shows it. [`reader`] fetches events and the
+//! output of commands from the coordinator.
 
 mod draw;
 mod model;
@@ -47,7 +47,8 @@ const TICK: Duration = Duration::from_millis(500);
 /// Whether the terminal can show the view.
 pub(crate) fn is_possible(desk: &Desk) -> bool {
     let stdin = io::stdin();
-    // The kernel would stop a program that changes the terminal from the background.
+    // A background process cannot show the view: the kernel would suspend it as soon as it changed
+    // the terminal's settings.
     let in_background = tcgetpgrp(&stdin).is_ok_and(|group| group != getpgrp());
     // `columns()` is `Some` only if the output goes to a terminal.
     let on_terminal = stdin.is_terminal() && desk.paint.columns().is_some();
@@ -121,7 +122,7 @@ async fn show(desk: &Desk, client: Client, rollout: RolloutView) -> Result<Rollo
             Some(message) = requests.next() => message,
             Some(event) = keys.next() => match event? {
                 Event::Key(key) if key.is_press() => Message::Key(key),
-                // The terminal has another size: draw again.
+                // Any other event, such as a resize of the terminal, only redraws the screen.
                 _ => continue,
             },
             _ = ticks.tick() => continue,

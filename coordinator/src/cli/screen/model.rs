@@ -11,8 +11,8 @@ use crate::view::history::{HistoryEventView, HistoryView};
 use crate::view::logs::CommandView;
 use crate::view::rollout::{RolloutNodeView, RolloutView};
 
-/// How long the view stays open after the rollout has halted, unless somebody presses a key. The
-/// command must end, because a script may wait for its exit code.
+/// How long the view stays open after the rollout has halted, if nobody presses a key. The view
+/// closes by itself because a script may be waiting for the command's exit code.
 const HALTED: SignedDuration = SignedDuration::from_mins(1);
 
 /// How long the view shows the result of a key press.
@@ -136,7 +136,7 @@ pub(super) enum Message {
     Rollout(Box<RolloutView>),
     /// The connection to the coordinator broke, or works again.
     Connection(String),
-    /// The newest events, oldest first.
+    /// The most recent events of the history, in chronological order.
     Events(Vec<HistoryEventView>),
     /// More output of a command.
     Output(Box<Piece>),
@@ -216,8 +216,8 @@ impl Model {
                     self.closes_at = has_halted(&rollout).then(|| now + HALTED);
                 }
                 let is_news = rollout.phase != self.rollout.phase;
-                // A new state shows that the connection works, so remove any message about the
-                // connection.
+                // A rollout update has arrived, so the connection works. Remove any notice about
+                // the connection. If the phase has changed, remove any other notice too.
                 if is_news || self.notice.as_ref().is_some_and(|notice| notice.until.is_none()) {
                     self.notice = None;
                 }

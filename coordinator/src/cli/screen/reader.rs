@@ -20,8 +20,8 @@ use crate::view::history::{HistoryEventView, HistoryView};
 /// The time between two polls for events, and between two polls for command output.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The number of events that the view requests from the coordinator. This is more than fit on a
-/// screen.
+/// The number of events that the view requests from the coordinator. It is enough to fill more than
+/// one screen.
 const EVENTS: u32 = 100;
 
 /// A plan's id, and the time at which the plan's rollout last made progress. When this time

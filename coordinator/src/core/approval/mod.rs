@@ -20,17 +20,17 @@ use crate::core::rollout::membership::steps_back;
 /// receives all digests with its signed steps.
 pub const MOST_DIGESTS: usize = 256;
 
-/// How far the time of a plan's first signature may be in the future, in milliseconds.
+/// How far in the future the timestamp of a plan's first signature may be, in milliseconds.
 ///
-/// A node refuses a plan that is older than a plan that the node has already run. Without this
-/// limit, a plan with a future time would therefore block all new plans until that time.
+/// After a node has run a plan, it refuses all plans with an earlier timestamp. Without this limit,
+/// a plan with a future timestamp would block all new plans until that time.
 const CLOCK_SKEW_MS: u64 = 10 * 60 * 1000;
 
 /// What operators sign: the plans of a path, and the values that apply to all of these plans.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Proposal {
-    /// The plans in their order.
+    /// The plans, in the order in which they run.
     pub plans: Vec<Plan>,
     /// The signed values that apply to all plans, such as the hashes of the cluster's CA
     /// certificates.
@@ -54,7 +54,8 @@ pub struct Terms {
 }
 
 impl Terms {
-    /// Whether the time of the first signature is so far after `now_ms` that a clock must be wrong.
+    /// Whether the first signature is dated so far in the future, compared with `now_ms`, that a
+    /// clock must be wrong.
     pub fn is_from_the_future(&self, now_ms: u64) -> bool {
         self.proposed_at_ms > now_ms.saturating_add(CLOCK_SKEW_MS)
     }
@@ -163,15 +164,16 @@ impl Approved {
     }
 
     /// Returns the index of `plan` in the proposal. `rollout` is the number of the rollout that
-    /// runs `plan`. Returns `None` if the proposal has no plan or a different plan for this
-    /// rollout, for example because a node has left the cluster since the proposal was made.
+    /// runs `plan`. Returns `None` if `plan` is not the proposal's plan for this rollout, or if the
+    /// proposal has no plan for it. For example, the plans differ if a node has left the cluster
+    /// since the proposal was made.
     pub fn stop_of(&self, rollout: u64, plan: &Plan) -> Option<usize> {
         let stop = usize::try_from(rollout.checked_sub(self.first_rollout)?).ok()?;
         (self.proposal.plans.get(stop)?.hash == plan.hash).then_some(stop)
     }
 
-    /// Returns the proof that operators have signed this node's steps in the plan with the index
-    /// `stop`. The node's agent checks this proof.
+    /// Returns the proof that operators have signed this node's steps. `stop` is the index of the
+    /// plan that contains the steps. The node's agent checks the proof.
     pub fn approval(&self, stop: usize, node: &NodeName) -> Option<v1::Approval> {
         let mut nodes = self.proposal.nodes().enumerate();
         let (index, (_, plan, planned)) =

@@ -1,8 +1,8 @@
 //! Checks a proposal on the operator's machine, before the operator signs it.
 //!
-//! The coordinator makes the plans. The operator chooses or sees only the versions and the policy,
-//! and does not read every step. So this module checks that each step follows from the versions and
-//! the policy.
+//! The coordinator makes the plans. The operator knows only their versions and their policy, and
+//! does not read every step. So this module checks that each step matches these versions and this
+//! policy.
 
 use liftlock_proto::blocked::OnBlocked;
 use liftlock_proto::encryption::Recipient;

@@ -1,5 +1,5 @@
-//! Settings that operators changed in files that kubeadm overwrites, and what an upgrade does to
-//! them.
+//! Describes the settings that operators have changed in files that kubeadm overwrites, and how an
+//! upgrade affects these settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,7 +55,8 @@ impl Edit {
         })
     }
 
-    /// The present setting: `--bind-address=0.0.0.0`, or a note that it was removed.
+    /// The setting with its current value, such as `--bind-address=0.0.0.0`. A removed setting is
+    /// shown with the note `(removed)` instead of a value.
     pub fn now(&self) -> String {
         if self.value.is_empty() {
             format!("{} (removed)", self.setting)
@@ -86,26 +87,28 @@ fn without_quotes(value: &Value) -> String {
     }
 }
 
-/// The files and objects that kubeadm overwrites on a node, by the path of the file or the name of
-/// the object.
+/// The files and objects that kubeadm overwrites on a node. The key is the file's path or the
+/// object's name.
 pub type RewrittenFiles = BTreeMap<String, RewrittenFile>;
 
 /// A file or an object that kubeadm overwrites.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RewrittenFile {
-    /// The file's SHA-256, in lower-case hexadecimal; empty for an object.
+    /// The file's SHA-256, in lower-case hexadecimal. Empty if this entry describes a Kubernetes
+    /// object instead of a file.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub sha256: String,
-    /// The settings that operators have made and that the upgrade will overwrite, such as
+    /// The operators' custom settings that the upgrade will overwrite, such as
     /// `--authorization-mode=Node`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub lost: BTreeSet<String>,
 }
 
 impl RewrittenFile {
-    /// Returns the settings that the upgrade would overwrite and that the report `earlier` did not
-    /// list. Returns an empty list if the file is unchanged since that report. In that case, any
-    /// new entry comes from a change of the cluster's configuration, not from an edit of the file.
+    /// Returns the settings that the upgrade would overwrite, except those that the report
+    /// `earlier` already listed. Returns an empty list if the file is unchanged since that report.
+    /// In that case, any newly listed setting comes from a change of the cluster's configuration,
+    /// not from an edit of the file.
     pub fn lost_since(&self, earlier: Option<&Self>) -> Vec<&str> {
         let is_same = |earlier: &Self| !self.sha256.is_empty() && self.sha256 == earlier.sha256;
         if earlier.is_some_and(is_same) {

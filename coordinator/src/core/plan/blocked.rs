@@ -28,7 +28,8 @@ pub fn on_blocked(policy: &Policy, pool: Option<OnBlocked>, node: &Candidate<'_>
     named.map(|named| named.on_blocked).or_else(annotated).or(pool).unwrap_or(policy.on_blocked)
 }
 
-/// Returns a node's steps with `word` as the action that the agent takes if the drain is blocked.
+/// Sets `on_blocked` to `word` in a node's drain step, and returns the steps. `on_blocked` says
+/// what the agent does if the drain is blocked.
 pub fn decided(mut steps: Vec<Step>, word: OnBlocked) -> Vec<Step> {
     for step in &mut steps {
         if let Step::Drain { on_blocked, .. } = step {
@@ -38,7 +39,8 @@ pub fn decided(mut steps: Vec<Step>, word: OnBlocked) -> Vec<Step> {
     steps
 }
 
-/// Reads from a node's steps what the agent does if the drain is blocked.
+/// Returns what the agent does if this node's drain is blocked. The setting comes from the node's
+/// drain step.
 pub fn decided_for(node: &PlannedNode) -> OnBlocked {
     let word = node.steps.iter().find_map(|step| match step {
         Step::Drain { on_blocked, .. } => Some(*on_blocked),

@@ -38,8 +38,8 @@ use crate::core::plan::etcd_minors::EtcdMinor;
 /// repositories offer.
 pub static OPEN: Catalogue = Catalogue { entries: None, etcd: Vec::new() };
 
-/// An operator's catalogue. Only approved versions can be installed, unless the catalogue has only
-/// `[[etcd]]` entries.
+/// An operator's catalogue of versions. Only the versions that it approves can be installed. As an
+/// exception, a catalogue with nothing but `[[etcd]]` entries allows every Kubernetes version.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Catalogue {
     entries: Option<BTreeMap<KubernetesVersion, Entry>>,
@@ -167,9 +167,9 @@ struct KnownBad {
 impl Catalogue {
     /// Parses the text of a catalogue file.
     ///
-    /// # Errors
-    /// The first mistake with its place: an unknown field, an invalid version, a version that is
-    /// listed twice, or a bad version without a reason.
+    /// # Errors Returns the first error and its position in the text. Possible errors include an
+    /// unknown field, an invalid version, a version that is listed twice, and a known-bad version
+    /// without a reason.
     pub fn parse(text: &str) -> Result<Self, CatalogueError> {
         let file: File = toml::from_str(text)
             .map_err(|error| flaw(text, error.span().unwrap_or_default(), error.message()))?;

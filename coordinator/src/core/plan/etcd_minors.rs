@@ -1,8 +1,8 @@
 //! Decides whether etcd must be upgraded before Kubernetes.
 //!
 //! Each kubeadm release installs one release of etcd. Some minors of etcd can be installed only if
-//! every member already runs a late release of the previous minor. The etcd that the cluster runs
-//! is often older than that. In this case the path gets an additional stop that upgrades only etcd.
+//! every member already runs a sufficiently new patch release of the previous minor. Clusters often
+//! run an older etcd. In this case the path gets an additional stop that upgrades only etcd.
 
 use liftlock_proto::etcd_release::EtcdRelease;
 use liftlock_proto::plan::Plan;
@@ -13,8 +13,8 @@ use crate::core::cluster::{ControlPlaneReport, Etcd, EtcdMember, EtcdPin};
 use crate::core::plan::catalogue::Catalogue;
 use crate::core::plan::minors::minors;
 
-/// An etcd minor that can be installed only if every member already runs a late release of the
-/// previous minor.
+/// A minor version of etcd that can be installed only if every etcd member already runs a
+/// sufficiently new release of the previous minor version.
 #[derive(Debug, PartialEq, Eq)]
 pub struct EtcdMinor {
     /// The first release of this etcd minor, such as 3.6.0.
@@ -23,20 +23,21 @@ pub struct EtcdMinor {
     comes_with: u16,
     /// The oldest etcd release from which a member can be upgraded to this minor version.
     pub wants: EtcdRelease,
-    /// The damage that occurs if a member is upgraded to this minor from a release that is too old.
-    /// Error messages contain this text.
+    /// Describes what can go wrong if a member is upgraded to this minor version from a release
+    /// older than `wants`. Error messages contain this text.
     pub otherwise: &'static str,
     /// The intermediate etcd release that Liftlock installs if an etcd member is too old for this
     /// minor version. Kubernetes' own registry has an image of this release.
     pub before: EtcdRelease,
-    /// The first Kubernetes minor that needs this minor version of etcd. From that Kubernetes minor
-    /// on, kubeadm starts etcd with a flag that older etcd minors refuse.
+    /// The first Kubernetes minor version that requires this minor version of etcd. In that
+    /// Kubernetes version and later ones, kubeadm passes etcd a flag that older etcd versions
+    /// reject.
     needed_from: Option<u16>,
 }
 
-/// The etcd minors that can be installed only if every member already runs a late release of the
-/// previous minor. The images of the intermediate releases 3.5.32 and 3.6.13 were added to
-/// Kubernetes' registry in <https://github.com/kubernetes/k8s.io/pull/9672>.
+/// The etcd minors that can be installed only if every member already runs a sufficiently new patch
+/// release of the previous minor. The images of the intermediate releases 3.5.32 and 3.6.13 were
+/// added to Kubernetes' registry in <https://github.com/kubernetes/k8s.io/pull/9672>.
 static MINORS: [EtcdMinor; 2] = [
     // Source of `wants`: https://etcd.io/blog/2025/zombie_members_upgrade/
     //
@@ -62,8 +63,8 @@ static MINORS: [EtcdMinor; 2] = [
 ];
 
 impl EtcdMinor {
-    /// The newest etcd minor in `MINORS` that comes with this Kubernetes version or an earlier one.
-    /// `None` if there is no such minor.
+    /// The newest etcd minor in `MINORS` that was introduced with this Kubernetes version or an
+    /// earlier one. `None` if there is no such minor.
     pub fn of(version: KubernetesVersion) -> Option<&'static Self> {
         MINORS.iter().rev().find(|minor| minor.comes_with <= version.minor)
     }
@@ -88,9 +89,9 @@ impl EtcdMinor {
     }
 }
 
-/// Checks whether some etcd members are too old for the etcd minor that an upgrade to `target`
-/// installs. If so, returns that minor and those members. Returns `None` if no member is too old,
-/// or if the operator pins etcd to an older minor.
+/// An upgrade to `target` installs a certain minor version of etcd. If some etcd members are too
+/// old to be upgraded to that version, returns the version and these members. Returns `None` if no
+/// member is too old, or if the operator has pinned etcd to an older minor version.
 pub fn too_early(
     cluster: &ControlPlaneReport,
     target: KubernetesVersion,
@@ -103,9 +104,9 @@ pub fn too_early(
     (!too_old.is_empty()).then_some((minor, too_old))
 }
 
-/// The release to which etcd must be upgraded before the cluster is upgraded to `target`. Such an
-/// upgrade is needed if some members are too old for the etcd of `target`, or if an earlier upgrade
-/// of etcd is incomplete. Otherwise returns `None`.
+/// Returns the release to which etcd must be upgraded before the cluster is upgraded to `target`,
+/// or `None` if etcd needs no such upgrade. etcd needs one if some members are too old for the etcd
+/// of `target`, or if an earlier upgrade of etcd is incomplete.
 pub fn due(
     cluster: &ControlPlaneReport,
     target: KubernetesVersion,

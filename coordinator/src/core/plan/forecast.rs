@@ -38,14 +38,14 @@ use simulation::{Met, Simulation};
 /// The workloads of the cluster and the rules for evicting them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Workloads {
-    /// The capacity of each Node for evicted pods.
+    /// How much room each Node has for pods that are evicted from other nodes.
     pub nodes: BTreeMap<NodeName, Room>,
     /// Every `PodDisruptionBudget`.
     pub budgets: Vec<Budget>,
     /// The pods that a drain would move.
     pub pods: Vec<PodGroup>,
-    /// The resources of machines whose agents report them, including machines that have not joined
-    /// yet.
+    /// The CPUs, memory and architecture of each machine, if its agent has reported them. Includes
+    /// machines that have not joined the cluster yet.
     pub machines: BTreeMap<NodeName, Machine>,
 }
 
@@ -58,8 +58,8 @@ pub struct Room {
     /// The memory that is available for evicted pods, in bytes: the allocatable memory minus the
     /// requests of the pods that no drain moves.
     pub memory_bytes: u64,
-    /// The number of pods that a drain can move to the node: the maximum number of pods on the node
-    /// minus the pods that no drain moves.
+    /// The node's capacity for evicted pods: its maximum number of pods, minus the number of its
+    /// pods that are never evicted by a drain.
     pub pods: u32,
     /// Whether the node is Ready and not cordoned.
     pub schedulable: bool,
@@ -80,7 +80,7 @@ pub struct Requests {
     pub cpu_m: u64,
     /// The memory that the pods request, in bytes.
     pub memory_bytes: u64,
-    /// The number of pods that have these requests.
+    /// The number of pods whose requests are summed up here.
     pub pods: u32,
 }
 
@@ -93,7 +93,7 @@ pub struct Budget {
     pub rule: String,
     /// The number of pods that may be evicted now.
     pub allowed: u32,
-    /// The number of healthy pods to which the budget applies.
+    /// The number of healthy pods among those that the budget selects.
     pub healthy: u32,
     /// The number of pods that must stay healthy.
     pub needed: u32,
@@ -195,7 +195,7 @@ pub enum What {
 /// An action that the plan's policy forbids during a drain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Forbidden {
-    /// The policy forbids the drain to delete a pod that no controller would start again.
+    /// Deleting a pod that no controller would recreate.
     Unmanaged,
     /// The policy forbids the drain to delete the data of an `emptyDir` volume.
     EmptyDir,
@@ -229,7 +229,7 @@ pub enum Lack {
     Apart,
     /// All suitable nodes are too full.
     Room {
-        /// The largest free CPU on any suitable node, in thousandths of a CPU.
+        /// The largest amount of free CPU that a suitable node has, in millicores.
         cpu_m: u64,
         /// The largest free memory on any suitable node, in bytes.
         memory_bytes: u64,
@@ -242,7 +242,8 @@ impl What {
         matches!(self, Self::Blocked { on_blocked: OnBlocked::Pause, .. } | Self::Refused(_))
     }
 
-    /// Whether this finding is always shown. Of the other findings, only a limited number is shown.
+    /// Whether this finding is always shown. For all other findings, there is a limit on how many
+    /// are shown.
     pub fn is_always_told(&self) -> bool {
         matches!(self, Self::Blocked { .. } | Self::Refused(_))
     }
@@ -287,7 +288,8 @@ fn raised_in_place<'a>(simulation: &mut Simulation<'a>, plan: &'a Plan) -> Vec<(
     let mut waiting: BTreeSet<&NodeName> = BTreeSet::new();
     for batch in batches(plan) {
         // The scheduler avoids the nodes that still wait for their upgrade, because they have
-        // Liftlock's taint. They get this taint only after the first node is upgraded.
+        // Liftlock's taint. No node has this taint until the first node is upgraded, so `waiting`
+        // is empty for the first batch.
         simulation.avoid(&waiting);
         if waiting.is_empty() {
             waiting.extend(plan.nodes.iter().map(|planned| &planned.name));

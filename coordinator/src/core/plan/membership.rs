@@ -39,8 +39,9 @@ impl Membership {
         Some(membership)
     }
 
-    /// Sorts nodes into those that join, are only drained, or leave. Each item is a node's name and
-    /// what the plan does with the node. Returns `None` if the nodes are upgraded in place.
+    /// Divides nodes into three groups: nodes that join, nodes that are only drained, and nodes
+    /// that leave. Each item of `parts` is a node's name and what the plan does with this node.
+    /// Returns `None` if the nodes are upgraded in place.
     pub fn of_parts<'a>(parts: impl Iterator<Item = (&'a NodeName, Part)>) -> Option<Self> {
         let (mut membership, mut any) = (Self::default(), false);
         for (name, part) in parts {

@@ -35,11 +35,11 @@ pub struct Minor {
     /// The flags, APIs and other features that the previous minor still had and this minor lacks.
     #[serde(default)]
     pub removed: Vec<Removal>,
-    /// Records that this minor removes no feature of certain kinds, for example no kubelet flag.
-    /// Each entry has the URL at which this was checked.
+    /// The kinds of features, such as kubelet flags, of which this minor version removes none. Each
+    /// entry has the URL of the evidence.
     #[serde(default, rename = "nothing-removed")]
     pub nothing_removed: Vec<NothingRemoved>,
-    /// Values of flags that this minor refuses, although the previous minor accepted them.
+    /// The flag values that the previous minor accepted and that this minor refuses.
     #[serde(default)]
     pub refused: Vec<RefusedValue>,
     /// New requirements for the nodes.
@@ -47,8 +47,8 @@ pub struct Minor {
     pub requires: Vec<Requirement>,
 }
 
-/// Marks an entry of minors.toml as incomplete, because it was written before its minor was
-/// released.
+/// Marks an entry of minors.toml as incomplete. Such an entry was written before the Kubernetes
+/// minor version that it describes was released.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Unread {
@@ -56,7 +56,7 @@ pub struct Unread {
     pub after: String,
     /// Announced changes that no gate checks.
     pub announced: String,
-    /// The source of the announcement.
+    /// Where the changes in `announced` were announced.
     pub source: String,
 }
 
@@ -70,11 +70,11 @@ pub struct Images {
     pub coredns: String,
     /// The tag of the `pause` image: `3.2`
     pub pause: String,
-    /// The source of the tags.
+    /// The file in Kubernetes' source code from which the tags were taken.
     pub source: String,
 }
 
-/// Flags, APIs or other features that a minor removed, with their names.
+/// A list of features, such as flags or APIs, that a Kubernetes minor version removed.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Removal {
@@ -86,18 +86,19 @@ pub struct Removal {
     /// Whether an upgrade removes these flags from /var/lib/kubelet/kubeadm-flags.env.
     #[serde(default)]
     pub cleaned_by_kubeadm: bool,
-    /// The source that shows the removal.
+    /// A reference to where the removal is documented.
     pub source: String,
 }
 
-/// Records that a minor removed no features of certain kinds, for example no kubelet flags.
+/// A record that a minor version removed nothing of certain kinds. For example, it removed no
+/// kubelet flags.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NothingRemoved {
-    /// The kinds of features, such as kubelet flags. The minor removed no feature of these kinds.
+    /// The minor removed no feature of these kinds, for example no kubelet flag.
     pub what: Vec<Removed>,
-    /// The URL that shows that this minor removes no such feature, for example a comparison of two
-    /// release branches.
+    /// The URL of the evidence that this minor version removed no feature of these kinds, for
+    /// example a comparison of two release branches.
     pub source: String,
 }
 
@@ -107,12 +108,13 @@ pub struct NothingRemoved {
 pub struct RefusedValue {
     /// The component that has the flag: `kube-apiserver`
     pub component: String,
-    /// The flags with their dashes.
+    /// The names of the flags, including the leading dashes: `--insecure-port`.
     pub flags: Vec<String>,
     /// The only values that the flags still accept. With any other value the component does not
     /// start.
     pub but: Vec<String>,
-    /// The source that shows which values are accepted.
+    /// A reference to the document that says which values are accepted, such as the URL of a
+    /// changelog.
     pub source: String,
 }
 
@@ -122,11 +124,14 @@ pub struct RefusedValue {
 pub enum Removed {
     /// A kubelet flag. The kubelet exits with "unknown flag".
     KubeletFlag,
-    /// A flag of kube-apiserver. The program exits with "unknown flag".
+    /// A flag of kube-apiserver. If it is started with the removed flag, kube-apiserver exits with
+    /// "unknown flag".
     KubeApiserverFlag,
-    /// A flag of kube-controller-manager. The program exits with "unknown flag".
+    /// A flag of kube-controller-manager. If the removed flag is still set, the program exits with
+    /// "unknown flag".
     KubeControllerManagerFlag,
-    /// A flag of kube-scheduler. The program exits with "unknown flag".
+    /// A flag of kube-scheduler. If it is started with the removed flag, kube-scheduler exits with
+    /// "unknown flag".
     KubeSchedulerFlag,
     /// A feature gate. Every component that is started with this feature gate exits with
     /// "unrecognized feature gate".
@@ -156,7 +161,7 @@ pub enum Requirement {
         /// Whether the requirement was announced but not seen in a release yet.
         #[serde(default)]
         announced: bool,
-        /// The source that shows the requirement.
+        /// Where this requirement is documented.
         source: String,
     },
     /// The kubelet no longer supports Docker directly.
@@ -194,7 +199,7 @@ impl Minors {
         self.rows.iter().find(|row| row.minor == minor)
     }
 
-    /// The first minor with a requirement for which the predicate `what` is true.
+    /// The first minor version that has a requirement matching the predicate `what`.
     pub fn first_to_require(&self, what: fn(&Requirement) -> bool) -> Option<u16> {
         self.rows.iter().find(|row| row.requires.iter().any(what)).map(|row| row.minor)
     }
@@ -235,9 +240,8 @@ mod tests {
 
     use super::*;
 
-    /// The oldest minor that the tests check for forgotten entries in minors.toml. If the previous
-    /// and the next minor both remove a kind of feature, the minor between them needs an entry for
-    /// this kind too.
+    /// The tests look for forgotten entries in minors.toml from this minor version on. For example,
+    /// if 1.32 and 1.34 both remove kubelet flags, 1.33 also needs an entry about kubelet flags.
     const FIRST_COMPARED: u16 = 31;
 
     fn read() -> Minors {
@@ -255,7 +259,7 @@ mod tests {
     /// previous and the next minor both remove kubelet flags, but the entry of the minor in between
     /// says nothing about kubelet flags.
     #[test]
-    fn recent_minors_in_the_table_were_checked_for_removed_features() {
+    fn table_has_no_suspicious_gaps_in_the_removed_features_of_recent_minors() {
         let table = read();
         let removes = |minor: &Minor, what| minor.removed.iter().any(|removal| removal.what == what);
         for row in table.rows.iter().filter(|row| row.minor >= FIRST_COMPARED) {
@@ -266,9 +270,10 @@ mod tests {
             let looked = |what| row.nothing_removed.iter().any(|nothing| nothing.what.contains(&what));
             for what in kinds {
                 let expected = neighbours.iter().all(|minor| removes(minor, what));
-                // An incomplete entry may lack a removal, because a later pre-release can still
-                // make that removal. Feature gates and APIs must be listed even then, because
-                // Kubernetes removes them early in a release cycle.
+                // An entry that was written before its minor's release may list no removal of this
+                // kind, because a later pre-release can still remove something. This exception does
+                // not apply to feature gates and APIs, because Kubernetes removes them early in a
+                // release cycle.
                 let may_come = row.unread.is_some() && !matches!(what, Removed::FeatureGate | Removed::Api);
                 let there = removes(row, what) || looked(what) || may_come;
                 assert!(!expected || there, "1.{} has no entry for removed {what:?}", row.minor);
@@ -277,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn table_of_minors_does_not_contradict_itself_about_removals() {
+    fn no_minor_lists_both_a_removal_and_nothing_removed_for_the_same_kind_of_feature() {
         for row in read().rows {
             for what in row.nothing_removed.iter().flat_map(|nothing| &nothing.what) {
                 assert!(row.removed.iter().all(|removal| removal.what != *what), "1.{}: {what:?}", row.minor);
@@ -324,9 +329,9 @@ mod tests {
                         Removed::ApiGroup | Removed::Kind => name.contains('.') && !name.contains('/'),
                     };
                     assert!(well_formed, "1.{}: {name}", row.minor);
-                    // Only a resource kind may be listed as removed more than once. A kind can be
-                    // stored in several API versions, and different releases can drop these
-                    // versions.
+                    // Each name may be listed as removed only once, except for resource kinds. A
+                    // kind can be stored in several API versions, and each of these versions can be
+                    // dropped by a different release.
                     let news = seen.insert((removal.what, name.clone()));
                     assert!(news || removal.what == Removed::Kind, "{name} is removed twice");
                 }

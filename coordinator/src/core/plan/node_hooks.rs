@@ -30,7 +30,8 @@ pub(super) fn insert(
     }
 }
 
-/// Refusals for hooks that cannot run on a node that the plan upgrades.
+/// Checks the hooks on each node that the plan upgrades, and returns refusals for the hooks that
+/// cannot run there.
 pub(super) fn refusals(situation: &Situation<'_>, policy: &Policy) -> Vec<Refusal> {
     let lists = [("beforeNode", &policy.node_hooks.before), ("afterNode", &policy.node_hooks.after)];
     let mut refusals = Vec::new();
@@ -43,7 +44,7 @@ pub(super) fn refusals(situation: &Situation<'_>, policy: &Policy) -> Vec<Refusa
 }
 
 fn refusal(node: &Candidate<'_>, field: &str, NodeHook { name, .. }: &NodeHook) -> Option<Refusal> {
-    // Another gate refuses nodes without an agent.
+    // If the node has no agent, report nothing here. Another gate refuses such a node.
     let hooks = &node.agent()?.hooks;
     match hooks.get(name) {
         Some(None) => None,

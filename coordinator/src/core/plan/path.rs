@@ -69,8 +69,8 @@ impl Path {
         self.plans().map(|plan| &plan.hash).eq(other.plans().map(|plan| &plan.hash))
     }
 
-    /// The settings that operators have changed by hand on the nodes of the path. Each setting maps
-    /// to the nodes that have it, in the order in which they are upgraded.
+    /// The settings that operators have changed by hand on the nodes that this path upgrades. Maps
+    /// each setting to the nodes that have it. The nodes are listed in upgrade order.
     pub fn edits(&self, report: &ClusterReport) -> BTreeMap<Edit, Vec<NodeName>> {
         let mut found = BTreeMap::<_, Vec<NodeName>>::new();
         for planned in self.plans().flat_map(|plan| &plan.nodes) {
@@ -87,11 +87,11 @@ impl Path {
     }
 }
 
-/// Makes the path that upgrades this cluster to the target. The same report, target, policy and
-/// catalogue give the same path with the same hashes.
+/// Plans the path that upgrades this cluster to `target`. The result is deterministic: the same
+/// arguments always give the same path with the same hashes.
 ///
-/// # Errors
-/// All closed gates that the operator did not accept, each at the first stop where it applies.
+/// # Errors Returns a refusal for each closed gate that the operator did not accept. Each refusal
+/// is reported only for the first stop to which it applies.
 pub fn make_path(
     report: &ClusterReport,
     target: KubernetesVersion,
@@ -121,8 +121,9 @@ pub fn make_path(
         }
         match approach.plan(policy) {
             Ok(plan) => plans.push(plan),
-            // This stop has no node to upgrade in place. That is no error if the path has other
-            // work: machines replace nodes, or an earlier stop upgrades etcd.
+            // This stop has no node to upgrade in place. That is not an error if the upgrade has
+            // other work to do: it replaces nodes with new machines, or an earlier stop upgrades
+            // etcd.
             Err(found) if (anybody || !plans.is_empty()) && found.iter().all(Refusal::is_nothing_to_do) => {
                 nothing = found;
             }
@@ -217,8 +218,8 @@ pub fn gates_on_the_way(
         let mut told = BTreeSet::new();
         for (approach, situation, causes) in &mut situations {
             // If a stop is impossible, the path does not reach the target. The gate `unknown-minor`
-            // checks the target anyway, because it is the only gate that does not depend on the
-            // stops in between.
+            // can still check the target, because its result does not depend on the intermediate
+            // stops. No other gate can do this.
             if gate.name == gates::UNKNOWN_MINOR.name
                 && let Some(situation) = approach.beyond(target)
             {
@@ -260,7 +261,8 @@ fn spared(report: &ClusterReport, after: Option<KubernetesVersion>, policy: &Pol
     report.nodes.iter().filter(|(_, node)| stays(node)).map(|(name, _)| name.clone()).collect()
 }
 
-/// One stop with the predicted state of the cluster before it.
+/// One stop of a path, together with the state that the cluster is predicted to have before this
+/// stop.
 struct Approach<'a> {
     report: ClusterReport,
     catalogue: &'a Catalogue,
@@ -286,10 +288,11 @@ impl Approach<'_> {
         if self.number == 1 { situation } else { situation.ahead() }
     }
 
-    /// Returns the [`Situation`] for a direct upgrade to the path's target if this stop is
-    /// impossible, and `None` otherwise. With this `Situation`, the gate `unknown-minor` can check
-    /// the target although the path does not reach it. The other gates cannot check the target,
-    /// because they depend on the stops in between.
+    /// If this stop is impossible, returns the [`Situation`] for a direct upgrade to `target`, the
+    /// path's final version. Otherwise returns `None`.
+    ///
+    /// The result lets the gate `unknown-minor` check `target` even though the path cannot reach
+    /// it. The other gates cannot check `target`, because they depend on the stops in between.
     fn beyond(&self, target: KubernetesVersion) -> Option<Situation<'_>> {
         self.missing.as_ref().map(|_| Situation::new(&self.report, target))
     }
@@ -310,7 +313,7 @@ impl Approach<'_> {
     }
 }
 
-/// All stops on the way to a target, up to the first one that is impossible.
+/// The stops on the way to a target. If a stop is impossible, the list ends with that stop.
 fn approaches<'a>(
     report: &ClusterReport,
     target: KubernetesVersion,
@@ -395,7 +398,7 @@ fn halts(
             (next.minor > present.minor && lags(node, present))
                 || (next > present && catalogue.requires(present) && is_behind(node, present))
         };
-        // Workers that other machines replace are not upgraded.
+        // If the upgrade replaces the workers with new machines, the old workers are not upgraded.
         let raised =
             |node: &&NodeReport| !node.is_raised_by_hand() && (!replaces_workers || node.is_control_plane());
         if report.nodes.values().filter(raised).any(behind) {
@@ -427,7 +430,8 @@ impl Halt {
         matches!(self, Self::At(version) if catalogue.requires(version))
     }
 
-    /// The stop's version, or the first release of its minor if the version is not known yet.
+    /// Returns the stop's version. If only the stop's minor version is known so far, returns the
+    /// first release of that minor version.
     fn minor(self) -> KubernetesVersion {
         let (Self::At(version) | Self::Within(version)) = self;
         version
@@ -463,7 +467,7 @@ impl Halt {
     }
 }
 
-/// A node and the releases of a minor that its repositories offer.
+/// A node, and the releases of one minor version that the node's repositories offer.
 type Offer<'a> = (&'a NodeName, BTreeSet<KubernetesVersion>);
 
 /// The releases that are available for all of these nodes.
@@ -472,7 +476,8 @@ fn for_all(offers: &[Offer<'_>]) -> BTreeSet<KubernetesVersion> {
     offered.reduce(|all, offered| &all & &offered).unwrap_or_default()
 }
 
-/// For each node that is upgraded, the releases of a minor that its repositories offer.
+/// Returns each node that will be upgraded, together with the patch releases of `minor` that the
+/// node's package repositories offer.
 fn offers<'a>(
     report: &'a ClusterReport,
     spared: &BTreeSet<NodeName>,
@@ -485,7 +490,8 @@ fn offers<'a>(
     })
 }
 
-/// Why no release of a minor is available for every node.
+/// Explains why the nodes' package repositories have no release of this minor in common, and what
+/// to do.
 fn not_offered(offers: &[Offer<'_>], minor: KubernetesVersion) -> String {
     let minor_name = minor.minor_name();
     let without = offers.iter().filter(|(_, offered)| offered.is_empty());
@@ -504,8 +510,9 @@ fn not_offered(offers: &[Offer<'_>], minor: KubernetesVersion) -> String {
     )
 }
 
-/// Explains why a path cannot stop at any of these releases of a minor. The releases are available
-/// on every node, but the catalogue approves none of them.
+/// Explains why a path cannot stop at the version `minor`: the catalogue approves none of the
+/// releases in `for_all`. These are the releases of that minor version that are available on every
+/// node.
 fn not_approved(
     for_all: &BTreeSet<KubernetesVersion>,
     catalogue: &Catalogue,

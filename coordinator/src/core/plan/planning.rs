@@ -126,11 +126,10 @@ pub(super) fn planned_node(
     PlannedNode { name: name.clone(), role, prepare, steps, place: None, packages }
 }
 
-/// Makes the plan that upgrades every etcd member to a release. The cluster keeps its Kubernetes
+/// Makes the plan that upgrades every etcd member to `release`. The cluster keeps its Kubernetes
 /// version.
 ///
-/// # Errors
-/// All findings of the gates that the operator did not accept.
+/// # Errors Returns every refusal that the operator has not accepted with `--accept`.
 pub fn plan_for_etcd(
     situation: &Situation<'_>,
     release: EtcdRelease,

@@ -47,8 +47,9 @@ pub(super) struct Arrangement<'a> {
     pub(super) pools: Vec<PlannedPool>,
 }
 
-/// A node's position in the order: control planes first, then workers by pool, zone and name. The
-/// node that runs the coordinator is the last control plane or the last worker.
+/// The sort key that gives a node its position in the upgrade order. Control planes come first,
+/// then workers by pool, zone and name. The node that runs the coordinator comes last among the
+/// control planes, or last among the workers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank<'a> {
     worker: bool,
@@ -212,7 +213,7 @@ pub fn bad_pool_name(name: &str) -> String {
     )
 }
 
-/// Refusals for worker settings that do not fit this cluster.
+/// Checks the policy's settings for workers against this cluster, and returns any refusals.
 pub(super) fn cluster_rules(situation: &Situation<'_>, policy: &Policy) -> Vec<Refusal> {
     let mut refusals = pool_rules(situation, &policy.workers);
     if !policy.accepts(DRAIN_ONLY_NODE) {

@@ -26,9 +26,9 @@ pub fn prepare(role: Role, version: KubernetesVersion) -> Vec<Step> {
     ]
 }
 
-/// Adds the step that switches the node to the package repository of the version's minor. Only
-/// nodes with a separate repository for each minor need this step. If no step installs a package,
-/// nothing is added.
+/// Adds the step that switches the node to the package repository for the minor release of
+/// `version`. A node needs this step only if it uses a separate repository for each minor release.
+/// If no step installs a package, nothing is added.
 ///
 /// The step comes right before the first package is installed. A rollback undoes steps in reverse
 /// order, so it restores all packages before it switches the repository back.
@@ -145,8 +145,8 @@ pub fn prepare_to_join(version: KubernetesVersion) -> Vec<Step> {
     vec![Step::RefreshPackages {}, Step::FetchPackages { version }, Step::MeasureSpace { role: Role::Worker }]
 }
 
-/// The steps that join a machine: install the packages of the cluster's version, join, and verify
-/// the node.
+/// The steps with which a machine joins the cluster: install the packages of the cluster's version,
+/// run `kubeadm join`, and verify the node.
 pub fn join(role: Role, version: KubernetesVersion, policy: &Policy) -> Vec<Step> {
     let ignore_preflight_errors = policy.ignore_preflight_errors.clone();
     let mut steps = vec![

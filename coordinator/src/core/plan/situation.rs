@@ -68,14 +68,15 @@ impl<'a> Situation<'a> {
         Self { catalogue, ..self }
     }
 
-    /// Marks this situation as a prediction for a later stop of a path. Its report describes the
-    /// cluster as it will be after the previous stop.
+    /// Marks this situation as a prediction for a later stop of an upgrade path. The situation's
+    /// `report` then describes the cluster as it will be after the previous stop.
     #[must_use]
     pub fn ahead(self) -> Self {
         Self { ahead: true, ..self }
     }
 
-    /// Whether this is a later stop of a path, for which the report is only a prediction.
+    /// Whether this situation describes a later stop of a path. If so, the report about the cluster
+    /// is only a prediction.
     pub fn is_ahead(&self) -> bool {
         self.ahead
     }

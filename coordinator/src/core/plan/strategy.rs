@@ -10,7 +10,8 @@ use liftlock_proto::version::KubernetesVersion;
 
 use crate::core::plan::refusal::Refusal;
 
-/// The name of the gate that refuses an unsuitable strategy for replacing nodes, such as `surge`.
+/// The name of the gate that refuses a strategy for replacing nodes (such as `surge`) if that
+/// strategy is unsuitable.
 pub(super) const RULE: &str = "strategy";
 
 /// Whether workers are replaced instead of upgraded.
@@ -23,9 +24,9 @@ pub(super) fn replaces_control_planes(policy: &Policy) -> bool {
     !policy.control_planes.strategy.is_in_place()
 }
 
-/// Makes the refusal for a path that would let workers miss a required stop. The catalogue can
-/// require that every node stops at `version`. But if new machines replace the workers, they do so
-/// only after the last stop.
+/// Returns the refusal for a path on which workers would miss a required stop. The catalogue can
+/// require that every node is upgraded to `version` on the way. Workers that are replaced cannot
+/// meet this requirement, because they are replaced only after the last stop.
 pub(super) fn passes_a_required_stop(version: KubernetesVersion, policy: &Policy) -> Refusal {
     refusal!(
         RULE,
@@ -35,8 +36,8 @@ pub(super) fn passes_a_required_stop(version: KubernetesVersion, policy: &Policy
     )
 }
 
-/// Refusals for settings that are invalid or do not fit the strategy, such as `maxSurge` without
-/// the strategy `surge`.
+/// Returns a refusal for each setting that is invalid or does not fit the strategy. For example,
+/// `maxSurge` is allowed only with the strategy `surge`.
 pub(super) fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     let workers = &policy.workers;
     let strategy = workers.strategy;

@@ -17,7 +17,8 @@ pub enum Tools {
     /// The tools are installed on the node. The text is the name and version of the program that
     /// restores snapshots: `etcdctl 3.4.23`.
     Installed(String),
-    /// The tools are in this container image on the node: `k8s.gcr.io/etcd:3.4.13-0`.
+    /// The tools are in a container image on the node. The text is the image's name, such as
+    /// `k8s.gcr.io/etcd:3.4.13-0`.
     Image(String),
     /// The tools were not found on the node. The text is the etcd version that the node needs, or
     /// is empty if this version is unknown.

@@ -10,7 +10,7 @@ use crate::core::lists::listed_if_any;
 use crate::core::plan::membership::Membership;
 use crate::core::rollout::{NodeState, Phase, Rollout, TransitionError};
 
-/// How many nodes a message names.
+/// The maximum number of node names in a message.
 const NAMED: usize = 3;
 
 impl Rollout {
@@ -58,18 +58,18 @@ impl Rollout {
     /// of a node cannot start, for example because the node is lost. An operator may abort a stuck
     /// rollback.
     pub fn rollback_is_stuck(&self, is_stuck: impl Fn(&NodeName) -> bool) -> bool {
-        // `due` can get 0 as the time, because the time does not affect which node is rolled back
+        // Pass 0 to `due` as the current time. The time does not affect which node is rolled back
         // next.
         self.phase() == Phase::RollingBack
             && self.due(0).is_ok_and(|due| due.iter().any(|(planned, _)| is_stuck(&planned.name)))
     }
 
-    /// Whether the rollout can continue without this node after its Node was deleted. The node must
-    /// be a worker that is not upgraded yet. It must hold no lease, because a node with a lease may
-    /// still be changing something.
+    /// Whether the rollout can continue without this node after its Node object was deleted. The
+    /// node must be a worker that is not upgraded yet. It must hold no lease, because a node with a
+    /// lease may still be changing something.
     ///
-    /// Returns false for a control plane, and in a plan that replaces nodes. In these cases the
-    /// result of the rollout would differ from the plan.
+    /// Returns false if the node is a control plane, or if the plan replaces nodes. In these cases,
+    /// the rollout would not reach the planned result without the node.
     pub fn can_do_without(&self, node: &NodeName) -> bool {
         let Some((planned, state)) = self.node(node) else { return false };
         let nothing_to_wait_for = state.lease().is_some() || state.is_raised() || *state == NodeState::Gone;
@@ -99,12 +99,12 @@ pub fn enrol_again(node: &str) -> String {
     format!("run `liftlock token create --nodes {node}` and run the printed command on {node}")
 }
 
-/// Builds a message that says that the agents of these nodes are not connected, and what to do.
-/// Returns `None` if there are no nodes.
+/// Builds a message for the operator. It says that the agents of `nodes` are not connected, and
+/// what to do about it. Returns `None` if there are no nodes.
 ///
-/// `one` says why the rollout needs a single node, such as `is next`. `several` says the same in
-/// the plural, such as `are next`. If the certificate of a node was revoked, the message is only
-/// about that node.
+/// `one` and `several` say why the rollout needs the nodes. `one` is the singular form, such as `is
+/// next`, and `several` is the plural form, such as `are next`. If the certificate of a node was
+/// revoked, the message is only about that node.
 fn said<'a>(
     nodes: impl Iterator<Item = &'a PlannedNode>,
     [one, several]: [&str; 2],

@@ -9,7 +9,7 @@ use super::{Event, Intent, NodeState, Phase, Rollout, TransitionError};
 /// possible. With a large failure budget, hundreds of nodes may have failed.
 const NODES: usize = 10;
 
-/// The operator's commands that would work now.
+/// The commands that the rollout would accept from an operator now.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AcceptedOrders {
     /// Whether the rollout can be paused. False if it is already paused or halted.
@@ -18,7 +18,7 @@ pub struct AcceptedOrders {
     pub resume: bool,
     /// Whether the rollout can be aborted.
     pub abort: bool,
-    /// The failed nodes that can be rolled back alone, at most 10.
+    /// The failed nodes that can be rolled back individually. The list has at most 10 nodes.
     pub rollback: Vec<NodeName>,
     /// Whether every changed node can be rolled back.
     pub rollback_of_all: bool,
@@ -85,7 +85,8 @@ impl Rollout {
 
     /// Whether the rollout continues without an operator.
     pub(super) fn continues(&self) -> bool {
-        // Even if the rollout is halted, a worker that could not be drained is rolled back.
+        // A halted rollout can still have work to do: it rolls back any worker that could not be
+        // drained.
         !matches!(self.phase(), Phase::Halted { .. }) || self.due(u64::MAX).is_ok()
     }
 

@@ -8,12 +8,12 @@ use crate::core::plan::path::Path;
 use crate::core::plan::pools::pool_of;
 
 impl Rollout {
-    /// A path that contains only the nodes that still wait for a lease.
+    /// Returns a copy of the upgrade path that has only the nodes that still wait for a lease.
     pub fn not_started(&self) -> Path {
         let Plan { id, hash, from_version, to_version, nodes: _, policy, pools } = &*self.plan;
         let nodes = self.nodes().filter(|(_, state)| waits(state)).map(|(planned, _)| planned.clone());
-        // If the upgrade of a pool has already started, leave its canaries and their soak time out
-        // of the returned path.
+        // If a pool's upgrade has already started, the returned path omits the pool's `canary`
+        // setting, which includes the soak time.
         let has_started = |pool: &PlannedPool| {
             let mut states = self.nodes().filter(|(planned, _)| pool_of(planned) == Some(pool.name.as_str()));
             states.any(|(_, state)| !waits(state) && *state != NodeState::Gone)

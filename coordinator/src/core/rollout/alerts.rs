@@ -1,4 +1,4 @@
-//! Alerts that delay a rollout: reads them from Prometheus and filters them.
+//! Parses the alerts that Prometheus reports, and selects those that delay a rollout.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,7 +17,7 @@ const NOBODY: &str = "none";
 /// stuck forever.
 const OWN: &str = "liftlock";
 
-/// How many alerts a message names.
+/// The maximum number of alerts that are listed in one message.
 const NAMED: usize = 3;
 
 /// How many characters of a label are shown.
@@ -51,14 +51,14 @@ pub enum Alarm {
     Firing {
         /// The first few alerts.
         named: Vec<Alert>,
-        /// The number of further alerts.
+        /// The number of firing alerts that are not listed in `named`.
         more: usize,
     },
     /// Prometheus could not be queried, for this reason.
     Unknown(String),
 }
 
-/// An answer of Prometheus that contains no list of alerts.
+/// The reason why an answer from Prometheus cannot be read as a list of alerts.
 #[derive(Debug, thiserror::Error)]
 pub enum AnswerError {
     /// The answer does not have the format of `/api/v1/alerts`.

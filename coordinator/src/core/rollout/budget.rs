@@ -45,7 +45,8 @@ pub enum Wait {
         /// The remaining soak time, in milliseconds.
         left_ms: u64,
     },
-    /// The next node must wait for something else. The text says what it waits for.
+    /// The next node must wait for a reason that no other variant covers. The string says what the
+    /// node waits for.
     #[error("{0}")]
     For(String),
 }
@@ -114,8 +115,8 @@ impl Rollout {
                 return Err("the rollout has ended".to_owned().into());
             }
         }
-        // Finish all rollbacks before another node is upgraded. A node that must be rolled back has
-        // lost its pods to other nodes, and counts against its pool's budget.
+        // Finish all rollbacks before another node is upgraded. A node that must be rolled back
+        // counts against its pool's budget, because its pods have moved to other nodes.
         if self.waits_to_be_put_back() || self.nodes.iter().any(NodeState::is_being_put_back) {
             return Ok(vec![(self.next_to_roll_back()?, Purpose::RollBack)]);
         }
@@ -150,9 +151,10 @@ impl Rollout {
         if let Some((planned, lease)) = self.leased().next() {
             return Err(format!("node {} holds lease {}", planned.name, lease.token).into());
         }
-        // Roll back the workers that could not be drained first: no other node depends on them, and
-        // all other nodes wait for their rollback. The control plane that removes Nodes and etcd
-        // members comes last, because it can remove them only after their machines have left.
+        // First roll back the workers that could not be drained. No other node depends on them, and
+        // all other nodes wait until they are rolled back. The last lease goes to the control plane
+        // that removes Nodes and etcd members, because it can remove them only after their machines
+        // have left the cluster.
         let ends = |planned: &PlannedNode| planned.part() == Part::End;
         let next = self.quarantined_to_put_back().last();
         let next = next.or_else(|| self.to_put_back().filter(|planned| !ends(planned)).last());
@@ -257,9 +259,9 @@ impl Rollout {
         Some((pool, canary, ended.max()?))
     }
 
-    /// The time at which the current soak time started, in milliseconds since the Unix epoch. It
-    /// starts when the last canary or the last new node has finished. `None` if no node waits for a
-    /// soak time.
+    /// When the current soak time started, in milliseconds since the Unix epoch. A soak time starts
+    /// when the last canary or the last new node has finished. `None` if no node is waiting for a
+    /// soak time to end.
     pub fn looked_at_since_ms(&self) -> Option<u64> {
         let mut waiting = self.nodes().filter(|(_, state)| state.waits_to_be_raised());
         let canaries = waiting.next().and_then(|(first, _)| self.looked_at(first));
@@ -273,8 +275,8 @@ impl Rollout {
             && (moves_pods_first(&self.plan) || self.plan.pools.iter().any(|pool| pool.canary.is_some()))
     }
 
-    /// The remaining soak time after all pods have moved to new nodes. Until the soak time is over,
-    /// everything can be rolled back.
+    /// The time that is left of the soak time, which starts when all pods have moved to new nodes.
+    /// Until the soak time is over, everything can be rolled back.
     pub fn looking_at_new_nodes(&self, now_ms: u64) -> Option<Wait> {
         let soak = self.plan.policy.workers.soak_seconds.unwrap_or(SOAK_SECONDS);
         let left_ms = left_ms(self.new_nodes_since_ms()?, soak, now_ms)?;
@@ -313,9 +315,9 @@ impl Rollout {
             && !self.dismissed.contains(&planned.name)
     }
 
-    /// The failure budget lets the rollout continue after some workers have failed, but only while
-    /// other nodes can get leases. Returns the reason to halt if there are such failed workers and
-    /// no further node can get a lease. Otherwise returns `None`.
+    /// Returns the reason to halt the rollout if workers have failed within the failure budget and
+    /// no other node can get a lease. Otherwise returns `None`. The failure budget lets a rollout
+    /// continue despite failed workers, but only as long as other nodes can get leases.
     pub(super) fn at_the_end_of_the_failure_budget(&self) -> Option<String> {
         let mut failures: Vec<String> =
             self.bearable().map(|(planned, failure)| format!("{}: {failure}", planned.name)).collect();
@@ -338,9 +340,10 @@ impl Rollout {
         *state == NodeState::Gone || state.is_rolled_back() && self.quarantined.contains_key(&planned.name)
     }
 
-    /// Returns the name of this node's pool if the rollout must pause now. This is the case if the
-    /// plan asks for a pause after the pool, and all nodes of the pool are done. The rollout does
-    /// not pause if no other node and no further stop follows.
+    /// Returns the name of this node's pool if the rollout must pause now. It must pause if the
+    /// plan asks for a pause after this pool, and all nodes of the pool are done. But it does not
+    /// pause if nothing is left to do: no other node waits for its upgrade, and there is no further
+    /// stop.
     pub(super) fn to_pause_after(&self, node: &NodeName) -> Option<String> {
         let (planned, _) = self.node(node)?;
         let pool = self.pool(planned).filter(|pool| pool.pause_after)?;

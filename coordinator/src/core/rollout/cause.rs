@@ -29,7 +29,7 @@ named! {
         Window = "window",
         /// A soak time is not over yet.
         Soak = "soak",
-        /// Alerts fire, or Prometheus does not answer.
+        /// Prometheus reports firing alerts, or does not answer.
         Alerts = "alerts",
         /// A gate is closed, or another condition for the next node does not hold.
         Gate = "gate",

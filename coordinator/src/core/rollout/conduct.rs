@@ -11,7 +11,8 @@ use crate::core::rollout::alerts::AlertFilter;
 use crate::core::rollout::hooks::Hooks;
 use crate::core::rollout::window::Window;
 
-/// The windows, alerts and hooks of a rollout. By default only the gates can delay a node.
+/// The maintenance windows, alerts and hooks of a rollout. By default, only the gates can delay a
+/// node's upgrade.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Conduct {

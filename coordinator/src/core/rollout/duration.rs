@@ -1,4 +1,5 @@
-//! Estimates how long a path takes, from the earlier leases in this cluster.
+//! Estimates how long an upgrade path will take. The estimate is based on the durations of earlier
+//! leases in this cluster.
 
 use std::collections::BTreeMap;
 
@@ -14,8 +15,8 @@ use crate::core::rollout::{NodeState, Rollout};
 /// The expected duration of a path.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Durations {
-    /// The expected duration of a lease, for each node role and each kind of work on the path. The
-    /// list has no entry for work that was never done before in this cluster.
+    /// The expected duration of a lease, for each combination of node role and kind of work that
+    /// the path needs. A combination has no entry if it has never run in this cluster.
     pub roles: Vec<RoleDuration>,
     /// The expected duration of the whole path with all soak times, in milliseconds. The estimate
     /// assumes that each pool runs as many leases at a time as its budget allows. `None` if `roles`
@@ -30,18 +31,20 @@ pub struct RoleDuration {
     pub role: Role,
     /// The kind of work that is done on the node during the lease.
     pub part: Part,
-    /// The median duration of earlier leases for this role and work, in milliseconds.
+    /// The median duration of earlier leases with the same role and the same kind of work, in
+    /// milliseconds.
     pub lease_ms: u64,
-    /// The number of earlier leases for this role and work.
+    /// The number of earlier leases with the same node role and the same kind of work.
     pub leases: u32,
 }
 
-/// The assumed duration of a lease without its drain, in milliseconds. It applies if no node with
-/// the same role was upgraded before. The value is longer than any observed lease, so that the
-/// upgrade of the first node does not start in a maintenance window that is too short.
+/// The assumed duration of a lease in milliseconds, not counting the drain. It is used if no node
+/// with the same role has been upgraded yet. The value exceeds every lease duration that has been
+/// observed. This keeps the first node's upgrade from starting in a maintenance window that is too
+/// short.
 const ASSUMED_MS: u64 = 30 * 60 * 1000;
 
-/// The expected duration of the next lease of each role.
+/// How long the next lease of a node is expected to take, for each node role.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Expected {
     medians: BTreeMap<(Role, Part), RoleDuration>,
@@ -62,13 +65,14 @@ impl Expected {
         self.medians.get(&(role, Part::Raise)).map_or(self.assumed_ms, |median| median.lease_ms)
     }
 
-    /// The median duration of the earlier leases with the same role and work as this node's lease,
-    /// in milliseconds. `None` if there was no such lease.
+    /// The median duration of earlier leases, in milliseconds. Only leases with the same node role
+    /// and the same kind of work (such as upgrading or joining) as `planned` count. `None` if there
+    /// was no such lease.
     pub fn median_ms(&self, planned: &PlannedNode) -> Option<u64> {
         self.medians.get(&(planned.role, planned.part())).map(|median| median.lease_ms)
     }
 
-    /// The number of earlier leases of this role.
+    /// The number of earlier leases under which a node with this role was upgraded.
     pub fn leases(&self, role: Role) -> u32 {
         self.medians.get(&(role, Part::Raise)).map_or(0, |median| median.leases)
     }
@@ -132,7 +136,8 @@ mod tests {
     use crate::core::plan::sequence::{empty, end_memberships, join, keep_a_snapshot, leave};
     use crate::core::rollout::Timings;
 
-    /// A rollout whose leases took this long.
+    /// Returns a rollout with one upgraded node for each entry of `lease_ms`. The entry is the
+    /// duration of that node's lease.
     fn ended(plan: &Plan, lease_ms: &[u64]) -> Rollout {
         let mut rollout = Rollout::start(plan.clone(), "alice".to_owned(), 0);
         let (lease, timings) = (lease(1), Timings::default());
@@ -195,7 +200,7 @@ mod tests {
         assert_eq!(known, [(Part::End, 1000), (Part::Join, 20_000), (Part::Empty, 3000)]);
         assert_eq!(unknown.total_ms, None, "no node has left this cluster before");
         let Durations { roles, total_ms } = durations(&path, [&first, &second]);
-        // If a kind of work has two earlier durations, the longer one counts as their median.
+        // The median of two earlier durations is the longer one.
         assert_eq!(total_ms, Some(1000 + 20_000 + 3000 + 7000 + 4000 + 1000));
         assert!(roles.iter().all(|RoleDuration { part, .. }| !part.is_raise()));
     }

@@ -31,8 +31,8 @@ pub enum Event {
         /// The time at which the lease is granted, in milliseconds since the Unix epoch. It is read
         /// from the clock that measures soak times, which can differ from the wall clock.
         soak_time_ms: u64,
-        /// The node's files that kubeadm overwrites, as they are known now; empty if they are
-        /// unknown.
+        /// What is currently known about the files that kubeadm overwrites on this node; empty if
+        /// nothing is known.
         files: RewrittenFiles,
     },
     /// A step started or ended.
@@ -41,7 +41,7 @@ pub enum Event {
         node: NodeName,
         /// The lease under which the step runs.
         token: FencingToken,
-        /// The position of the step, and the number of the attempt to run it.
+        /// The step's index, and which attempt at the step this is.
         progress: Progress,
     },
     /// A lease ended.
@@ -123,7 +123,7 @@ pub enum Event {
         node: NodeName,
     },
     /// An operator changed settings on a node after the rollout had started, and has now accepted
-    /// that the node's upgrade loses them.
+    /// that the node's upgrade will overwrite these settings.
     LossAccepted {
         /// The node's name.
         node: NodeName,
@@ -148,7 +148,7 @@ pub enum Event {
     HookBegan {
         /// The point in the rollout at which the hook is due, such as before a certain node.
         moment: Moment,
-        /// What the hook calls.
+        /// The command or URL that is called for this hook.
         target: Target,
         /// The time at which the call of the hook starts, in milliseconds since the Unix epoch.
         at_ms: u64,

@@ -27,15 +27,16 @@ impl Rollout {
             });
         }
         if self.nodes.iter().any(waits) {
-            // A waiting node cannot start before the last progress or the last command of an
-            // operator, such as the `liftlock resume` that ended a pause.
+            // A waiting node starts no earlier than `progressed_at_ms`. That is when the rollout
+            // last made progress or got an operator's command, such as a `liftlock resume` that
+            // ended a pause.
             end_ms = end_ms.max(progressed_at_ms);
         }
         let mut states = self.nodes.iter();
         for batch in batches(&self.plan) {
             let batch: Vec<_> = batch.iter().zip(states.by_ref()).collect();
-            // The nodes of a batch are upgraded at the same time. So a batch adds no further time
-            // if one of its nodes already holds a lease.
+            // The nodes of a batch are upgraded at the same time. If one of them already holds a
+            // lease, the batch has started, and its duration is not added to the estimate.
             let has_started = batch.iter().any(|(_, state)| state.lease().is_some());
             if let Some((planned, _)) = batch.iter().find(|(_, state)| waits(state))
                 && !has_started

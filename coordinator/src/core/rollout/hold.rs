@@ -1,13 +1,13 @@
 //! Reasons why a running rollout does not upgrade the next node yet.
 //!
 //! The rollout continues automatically as soon as the reason no longer exists. These reasons delay
-//! only nodes that never had a lease. If a window or a gate closes during a lease, the agent still
-//! completes its work. Retries of failed nodes and rollbacks do not wait either.
+//! only nodes that never had a lease. If a maintenance window or a gate closes during a lease, the
+//! agent still completes its work. Rollbacks and retries of failed nodes do not wait either.
 //!
-//! The reasons are checked in this order, and the first one counts: an upgrade of the agent,
-//! windows, alerts, whether the Node exists, gates, the node's files, the pool's budget, hooks.
-//! Checks that query another system run only if no earlier reason applies. Hooks come last, because
-//! only hooks can change something outside of Liftlock.
+//! The checks run in this order: a running upgrade of the agent, maintenance windows, alerts, a
+//! missing Node, gates, the node's files, the pool's budget, hooks. The rollout waits for the first
+//! reason found. Checks that query another system run only if no earlier reason applies. Hooks come
+//! last, because only hooks can change something outside of Liftlock.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -60,7 +60,8 @@ pub enum Hold {
     LateEdits {
         /// The node's name.
         node: NodeName,
-        /// The settings, each with its file or object.
+        /// The settings that would be lost. Each entry also names the file or object that contains
+        /// the setting.
         lost: Vec<String>,
     },
     /// Too many nodes of the pool are unavailable for reasons other than the rollout, so
@@ -72,8 +73,8 @@ pub enum Hold {
     /// A hook has not succeeded.
     Hook(String),
     /// The rollout waits for a recent report about the cluster. Either no control plane has
-    /// reported yet, or some control planes are connected but have not reported for more than a
-    /// minute. The list names these control planes.
+    /// reported yet, or some connected control planes have not reported for more than a minute. The
+    /// list names the control planes whose reports are overdue.
     Silent(Vec<NodeName>),
 }
 
@@ -230,8 +231,9 @@ pub fn refusals(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expec
     roles.into_iter().map(refusal).collect()
 }
 
-/// Estimates how the leases of a path fit into the windows, if they run one after the other.
-/// Returns `None` if there are no windows, or if some lease is longer than every window.
+/// Estimates when the leases of an upgrade path would run within the maintenance windows, one lease
+/// after the other. Returns `None` if there are no windows, or if a lease is too long for every
+/// window.
 pub fn fit(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expected) -> Option<String> {
     let (mut at, mut first, mut used) = (now, None, Vec::new());
     for planned in path.plans().flat_map(|plan| &plan.nodes) {

@@ -82,19 +82,19 @@ pub enum Moment {
     AfterNode(NodeName),
 }
 
-/// The progress of the hooks that are due at one moment of the rollout.
+/// The progress of the hooks for one [`Moment`] of the rollout, such as before a certain node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Progress {
     /// The hooks that are not called again: they have succeeded, or the coordinator has stopped
     /// retrying them.
     pub settled: Vec<Target>,
-    /// The last call of the hook that must succeed next.
+    /// The most recent call of the hook that the rollout is waiting for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<Run>,
 }
 
-/// Records how often a hook was called, and how these calls failed.
+/// The record of a hook's calls: how many there were, how many failed, and the last error.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Run {
@@ -181,7 +181,7 @@ impl Moment {
         }
     }
 
-    /// The node that the moment is about.
+    /// The node of a `before-node` or `after-node` hook. `None` for other hooks.
     pub fn node(&self) -> Option<&NodeName> {
         match self {
             Self::BeforeNode(node) | Self::AfterNode(node) => Some(node),
@@ -189,7 +189,7 @@ impl Moment {
         }
     }
 
-    /// The pool that the moment is about.
+    /// The name of the pool if this is `BeforePool` or `AfterPool`; `None` otherwise.
     pub fn pool(&self) -> Option<&str> {
         match self {
             Self::BeforePool(pool) | Self::AfterPool(pool) => Some(pool),
@@ -293,7 +293,8 @@ impl Call {
 }
 
 impl Rollout {
-    /// The next hook to call after a node, a pool or the whole plan, if one is due.
+    /// The next `after-node`, `after-pool` or `after-plan` hook to call. `None` if no such hook is
+    /// due.
     pub fn hook_after(&self) -> Option<Call> {
         if self.conduct.hooks.is_default() {
             return None;
@@ -328,7 +329,7 @@ impl Rollout {
         }
     }
 
-    /// The next hook to call at this moment. Skips the hooks that have succeeded and the hooks that
+    /// The next hook to call for `moment`. Skips the hooks that have succeeded and the hooks that
     /// the coordinator has stopped retrying.
     fn next_of(&self, moment: Moment) -> Option<Call> {
         let progress = self.hooks.get(&moment);
@@ -404,9 +405,9 @@ impl Rollout {
         }
     }
 
-    /// Marks newly added hooks as done if the rollout has already passed their moment. So a hook
-    /// that an operator adds is called only at later moments. `before` is the rollout before the
-    /// operator changed the hooks.
+    /// Marks a newly added hook as done for each [`Moment`] that the rollout has already passed.
+    /// The new hook is then called only at later moments. `before` is the rollout as it was before
+    /// the operator changed the hooks.
     pub(super) fn settle_what_was_passed(&mut self, before: &Self) {
         let begun = before.nodes().filter(|(_, state)| state.is_begun());
         let mut passed: Vec<Moment> = begun.flat_map(|(planned, _)| begun_moments(planned)).collect();

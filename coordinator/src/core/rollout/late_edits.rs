@@ -1,9 +1,10 @@
 //! Settings that an operator changes on a node after the rollout has started and before the node is
 //! upgraded.
 //!
-//! The plan lists the settings that an upgrade does not keep, and the gate `drift` refuses a plan
-//! that would lose them. Neither the plan nor the gate sees changes that an operator makes later.
-//! So the rollout remembers the state of the files at its start.
+//! The plan lists the settings that the upgrade would lose, and the gate `drift` refuses a plan
+//! that would lose any. But neither sees changes that an operator makes after the rollout has
+//! started. To detect such changes, the rollout records at its start the state of the files that
+//! the upgrade rewrites.
 
 use std::sync::Arc;
 
@@ -19,10 +20,12 @@ use crate::core::cluster::edits::{RewrittenFile, RewrittenFiles, plain};
 const ADDONS_LAST: u16 = 28;
 
 impl Rollout {
-    /// Records the present state of the files that kubeadm overwrites, so that later edits can be
-    /// detected. `earlier` is the rollout to the previous stop of the path, if there is one. An
-    /// edit that was made during that rollout is reported in this rollout too, because no plan has
-    /// shown the edit to an operator.
+    /// Records the current state of the files that kubeadm overwrites, so that later edits can be
+    /// detected.
+    ///
+    /// `earlier` is the rollout of the path's previous stop, if there is one. If a file was edited
+    /// during that rollout, no plan has shown the edit to an operator. So this rollout reports the
+    /// edit too.
     #[must_use]
     pub fn knowing_files(self, report: &ClusterReport, earlier: Option<&Self>) -> Self {
         let known = |planned: &PlannedNode| {

@@ -41,8 +41,8 @@ impl Rollout {
         left
     }
 
-    /// Describes the nodes that an abort has left incomplete. Returns one text for each kind of
-    /// incomplete state ([`Half`]).
+    /// Describes the nodes on which an abort has left work unfinished. Groups these nodes by their
+    /// state ([`Half`]), and returns one text for each group.
     fn half_done(&self) -> impl Iterator<Item = String> {
         let target = self.plan.to_version;
         [Half::Emptied, Half::NotDrained, Half::GoingBack, Half::Begun].into_iter().filter_map(move |half| {
@@ -86,7 +86,9 @@ impl Rollout {
         }
     }
 
-    /// Describes the state of a node whose removal from the cluster was interrupted by an abort.
+    /// Describes what an abort leaves incomplete for a machine that joins the cluster. The machine
+    /// may have joined only partly, or it is a control plane that has joined while the node that it
+    /// replaces has not left.
     fn half_joined(&self, planned: &PlannedNode, state: &NodeState, certificates: &str) -> Option<String> {
         let PlannedNode { name, role, .. } = planned;
         let joined = state.is_raised();
@@ -127,8 +129,8 @@ impl Rollout {
         })
     }
 
-    /// Describes what an aborted rollout has left incomplete for a node that has started to leave
-    /// the cluster.
+    /// Describes the unfinished work on a node whose removal from the cluster had started when the
+    /// rollout was aborted.
     fn half_left(&self, planned: &PlannedNode, state: &NodeState, certificates: &str) -> Option<String> {
         let PlannedNode { name, role, .. } = planned;
         if state.is_raised() || !state.is_begun() {

@@ -27,7 +27,7 @@ pub fn to_mark(rollout: &Rollout) -> BTreeSet<NodeName> {
     if let Some(membership) = Membership::of(&rollout.plan) {
         return still_to_go(rollout, &membership);
     }
-    // An upgrade of etcd alone moves no pods.
+    // A plan that upgrades only etcd moves no pods.
     if etcd_minors::upgraded_by(&rollout.plan).is_some() {
         return BTreeSet::new();
     }
@@ -42,9 +42,9 @@ pub fn to_mark(rollout: &Rollout) -> BTreeSet<NodeName> {
     waiting.map(|(planned, _)| planned.name.clone()).collect()
 }
 
-/// The nodes that must still be drained or removed, in this plan or in a later plan of a path that
-/// replaces nodes. These nodes get Liftlock's taint, so that no pod moves to them and has to move
-/// again. They keep the taint between two stops.
+/// The nodes that must still be drained or removed during an upgrade that replaces nodes, either in
+/// this plan or in a later plan of the path. These nodes get Liftlock's taint, because a pod that
+/// moved to one of them would have to move again. They keep the taint between two stops.
 fn still_to_go(rollout: &Rollout, membership: &Membership) -> BTreeSet<NodeName> {
     if matches!(rollout.phase(), Phase::Raised | Phase::Aborted | Phase::RollingBack | Phase::RolledBack) {
         return BTreeSet::new();
@@ -54,8 +54,8 @@ fn still_to_go(rollout: &Rollout, membership: &Membership) -> BTreeSet<NodeName>
     let later = rollout.path.onward.iter().filter_map(Stop::membership);
     let later = later.flat_map(|membership| [membership.empties, membership.leaves].concat());
     let nodes: BTreeSet<NodeName> = here.map(|(planned, _)| planned.name.clone()).chain(later).collect();
-    // Leave out the machines that have already left the cluster. A later plan may list such a
-    // machine because it joins again, but until then it has no Node to taint.
+    // Leave out the machines that have already left the cluster. Such a machine may join again, and
+    // a later plan may therefore list it. But until it joins, it has no Node to taint.
     nodes.into_iter().filter(|name| rollout.node(name).is_none_or(|(_, state)| !state.is_raised())).collect()
 }
 
@@ -96,7 +96,7 @@ mod tests {
 
     // Invariant: NODE-5
     #[test]
-    fn nodes_are_not_tainted_once_the_rollout_ends_or_rolls_back() {
+    fn taints_are_removed_when_the_rollout_ends_or_starts_to_roll_back() {
         let half = after(&prepared(), &raised("cp1", 1));
         let aborted = after(&half, &[Event::Aborted { at_ms: 9 }]);
         assert_eq!(marked(&aborted), [""; 0]);

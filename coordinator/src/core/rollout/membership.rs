@@ -19,7 +19,7 @@ use crate::core::lists::listed_if_any;
 use crate::core::plan::membership::{Membership, is_final};
 use crate::core::plan::sequence::{end_memberships, leave_again};
 
-/// The first step that was started on this node and that nothing can undo.
+/// The first irreversible step that was started on this node, if any.
 fn final_step<'a>(planned: &'a PlannedNode, state: &NodeState) -> Option<&'a Step> {
     state.begun_steps(planned).find(|step| is_final(step))
 }
@@ -39,9 +39,9 @@ pub fn steps_back(plan: &Plan, planned: &PlannedNode) -> Option<Vec<Step>> {
     }
 }
 
-/// Returns the steps and the purpose to send to a node's agent with its lease. Usually an agent
-/// rolls back by undoing its journal, but some rollbacks run other steps instead. For these, the
-/// purpose is `Purpose::Raise`, which tells the agent to run the given steps.
+/// Returns the steps and the purpose that a node's agent gets with its lease. Usually an agent
+/// rolls back by undoing the steps in its journal. But some rollbacks have steps of their own. Such
+/// a rollback is sent with `Purpose::Raise`, which tells the agent to run the given steps.
 pub fn under_lease(plan: &Plan, planned: &PlannedNode, purpose: Purpose) -> (Vec<Step>, Purpose) {
     match steps_back(plan, planned).filter(|_| purpose == Purpose::RollBack) {
         Some(steps) => (steps, Purpose::Raise),
@@ -65,9 +65,9 @@ impl Rollout {
     }
 
     /// Lists the nodes that this plan has drained and the next plan will remove. If an operator
-    /// applied another path instead of that next plan, these nodes would stay in the cluster,
-    /// cordoned. Returns `None` if there are no such nodes, or if the rollout is not between two
-    /// plans.
+    /// started a different upgrade instead of that next plan, these nodes would stay in the
+    /// cluster, cordoned. Returns `None` if there are no such nodes, or if the rollout is not
+    /// between two plans.
     pub fn nodes_that_wait_emptied(&self) -> Option<String> {
         let waits = matches!(self.phase(), Phase::BetweenStops | Phase::Paused) && self.is_raised();
         let emptied = Membership::of(&self.plan).filter(|_| waits)?.empties;

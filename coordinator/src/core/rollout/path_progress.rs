@@ -18,8 +18,9 @@ use sha2::{Digest, Sha256};
 use crate::core::lists::listed_if_any;
 use crate::core::plan::membership::Membership;
 
-/// The length, in characters, of the hash that is stored for each node of a later plan. The hash is
-/// short, because a plan may have thousands of nodes. It only has to detect changes, not attacks.
+/// The length of the hash that is stored for each node in the plans of later stops, in characters.
+/// The hash is short, because a plan may have thousands of nodes. It only has to detect accidental
+/// changes, and need not resist attacks.
 const SEAL: usize = 16;
 
 /// The position of a rollout on its path, and the stops that follow. Only the field `next` changes
@@ -35,8 +36,8 @@ pub struct PathProgress {
     pub next: Next,
 }
 
-/// A later stop of a path, with a summary of the plan that was made for it in advance. The summary
-/// is enough to tell whether, and how, a new plan for this stop differs.
+/// A later stop of a path, with a summary of the plan that was made in advance for this stop. The
+/// summary is enough to tell whether a new plan differs from that plan, and how.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Stop {

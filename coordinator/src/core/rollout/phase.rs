@@ -91,7 +91,7 @@ impl Rollout {
         self.nodes.iter().all(|state| state.is_raised() || *state == NodeState::Gone)
     }
 
-    /// The phase after every node is upgraded.
+    /// The rollout's phase once every node has been upgraded.
     fn phase_at_the_stop(&self) -> Phase {
         if self.path.ahead().is_none() {
             return Phase::Raised;
@@ -104,9 +104,9 @@ impl Rollout {
         }
     }
 
-    /// Returns the phase `Halted` in two cases: some nodes were rolled back while others are
-    /// upgraded, or the only nodes left to upgrade could not be drained. In both cases an operator
-    /// must decide how to continue.
+    /// Returns the phase `Halted` if some nodes were rolled back while others run the target
+    /// version. Also returns `Halted` if all nodes are upgraded except for those that could not be
+    /// drained. In both cases an operator must decide how to continue.
     fn stands_apart(&self) -> Option<Phase> {
         let by_a_word = |name: &NodeName| !self.quarantined.contains_key(name);
         let back = self.nodes().find(|(node, state)| state.is_rolled_back() && by_a_word(&node.name));

@@ -1,4 +1,4 @@
-//! Decides what a retry of a node continues: its preparation, its upgrade or its rollback.
+//! Decides whether the retry of a node resumes the node's preparation, its upgrade or its rollback.
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{PlannedNode, Purpose};
@@ -23,14 +23,15 @@ impl Rollout {
             {
                 NodeState::ToRollBack { lease: *lease, progress: *progress.max(earlier) }
             }
-            // A node whose lease failed does not prepare again. The download would need the API
-            // server, which may be unavailable because this very node failed.
+            // Retry a node whose lease failed without preparing it again. The downloads of a
+            // preparation need the API server, and this node's failure may have made the API server
+            // unavailable.
             NodeState::Failed { lease, progress, earlier, .. } => {
                 NodeState::ToRetry { lease: *lease, progress: *progress.max(earlier) }
             }
-            // Refuse to retry a rolled-back node while the rollback of other nodes continues. No
-            // node is upgraded during a rollback, and the end of the rollback may also end the
-            // rollout.
+            // Refuse to retry a rolled-back node while other nodes are still being rolled back. The
+            // node could not be upgraded during the rollback, and the rollout may end when the
+            // rollback ends.
             NodeState::RolledBack { .. } if self.is_rolling_back() => {
                 let why = "the rollback has not ended yet; `liftlock status` shows its progress".into();
                 return Err(TransitionError::NotNow { what: "retry a node of", why });
@@ -41,7 +42,8 @@ impl Rollout {
         if is_rolled_back {
             self.forget_hooks_of(node);
         }
-        // Forget why the node was to be rolled back, unless this retry continues the rollback.
+        // Clear the stored reason for the node's rollback, unless this retry continues the
+        // rollback.
         if !matches!(next, NodeState::ToRollBack { .. }) {
             self.answered = None;
             self.quarantined.remove(node);

@@ -88,10 +88,12 @@ pub fn why_not_the_cluster(plan: &Plan) -> Option<String> {
     })
 }
 
-/// Whether the plan changes the minor version of etcd, so that the earlier etcd cannot read the
-/// data any more. If the plan changes the Kubernetes minor and minors.toml does not list both
-/// minors, this function assumes that etcd's minor changes too. Returns false for an external etcd,
-/// because no plan changes it.
+/// Whether the plan changes the minor version of etcd. After such a change, the earlier etcd can no
+/// longer read the data.
+///
+/// If the plan changes the Kubernetes minor, and the old or the new minor is missing from
+/// minors.toml, this function assumes that etcd's minor changes too. Returns false for an external
+/// etcd, because no plan changes it.
 pub fn changes_etcd_minor(plan: &Plan) -> bool {
     let etcd = |version: KubernetesVersion| minors().of(version.minor).and_then(Minor::etcd_minor);
     let (from, to) = (etcd(plan.from_version), etcd(plan.to_version));
@@ -110,9 +112,9 @@ pub fn is_replaced(node: &PlannedNode, reached: usize) -> bool {
     redeploy.is_some_and(|redeploy| reached > redeploy)
 }
 
-/// Whether a new etcd minor may have run on this node. The previous etcd minor then refuses the
-/// node's data, so no automatic rollback is possible. `reached` is the position of the last step
-/// that was started, counted from 0.
+/// Whether a new minor version of etcd may already have run on this node. If it has, the previous
+/// minor version refuses the node's etcd data, so no automatic rollback is possible. `reached` is
+/// the position of the last step that was started, counted from 0.
 pub fn etcd_has_moved_on(plan: &Plan, node: &PlannedNode, reached: usize) -> bool {
     let upgrades = |step: &Step| {
         matches!(
@@ -166,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn minor_upgrade_becomes_irreversible_after_the_first_control_plane() {
+    fn minor_upgrade_becomes_irreversible_once_the_first_control_plane_is_upgraded() {
         let point = point_of_no_return(&plan("v1.19.7", "v1.20.2", &WHOLE));
         assert_eq!(point, at("verify-control-plane", Cause::ApiMinor));
     }

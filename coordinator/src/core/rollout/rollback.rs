@@ -194,7 +194,8 @@ impl Rollout {
     }
 }
 
-/// The error if `node`, or the whole cluster, cannot be rolled back.
+/// Builds the error that says that `node` cannot be rolled back. If `node` is `None`, the error is
+/// about the whole cluster.
 pub(super) fn not_to_roll_back(node: Option<&NodeName>, why: String) -> TransitionError {
     let what = node.map_or_else(|| "the cluster".to_owned(), |node| format!("node {node}"));
     TransitionError::NotToRollBack { what, why }

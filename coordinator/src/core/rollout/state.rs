@@ -29,12 +29,14 @@ pub struct Rollout {
     pub started_at_ms: u64,
     /// The operator who applied the plan.
     pub started_by: String,
-    /// The time at which the rollout became final, in milliseconds since the Unix epoch.
+    /// The time at which the rollout ended, in milliseconds since the Unix epoch.
     pub ended_at_ms: Option<u64>,
-    /// The node and the error message of the failure that caused an automatic rollback.
+    /// If a failure caused an automatic rollback, the name of the failed node and its error
+    /// message.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answered: Option<String>,
-    /// The stop of the path that this plan leads to, and the stops that follow.
+    /// The rollout's position in its path: the stop that this plan reaches, and the stops that
+    /// follow.
     #[serde(rename = "leg", default)]
     pub path: PathProgress,
     /// If the plan has paused the rollout after a pool, the name of that pool. An operator must
@@ -59,9 +61,11 @@ pub struct Rollout {
     /// a name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub document: Option<String>,
-    /// The state of the files that kubeadm overwrites on each node, at the start of the rollout. A
-    /// node has no entry if its agent did not report the files. A node's entry is removed when an
-    /// operator accepts that the upgrade loses later changes to these files.
+    /// For each node, the state that the files which kubeadm overwrites had at the start of the
+    /// rollout. A node has no entry if its agent did not report the files.
+    ///
+    /// If these files change after the start, the upgrade may lose the changes. When an operator
+    /// accepts this loss, the node's entry is removed.
     #[serde(default)]
     pub known_files: Arc<BTreeMap<NodeName, RewrittenFiles>>,
 }
@@ -82,7 +86,7 @@ pub enum Intent {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "phase", rename_all = "kebab-case", rename_all_fields = "camelCase")]
 pub enum NodeState {
-    /// The node has not prepared yet.
+    /// The node is not prepared yet.
     Pending,
     /// The node has downloaded all packages and images that it can download without a lease.
     Prepared,
@@ -213,8 +217,8 @@ fn is_to_raise(purpose: &Purpose) -> bool {
 }
 
 impl NodeState {
-    /// Whether the rollback of the node was started and has not ended. This is also true if it
-    /// failed.
+    /// Whether the node waits for its rollback, is being rolled back, or has failed during its
+    /// rollback.
     pub fn is_rolling_back(&self) -> bool {
         matches!(
             self,
@@ -274,8 +278,8 @@ impl NodeState {
         )
     }
 
-    /// The position of the furthest step that was started on the node; `None` if it is unknown. For
-    /// an upgraded node, this is the position of its last planned step.
+    /// The index of the furthest step that has started on the node, in the node's list of planned
+    /// steps; `None` if it is unknown. For an upgraded node, this is the index of the last step.
     pub(super) fn reached(&self, planned: &PlannedNode) -> Option<usize> {
         let furthest = match self {
             Self::Raised { .. } => return planned.steps.len().checked_sub(1),
@@ -330,7 +334,8 @@ impl Rollout {
         }
     }
 
-    /// Sets the stop of the path that this rollout leads to.
+    /// Sets the rollout's position in its path: the stop that the rollout leads to, and the stops
+    /// that follow.
     #[must_use]
     pub fn on(self, path: PathProgress) -> Self {
         Self { path, ..self }

@@ -42,7 +42,7 @@ fn found(node: &str, token: u64) -> Event {
 
 const ROLL_BACK_ALL: Event = Event::RollbackOrdered { node: None };
 
-/// The report that this step was started.
+/// The event with which a node reports that it has started `step`.
 fn reached(rollout: &Rollout, node: &str, token: u64, step: &str) -> Event {
     let (planned, _) = rollout.node(&name(node)).unwrap();
     let index = planned.steps.iter().position(|planned| planned.name() == step).unwrap();
@@ -365,7 +365,7 @@ fn refusal_to_roll_back_a_finished_rollout_suggests_another_command() {
 }
 
 #[test]
-fn failed_rollback_halts_until_an_operator_decides() {
+fn failed_rollback_halts_the_rollout_until_an_operator_decides() {
     let failed = after(
         &failed_in_the_middle(),
         &[ROLL_BACK_ALL, granted_back("n1", 3), ended("n1", 3, Some("no files"))],
@@ -433,7 +433,7 @@ fn retry_is_refused_if_the_node_holds_a_lease_or_is_unknown() {
 /// An agent reports a lease that is missing from the store. Its node must then be either upgraded
 /// again or rolled back.
 #[test]
-fn node_that_reports_an_unknown_lease_counts_as_changed() {
+fn node_is_treated_as_modified_if_its_agent_reports_an_unknown_lease() {
     let lost = after(&ready(2), &[granted("n0", 1), found("n1", 3)]);
     let raised = after(&lost, &[ended("n0", 1, None)]);
     assert_eq!(orders(&raised), [grant("n1", Purpose::Raise)]);

@@ -39,7 +39,8 @@ impl Rollout {
                 }
                 let (lease, purpose, files_before) = (*lease, *purpose, files.clone());
                 let state = next.state_mut(node)?;
-                // A new lease does not undo the steps that the earlier leases have started.
+                // Remember the progress of the node's earlier leases. The steps that they started
+                // are still in effect under the new lease.
                 let earlier = match state {
                     NodeState::ToRetry { progress, .. } | NodeState::ToRollBack { progress, .. } => *progress,
                     _ => Progress::default(),
@@ -62,9 +63,9 @@ impl Rollout {
             Event::DrainBlocked { node, token, failure, timings, at_ms } => {
                 next.quarantine(node, *token, failure, *timings, *at_ms)?;
             }
-            // The unknown lease may have changed anything on the node. With `ToRetry` the node gets
-            // another lease, under which its agent checks which steps are done. A rollback includes
-            // such a node too.
+            // The store has no record of this lease, so any step may have changed the node. The
+            // state `ToRetry` gives the node another lease, in which its agent checks which steps
+            // are done. This state also makes a rollback include the node.
             Event::LeaseFound { node, lease } => {
                 let (planned, state) = self.node(node).ok_or_else(|| self.unknown(node))?;
                 if !state.may_be_changed() && !self.is_final() {
@@ -77,8 +78,8 @@ impl Rollout {
             Event::NodeGone { node, at_ms } => next.go_on_without(node, *at_ms)?,
             Event::Paused => next.change_intent(Intent::Pause)?,
             Event::Resumed => {
-                // If the path has halted before its next stop, a resume makes the keeper check this
-                // stop again. The reason for the halt may no longer exist.
+                // If the path has halted before its next stop, resuming makes the keeper check that
+                // stop again, because the reason for the halt may no longer exist.
                 let refused = matches!(self.path.next, Next::Halted { .. });
                 if refused {
                     next.path.next = Next::Awaited;
@@ -120,8 +121,8 @@ impl Rollout {
                 next.note_end(*at_ms);
             }
             Event::Edited { conduct } => {
-                // A rollout that has ended normally refuses edits. But while one of its hooks is
-                // still due, an operator may change the hooks.
+                // After a rollout has ended, edits are refused. The exception is a rollout with a
+                // hook that is still due: an operator may then change the hooks.
                 if self.hook_after().is_none() {
                     next.refuse_final()?;
                 }

@@ -1,12 +1,12 @@
-//! Windows: the parts of the week in which upgrades of nodes may start. Each window has its own
-//! time zone.
+//! Maintenance windows: the parts of the week in which upgrades of nodes may start. Each window has
+//! its own time zone.
 //!
 //! The upgrade of a node starts only if it is expected to end inside the window. If a clock change
 //! makes a time ambiguous, the window opens at the later moment and closes at the earlier one, so
 //! no upgrade ever starts outside of the window.
 //!
-//! The time zone database is compiled in, so every machine reads a document in the same way. When a
-//! country changes its clocks, Liftlock needs an update.
+//! The time zone database is compiled in, so every machine interprets the windows in a document in
+//! the same way. When a country changes its time zone rules, Liftlock needs an update.
 
 use std::fmt;
 use std::str::FromStr;
@@ -19,9 +19,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::lists::listed;
 
-/// The number of days that the search for the next window covers. Windows repeat weekly, but the
-/// search must cover more than one week, because a daylight saving change can make next week's
-/// window too short.
+/// How many days ahead to search for the next window. Windows repeat weekly, but one week is not
+/// enough: a daylight saving change can make next week's window too short.
 const DAYS_AHEAD: i64 = 16;
 
 /// The time zones that are compiled into this program. They are the same on every machine.
@@ -35,8 +34,8 @@ pub struct Window {
     pub days: Vec<Day>,
     /// The time at which the window opens.
     pub from: TimeOfDay,
-    /// The time at which the window closes. If it is not after `from`, the window closes on the
-    /// next day.
+    /// The time at which the window closes. If this time is earlier than or equal to `from`, the
+    /// window closes on the next day.
     pub to: TimeOfDay,
     /// The time zone of `from` and `to`.
     pub time_zone: Zone,
@@ -78,18 +77,19 @@ pub struct Opening {
     pub opens: Timestamp,
     /// The first moment after the period.
     pub closes: Timestamp,
-    /// The time zone of the window that opens the period.
+    /// The time zone of the first maintenance window in the period.
     pub zone: Zone,
 }
 
-/// Why no upgrade of a node may start now.
+/// The maintenance windows do not allow a node's upgrade to start now. The fields give the details.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shut {
     /// How long the upgrade of the next node is expected to take.
     pub takes: SignedDuration,
-    /// The period that is open now but ends too soon for the upgrade of the next node.
+    /// The maintenance window that is open now, if it closes too soon for the next node's upgrade.
     pub ending: Option<Opening>,
-    /// The next period that is long enough; `None` if there is none.
+    /// The next period in which a window is open long enough to upgrade the next node; `None` if
+    /// there is none.
     pub next: Option<Opening>,
 }
 
@@ -97,7 +97,7 @@ impl Day {
     /// All days, starting with Monday.
     pub const ALL: [Self; 7] = [Self::Mon, Self::Tue, Self::Wed, Self::Thu, Self::Fri, Self::Sat, Self::Sun];
 
-    /// The day's name in documents: `sat`.
+    /// The day's name in an `UpgradePlan` document, such as `sat`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Mon => "mon",
@@ -183,7 +183,7 @@ impl Zone {
         self.0.iana_name().unwrap_or("UTC")
     }
 
-    /// The moment in this time zone: `Sat 2026-11-28 22:00 Europe/Berlin`.
+    /// Formats `moment` in this time zone: `Sat 2026-11-28 22:00 Europe/Berlin`.
     pub fn say(&self, moment: Timestamp) -> String {
         format!("{} {}", moment.to_zoned(self.0.clone()).strftime("%a %Y-%m-%d %H:%M"), self.name())
     }
@@ -227,7 +227,8 @@ impl Opening {
     }
 }
 
-/// All periods of the next [`DAYS_AHEAD`] days that have not ended yet, the earliest first.
+/// Returns the periods in which a maintenance window is open, from now until [`DAYS_AHEAD`] days
+/// ahead, the earliest first. Includes a period that has already begun but has not ended.
 pub fn openings(windows: &[Window], now: Timestamp) -> Vec<Opening> {
     let mut all: Vec<Opening> = Vec::new();
     for window in windows {

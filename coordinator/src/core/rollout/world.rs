@@ -1,4 +1,5 @@
-//! A rollout that gets random events. Tests check what must be true after every event.
+//! A test model that applies random events to a rollout. Tests check the rollout's invariants after
+//! every event.
 
 use liftlock_proto::name::FencingToken;
 use liftlock_proto::plan::Purpose;

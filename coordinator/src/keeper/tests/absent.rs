@@ -207,7 +207,7 @@ fn deleted_worker_that_returns_during_the_rollout_is_upgraded_too() {
 // Invariant: WORKER-5
 /// The test deletes two control planes: one that waits for its lease, and one that holds a lease.
 #[test]
-fn rollout_still_waits_for_a_deleted_control_plane() {
+fn rollout_keeps_waiting_for_a_control_plane_whose_node_object_was_deleted() {
     let (coordinator, mut agents) = running();
     agents.remove(1).leaves(&coordinator);
     delete(&coordinator, &agents, "cp2");

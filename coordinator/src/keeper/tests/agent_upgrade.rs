@@ -41,13 +41,14 @@ fn node_gets_its_lease_after_a_failed_agent_upgrade() {
     assert_eq!(agents[0].grants().len(), 1);
 }
 
-/// Stores that alice upgrades a node's agent to version 0.2.0-1.
+/// Records in the keeper that the operator `alice` has started to upgrade the agent of `node` to
+/// version 0.2.0-1.
 fn start_upgrade(coordinator: &Coordinator, node: &str) -> Result<()> {
     coordinator.keeper.start_agent_upgrade(&node.parse().unwrap(), "0.2.0-1", "alice")
 }
 
-/// While an upgraded agent has not reconnected, no other agent may be upgraded. An operator can
-/// also end this wait by revoking the certificate of the upgraded agent.
+/// After an agent's upgrade, no other agent may be upgraded until that agent has reconnected, or
+/// until an operator has revoked its certificate.
 #[test]
 fn next_agent_upgrade_is_refused_until_the_previous_agent_reconnects() {
     let coordinator = Coordinator::new();

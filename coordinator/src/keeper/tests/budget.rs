@@ -7,7 +7,7 @@ use super::*;
 /// The names of the workers.
 const WORKERS: [&str; 3] = ["w1", "w2", "w3"];
 
-/// Makes the control planes report three workers, with these changes to every Node.
+/// Makes the control planes report three workers. Applies `change` to every Node in the report.
 fn report(agents: &[Agent], coordinator: &Coordinator, change: impl Fn(&mut v1::ClusterNode)) {
     report_nodes(coordinator, agents, |nodes| {
         let worker = nodes.pop().unwrap();
@@ -108,7 +108,7 @@ fn coordinator_finds_its_own_node_by_machine_id_or_configuration() {
 }
 
 #[test]
-fn pause_between_pools_is_shown_and_survives_a_restart() {
+fn rollout_still_shows_the_pause_between_pools_after_a_coordinator_restart() {
     let coordinator = Coordinator::new();
     let pool = Pool {
         name: "first".to_owned(),

@@ -1,4 +1,4 @@
-//! Tests which agents are asked for the data of a forecast.
+//! Tests which agents the coordinator asks for the data that a forecast needs.
 
 use super::*;
 use crate::core::plan::forecast::Workloads;
@@ -27,7 +27,7 @@ fn description() -> v1::WorkloadDescription {
 /// Asks the keeper for the cluster's workloads. Then runs `meanwhile`, in which the test can make
 /// agents answer.
 async fn asked(coordinator: &Coordinator, meanwhile: impl Future<Output = ()>) -> Result<Workloads, String> {
-    // The question must be sent before `meanwhile` looks for it.
+    // `biased` makes the keeper send its question before `meanwhile` tries to answer it.
     tokio::join!(biased; coordinator.keeper.workloads(), meanwhile).0
 }
 

@@ -20,8 +20,8 @@ impl Coordinator {
     }
 }
 
-/// A rollout with a window on Saturday nights, on a clock that starts at `time`. All nodes are
-/// prepared.
+/// Starts a rollout with a maintenance window on Saturday nights. The clock starts at `time`. All
+/// nodes are prepared.
 pub(super) fn in_windows(time: &str) -> (Coordinator, Vec<Agent>) {
     prepared_with(Coordinator::with_clock(&Watch::at(time)), &Policy::default(), &saturday_nights())
 }

@@ -7,8 +7,8 @@ use super::budget::{two_at_a_time, workers_are_due};
 use super::hold::{alarmed, alert, in_windows};
 use super::*;
 
-/// A rollout in which the canary is upgraded at noon and must soak for one minute. Also returns all
-/// agents.
+/// Starts a rollout in which the canary worker was upgraded at noon and has begun its soak time of
+/// one minute. Returns the coordinator and all agents.
 fn soaking() -> (Coordinator, Vec<Agent>) {
     let coordinator = Coordinator::with_clock(&Watch::at("2026-11-28T12:00:00Z"));
     let canary = Some(Canary { nodes: 1, soak_seconds: 60 });
@@ -68,7 +68,7 @@ fn cached_answer_from_prometheus_expires_even_if_the_clock_was_set_back() {
 
 // Invariant: WORKER-4
 #[test]
-fn maintenance_windows_follow_the_system_clock_after_it_was_changed() {
+fn maintenance_windows_use_the_new_time_after_the_system_clock_is_changed() {
     let (coordinator, mut agents) = in_windows("2026-11-28T12:00:00Z");
     // Set the clock forward by a day, past the whole window.
     coordinator.look_at("2026-11-29T12:00:00Z");

@@ -26,8 +26,8 @@ fn reporting() -> (Coordinator, Vec<Agent>) {
 }
 
 // Invariant: HOLD-7
-/// If its upgrade would overwrite a changed setting, a node waits. The operator accepts the loss of
-/// the setting with `liftlock retry`.
+/// A node waits if its upgrade would overwrite a changed setting. The operator runs `liftlock
+/// retry` to accept the loss of that setting.
 #[test]
 fn operator_can_allow_an_upgrade_to_overwrite_a_changed_setting() {
     let (coordinator, mut agents) = reporting();
@@ -48,7 +48,7 @@ fn operator_can_allow_an_upgrade_to_overwrite_a_changed_setting() {
 }
 
 // Invariant: HOLD-7
-/// A restart of the coordinator does not end the node's wait.
+/// The node keeps waiting even after a restart of the coordinator.
 #[test]
 fn node_with_a_setting_changed_during_the_rollout_waits_until_the_change_is_reverted() {
     let (coordinator, mut agents) = reporting();
@@ -64,10 +64,10 @@ fn node_with_a_setting_changed_during_the_rollout_waits_until_the_change_is_reve
 }
 
 // Invariant: HOLD-7
-/// The lease of a worker waits for a new report about the files that kubeadm overwrites on this
-/// worker.
+/// A worker gets its lease only after it has sent a new report on the files that kubeadm
+/// overwrites.
 #[test]
-fn worker_gets_its_lease_after_it_has_reported_the_files_that_kubeadm_would_overwrite() {
+fn lease_waits_until_the_worker_reports_which_files_kubeadm_would_overwrite() {
     let (coordinator, mut agents) = reporting();
     for token in 1..=3 {
         report_file(&coordinator, &agents, &[]);
@@ -85,8 +85,8 @@ fn worker_gets_its_lease_after_it_has_reported_the_files_that_kubeadm_would_over
 }
 
 // Invariant: HOLD-7
-/// A lease lists the node's files that kubeadm overwrites. If the worker sends no new report about
-/// these files, the lease uses the worker's earlier report.
+/// A lease includes the worker's report about the files that kubeadm will overwrite. If the worker
+/// sends no new report, the lease includes the worker's earlier report.
 #[test]
 fn lease_is_granted_after_a_minute_if_the_worker_sends_no_new_facts() {
     let (coordinator, mut agents) = reporting();
@@ -104,7 +104,7 @@ fn lease_is_granted_after_a_minute_if_the_worker_sends_no_new_facts() {
 
 // Invariant: HOLD-7
 #[test]
-fn operators_are_warned_early_if_a_waiting_node_has_a_changed_setting() {
+fn operators_are_warned_of_an_edited_setting_before_its_node_is_upgraded() {
     let (coordinator, mut agents) = reporting();
     let warnings = || coordinator.keeper.rollout(None).unwrap().warnings;
     report_file(&coordinator, &agents[..2], &[]);
@@ -179,8 +179,8 @@ fn worker_with_an_unreadable_file_is_asked_again_until_the_file_is_repaired() {
 }
 
 // Invariant: HOLD-7
-/// A lease describes the files that kubeadm overwrites on the node. This description must be the
-/// same after the restart.
+/// The message that grants a lease describes the files that kubeadm overwrites on the node. This
+/// description must be the same after the coordinator's restart.
 #[test]
 fn lease_is_resent_unchanged_after_a_coordinator_restart() {
     let (coordinator, mut agents) = reporting();

@@ -1,10 +1,11 @@
-//! Tests for the taint of nodes that are not upgraded yet: which agent must update it, and when.
+//! Tests for the taint that marks nodes as not upgraded yet. They check which agent must set or
+//! remove the taint, and when.
 
 use super::*;
 
 impl Agent {
-    /// The orders to update the taint that the agent has received since the last call of this
-    /// function.
+    /// Returns the `MarkNodes` orders that the agent has received since the last call of this
+    /// function. Such an order tells the agent to update the taint.
     fn marks(&mut self) -> Vec<v1::MarkNodes> {
         let mark = |told| if let Told::MarkNodes(mark) = told { Some(mark) } else { None };
         self.received().into_iter().filter_map(mark).collect()
@@ -46,7 +47,7 @@ fn running_with_marks() -> (Coordinator, Vec<Agent>) {
 
 // Invariant: DRAIN-5
 #[test]
-fn next_node_gets_its_lease_after_liftlock_has_tainted_the_nodes_that_are_not_yet_upgraded() {
+fn next_lease_waits_until_the_not_yet_upgraded_nodes_are_tainted() {
     let (coordinator, mut agents) = running_with_marks();
     agents[0].ends(&coordinator, 1, "");
     assert!(agents[1].grants().is_empty(), "the taint is not updated yet");
@@ -79,8 +80,8 @@ fn rollout_waits_only_a_short_time_for_a_taint_update() {
     agents[0].ends(&coordinator, 1, "");
     coordinator.keeper.look_again();
     assert!(agents[1].grants().is_empty());
-    // Let the wait for the taint update time out. The test's clock advances by a second whenever it
-    // is read.
+    // Repeat until the keeper gives up waiting for the taint update. The test's clock advances by a
+    // second whenever it is read.
     for _ in 0..40 {
         coordinator.keeper.look_again();
     }
@@ -97,8 +98,8 @@ fn another_agent_updates_the_taints_if_the_first_agent_disconnects() {
     let wanted = ["cp2", "cp3", "w1"].map(str::to_owned).to_vec();
     assert_eq!(agents[1].marked(&coordinator, ""), (wanted.clone(), 0), "cp2 is the next node");
     assert_eq!(agents[0].grants().len(), 1);
-    // After cp1 reconnects, it gets the order to update the taint again, because it may still be
-    // carrying out the order from before its disconnection.
+    // When cp1 reconnects, it gets a new order to update the taint. This is needed because cp1 may
+    // still be carrying out an older order, which it got before it disconnected.
     let mut back = coordinator.connect("cp1");
     assert_eq!(back.marked(&coordinator, ""), (wanted, 0));
 }

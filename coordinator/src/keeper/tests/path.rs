@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 
-/// The first version of the cluster, followed by the version of each stop.
+/// The cluster's initial version, followed by the version of each stop.
 const STOPS: [&str; 3] = ["v1.29.9", "v1.30.4", "v1.31.2"];
 
 const WAY: usize = STOPS.len() - 1;
@@ -144,7 +144,8 @@ impl Journey {
         }
     }
 
-    /// Advances the time while the keeper runs its periodic check `looks` times.
+    /// Runs the keeper's periodic check as many times as `looks` says, and lets the rollout
+    /// continue after each check.
     pub(super) fn time_passes(&mut self, looks: usize) {
         for _ in 0..looks {
             self.coordinator.keeper.look_again();
@@ -171,8 +172,8 @@ impl Journey {
     }
 }
 
-/// The number of periodic checks after which the keeper has certainly stopped waiting for the next
-/// stop and has halted the path. The checks take time because the test's clock advances by a second
+/// A number of periodic checks that is enough for the keeper to stop waiting for the next stop and
+/// halt the path. Time passes during these checks, because the test's clock advances by a second
 /// whenever it is read.
 pub(super) const TOO_LONG: usize = 400;
 

@@ -66,7 +66,7 @@ fn deleted_and_recreated_upgrade_plan_counts_as_a_new_one() {
 }
 
 // Invariant: PLAN-2
-/// The coordinator must not record that a refused document has started a rollout.
+/// The coordinator must not record the refused document as one that has started a rollout.
 #[test]
 fn document_is_refused_during_an_active_rollout() {
     let coordinator = Coordinator::new();
@@ -94,7 +94,7 @@ fn status_says_why_an_upgrade_plan_document_is_refused() {
 }
 
 #[test]
-fn upgrade_plan_with_several_stops_shows_its_newest_rollout() {
+fn upgrade_plan_with_several_stops_reports_the_rollout_of_its_current_stop() {
     let mut journey = Journey::new();
     journey.coordinator.apply_document(&object("1"), document()).unwrap();
     let version = |rollout: v1::Rollout| rollout.plan.unwrap().to_version;
@@ -102,7 +102,8 @@ fn upgrade_plan_with_several_stops_shows_its_newest_rollout() {
     journey.goes_on();
     let rollout = journey.coordinator.keeper.rollout_of("1").unwrap();
     assert_eq!((rollout.phase(), version(rollout)), (v1::RolloutPhase::Raised, "v1.31.2".to_owned()));
-    // An `UpgradePlan` object that needs no upgrade has no rollout.
+    // If the cluster already has the version that an `UpgradePlan` object asks for, the object has
+    // no rollout.
     journey.coordinator.keeper.fulfilled(&object("2"), document()).unwrap();
     assert_eq!(journey.coordinator.keeper.rollout_of("2"), None);
 }

@@ -55,7 +55,7 @@ pub(super) enum ApiError {
     Refused {
         code: u16,
         message: String,
-        /// The time that the API server has told the coordinator to wait before the next request.
+        /// How long the coordinator must wait before its next request, according to the API server.
         retry_after: Option<Duration>,
     },
     /// There was no answer, or an incomplete one.
@@ -145,7 +145,8 @@ impl Api {
         Self::with(path, Kubeconfig::of_operator(path)?)
     }
 
-    /// Creates a client from a kubeconfig. Error messages show `path`.
+    /// Creates a client from a kubeconfig. `path` is the kubeconfig's file, and is used in error
+    /// messages.
     fn with(path: &Path, kubeconfig: Kubeconfig) -> Result<Self, ApiError> {
         let Kubeconfig { server, authorities, credential } = kubeconfig;
         let unusable = |what, why: String| ApiError::Key { path: path.display().to_string(), what, why };

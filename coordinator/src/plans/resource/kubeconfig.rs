@@ -42,7 +42,7 @@ pub(super) struct Kubeconfig {
 pub(super) enum Credential {
     /// The token of a service account.
     Token(String),
-    /// A client certificate with its key, PEM.
+    /// A client certificate and its key, both in PEM format.
     Certificate { certificate: Vec<u8>, key: Vec<u8> },
 }
 

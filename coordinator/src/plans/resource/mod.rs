@@ -63,22 +63,23 @@ pub struct ResourceFollower {
     api: Option<Api>,
     /// The time at which the API server stopped answering; `None` while it answers.
     away: Option<Instant>,
-    /// The time at which the API server refused to write a status, and a message about the refusal.
+    /// The time at which the API server refused a status update, and a message about the refusal.
     /// Operators see this message until the coordinator tries again.
     unwritten: Option<(Instant, String)>,
     /// For each object's uid: the status that the coordinator last wrote, and the time of that
     /// write.
     written: BTreeMap<String, (Status, Instant)>,
-    /// The end of the pause that the API server has asked for; `None` if it has not asked for one.
+    /// The time until which the API server has asked the coordinator to send no requests; `None` if
+    /// it has not asked for such a pause.
     left_alone_until: Option<Instant>,
     /// For each object's uid: the last failed attempt to start the object's upgrade.
     attempts: BTreeMap<String, Attempts>,
-    /// The messages for operators that the last check of the objects has produced.
+    /// The messages for operators from the most recent check of the `UpgradePlan` objects.
     said: Vec<String>,
 }
 
 impl ResourceFollower {
-    /// Creates a follower that has not checked the objects yet.
+    /// Creates a watcher for `UpgradePlan` objects. It has not checked any objects yet.
     pub fn new(keeper: Arc<Keeper>, clock: Box<dyn Clock>, kubeconfig: PathBuf) -> Self {
         Self {
             keeper,
@@ -175,7 +176,7 @@ impl ResourceFollower {
         )]
     }
 
-    /// Starts the upgrade of an object if possible.
+    /// Starts the upgrade that an `UpgradePlan` object describes, if possible.
     async fn accept(&mut self, object: &Object) -> Acceptance {
         let (document, hash) = match &object.document {
             Ok(read) => read,
@@ -238,7 +239,8 @@ impl ResourceFollower {
             return None;
         }
         // The object's spec may have changed since its rollout started. In that case the status
-        // shows the rollout only until it ends, because its result does not apply to the new spec.
+        // shows the rollout only while the rollout has not ended, because the rollout's result does
+        // not apply to the new spec.
         let rollout = self.keeper.rollout_of(&object.uid);
         let rollout = rollout.filter(|rollout| *acceptance == Acceptance::Begun || rollout.ended_at_ms == 0);
         let now_ms = self.clock.unix_ms();
@@ -290,8 +292,8 @@ impl ResourceFollower {
     }
 }
 
-/// Converts `why`, the reason why an object's upgrade did not start, to [`Acceptance::Refused`].
-/// Returns `None` if the reason is not a closed gate.
+/// Returns [`Acceptance::Refused`] if a closed gate prevented the upgrade that an `UpgradePlan`
+/// object describes. Returns `None` if the upgrade did not start for another reason.
 fn refused(why: &NotBegun) -> Option<Acceptance> {
     let NotBegun::Refused(refusals) = why else { return None };
     let rule = refusals.first()?.rule.to_owned();

@@ -23,14 +23,15 @@ pub(super) struct Object {
     pub(super) created: String,
     /// True if the object was deleted and only waits for its finalizers.
     pub(super) is_deleted: bool,
-    /// The document and its hash, or why it cannot be parsed.
+    /// The parsed document and its hash, or the reason why the document cannot be parsed.
     pub(super) document: Result<(UpgradePlan, String), String>,
     pub(super) before: Before,
     pub(super) listed: Value,
 }
 
 impl Object {
-    /// Reads an object from a list of the API. Fails if required metadata is missing or invalid.
+    /// Parses one item of the API server's answer to a list request. Fails if required metadata is
+    /// missing or invalid.
     pub(super) fn read(listed: Value) -> Result<Self, String> {
         let text = |name: &str| {
             let text = listed.pointer(&format!("/metadata/{name}")).and_then(Value::as_str);

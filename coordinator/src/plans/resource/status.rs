@@ -20,11 +20,11 @@ pub(super) struct Status {
     /// The id of the plan that is or was rolled out, for `liftlock get PLAN`.
     #[serde(skip_serializing_if = "Option::is_none")]
     plan_id: Option<String>,
-    /// The hash of the plan in `planId`.
+    /// The hash of the plan that `planId` names.
     #[serde(skip_serializing_if = "Option::is_none")]
     plan_hash: Option<String>,
-    /// The version to which the plan in `planId` upgrades. An upgrade over several minor versions
-    /// has one plan for each of them.
+    /// The target version of the plan in `planId`. An upgrade over several minor versions has one
+    /// plan per minor version.
     #[serde(skip_serializing_if = "Option::is_none")]
     plan_version: Option<String>,
     /// How many nodes are upgraded, and which node is being upgraded.
@@ -38,8 +38,8 @@ pub(super) struct Status {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "date-time"))]
     ended_at: Option<String>,
-    /// The conditions of the types Accepted, Progressing, Succeeded and Degraded. For tools that
-    /// use kstatus, the types Ready, Reconciling and Stalled repeat this information.
+    /// The conditions Accepted, Progressing, Succeeded and Degraded. The conditions Ready,
+    /// Reconciling and Stalled give the same information to tools that use kstatus.
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     conditions: Vec<Condition>,
 }
@@ -62,7 +62,7 @@ struct Nodes {
     step: Option<String>,
 }
 
-/// The state of an object or its rollout.
+/// The phase of this `UpgradePlan` or of its rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 enum Phase {
     Waiting,
@@ -201,7 +201,7 @@ impl Before {
             .then(|| Acceptance::Refused { rule: accepted.reason.clone(), why: accepted.message.clone() })
     }
 
-    /// Returns whether the status shows the result of the upgrade.
+    /// Returns whether, according to this status, the upgrade has ended, successfully or not.
     pub(super) fn ended(&self) -> bool {
         self.condition(Kind::Succeeded).is_some_and(|succeeded| succeeded.status != Is::Unknown)
     }

@@ -58,7 +58,7 @@ pub(super) fn structural(schema: &Value) -> Value {
     if let Some(value) = fields.get("const") {
         node.insert("enum".to_owned(), json!([value]));
     }
-    // The type of an optional field is a list that also contains `null`.
+    // In JSON Schema, the `type` of an optional field is a list of types that includes `null`.
     if let Some(Value::Array(kinds)) = node.get("type").cloned() {
         let others: Vec<Value> = kinds.iter().filter(|kind| *kind != "null").cloned().collect();
         node.remove("type");

@@ -17,7 +17,7 @@ mod events;
 /// 2026-01-01T12:00:00Z
 const NOW_MS: u64 = 1_767_268_800_000;
 
-/// A follower that has not read its kubeconfig yet.
+/// Returns a `ResourceFollower` that has not read its kubeconfig yet.
 fn unconnected(kubeconfig: &Path) -> ResourceFollower {
     let keeper = keeper(tempfile::tempdir().unwrap().path(), SystemClock);
     ResourceFollower::new(keeper, Box::new(SystemClock), kubeconfig.to_owned())
@@ -133,13 +133,13 @@ fn custom_resource_definition_has_a_valid_structural_schema() {
     let definition = definition();
     let schema = definition.pointer("/spec/versions/0/schema/openAPIV3Schema").unwrap();
     look("", schema);
-    // Unknown fields reach the coordinator, which refuses them.
+    // The API server must keep unknown fields, so that the coordinator sees and refuses them.
     for part in ["", "/properties/spec", "/properties/spec/properties/policy"] {
         assert_eq!(schema.pointer(part).unwrap()["x-kubernetes-preserve-unknown-fields"], true, "{part}");
     }
     let status = schema.pointer("/properties/status").unwrap();
-    // The schema has only one default value: a status which says that a new object is not complete.
-    // This status has all required fields.
+    // The schema has only one default value: the status of a new object. This status says that the
+    // upgrade is not complete, and it has all required fields.
     let unseen = json!({"observedGeneration": -1, "phase": "Waiting", "conditions": []});
     assert_eq!(status["default"], unseen);
     assert_eq!(status["required"], json!(["observedGeneration", "phase", "conditions"]));
@@ -190,7 +190,7 @@ fn object_with_invalid_metadata_is_refused() {
 }
 
 #[test]
-fn status_of_a_refused_object_lists_all_reasons() {
+fn status_of_a_refused_upgrade_plan_object_lists_all_reasons_for_the_refusal() {
     let refused = Acceptance::Refused {
         rule: "api-outage".to_owned(),
         why: "api-outage: one member; drain-only-node: one worker".to_owned(),
@@ -313,9 +313,9 @@ fn told() -> BTreeMap<String, Value> {
 }
 
 // Invariant: PLAN-6
-/// Checks the answers that two tools gave for the objects of [`told`], recorded in
-/// `tests/fixtures/real/gitops`. The tools are kstatus (part of cli-utils, which Flux uses), and
-/// the health check for Argo CD (run with Lua 5.1, as in Argo CD).
+/// Checks how Flux and Argo CD judge the sample `UpgradePlan` objects that [`told`] returns. The
+/// answers are recorded in `tests/fixtures/real/gitops`. They come from kstatus (part of cli-utils,
+/// which Flux uses) and from the health check for Argo CD (run with Lua 5.1, as in Argo CD).
 #[test]
 fn flux_and_argo_cd_report_success_only_when_every_node_is_upgraded() {
     let recorded = |text: &str| serde_json::from_str::<BTreeMap<String, Value>>(text).unwrap();
@@ -448,7 +448,7 @@ fn rbac_rules_grant_only_the_permissions_that_the_coordinator_needs() {
 
 // Invariant: PLAN-3
 #[tokio::test]
-async fn upgrade_that_another_coordinator_has_started_does_not_start_again() {
+async fn upgrade_started_by_another_coordinator_is_not_started_again() {
     let mut follower = unconnected(Path::new("/nowhere"));
     let begun = Status::of(
         &Acceptance::Begun,

@@ -55,7 +55,7 @@ fn invalid_prometheus_urls_are_refused() {
     assert_fails(with_token("http://prometheus.example"), &["http:// would send the token unencrypted"]);
 }
 
-/// The error names the file.
+/// The error shows only the name of the token file, not its content.
 #[tokio::test]
 async fn error_about_a_token_file_never_shows_the_token() {
     let folder = tempfile::tempdir().unwrap();

@@ -40,7 +40,7 @@ fn only(target: HookTarget) -> Hooks {
     Hooks { targets: HookTargets([("hook".to_owned(), target)].into()), ..Hooks::default() }
 }
 
-/// Calls the URL in `order`, with a configuration that allows it.
+/// Calls the hook of `order`, using a configuration that allows the hook's URL.
 async fn call_allowed(order: &HookOrder) -> Result<(), HookError> {
     let Target::Url(url) = &order.call.hook.target else { panic!("the hook has no URL") };
     Hooks { urls: HookUrls::of([url]).unwrap(), ..Hooks::default() }.call(order).await
@@ -122,7 +122,7 @@ async fn result_of_a_hook_is_reported_even_if_its_background_process_keeps_runni
 // Invariant: HOOK-3
 #[tokio::test]
 #[expect(clippy::disallowed_methods, reason = "the test starts the command of an earlier coordinator")]
-async fn repeating_a_hook_first_kills_its_leftover_processes() {
+async fn leftover_processes_of_a_hook_are_killed_before_the_hook_is_called_again() {
     let folder = tempfile::tempdir().unwrap();
     let id = folder.path().display().to_string();
     let left = |id: &str| {

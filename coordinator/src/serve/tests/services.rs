@@ -190,7 +190,8 @@ async fn wrong_or_used_token_is_refused() {
 async fn certificate_of_another_coordinator_is_refused() {
     let (ours, theirs) = (Served::start().await, Served::start().await);
     let foreign = Identity { ca_pem: ours.local().ca_pem, ..theirs.local() };
-    // In TLS 1.3 a client learns that its certificate is refused only after its own handshake.
+    // In TLS 1.3, the client finishes its side of the handshake before it learns that the server
+    // has refused its certificate.
     let error = match foreign.endpoint(&ours.url).unwrap().connect().await {
         Err(error) => causes(&error),
         Ok(channel) => {
@@ -494,7 +495,7 @@ async fn web_page_uses_the_configured_certificate() {
 
 // Invariant: ACCESS-7
 #[tokio::test]
-async fn large_request_to_enrol_is_refused() {
+async fn oversized_enrolment_request_is_refused() {
     let served = Served::start().await;
     let mut stranger = AgentServiceClient::new(served.dial_without_certificate().await);
     let of_size = |bytes| v1::EnrollRequest { csr_der: vec![0; bytes], ..v1::EnrollRequest::default() };

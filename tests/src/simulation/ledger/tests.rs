@@ -187,7 +187,7 @@ fn ledger_reports_a_lease_granted_after_too_many_failures() {
 }
 
 #[test]
-fn skipped_node_must_be_rolled_back_before_the_next_upgrade() {
+fn skipped_node_must_be_rolled_back_before_another_node_gets_a_lease() {
     let mut forged = Forged::under(bounds());
     assert_eq!(forged.then(1, leased(2)), []);
     let waits = NodeState::ToRollBack { lease: lease(2), progress: Progress::default() };

@@ -14,9 +14,9 @@ pub struct Failure {
     pub code: u16,
     /// The name of the error, such as `Forbidden`.
     pub reason: &'static str,
-    /// The message for people.
+    /// The human-readable error message.
     pub message: String,
-    /// The field `details`, if there is one.
+    /// The field `details` of the API server's error response, if it has one.
     pub details: Option<Value>,
 }
 

@@ -23,8 +23,7 @@ pub struct Attributes<'a> {
     pub selected: Option<&'a str>,
 }
 
-/// The name of the node that a kubelet's certificate identifies. `None` if `subject` is not a
-/// kubelet.
+/// Returns the node name in a kubelet's certificate, or `None` if `subject` is not a kubelet.
 pub fn node_of(subject: &Subject) -> Option<&str> {
     subject
         .organizations

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::standin::api::answer::Failure;
 use crate::standin::objects::{Decision, Key, Objects, is_as_seen, text};
 
-/// The served version of a custom resource.
+/// One version of a custom resource that the API server serves.
 #[derive(Debug, Clone)]
 pub struct Custom {
     /// The kind of a list of these objects, such as `UpgradePlanList`.

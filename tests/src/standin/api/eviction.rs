@@ -123,8 +123,8 @@ fn within_budget(objects: &Objects, namespace: &str, pod: &Value) -> Result<(), 
     })
 }
 
-/// Returns three numbers for a disruption budget: the healthy pods that it requires, the healthy
-/// pods that exist, and all pods that it selects.
+/// Returns three counts for a disruption budget: how many healthy pods it requires, how many of its
+/// pods are healthy, and how many pods it selects in total.
 pub fn count(objects: &Objects, budget: &Value) -> (usize, usize, usize) {
     let selector = budget.pointer("/spec/selector/matchLabels");
     let mut pods = objects.list("pods", text(budget, "/metadata/namespace"));

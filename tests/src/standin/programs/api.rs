@@ -90,7 +90,7 @@ pub(super) struct Etcd {
 }
 
 impl Etcd {
-    /// Connects with a certificate of etcd's authority.
+    /// Connects to etcd with a client certificate that is signed by etcd's CA.
     pub(super) fn connect(host: &str, node: &NodeTree) -> Result<Self> {
         let runtime = runtime()?;
         let authority = Authority::load(&node.authorities()?.join("etcd"), "ca")?;

@@ -18,7 +18,7 @@ const REPOSITORY: &str = "http://packages.example";
 /// The name of the agent's package. Its installation script restarts the agent.
 const AGENT: &str = "liftlock-agent";
 
-/// How long the script of the package [`AGENT`] waits for the new agent.
+/// How long the installation script of the package [`AGENT`] waits for the restarted agent.
 const RESTART: Duration = Duration::from_secs(10);
 
 /// apt-get's exit status after an error.
@@ -185,7 +185,8 @@ fn install(call: &Call, packages: &[&str]) -> Result<()> {
         out(format_args!("Preparing to unpack ..././{} ...", archive_name(&package.name, version)));
         out(format_args!("Unpacking {} ({version}) over ({}) ...", package.name, package.version));
         call.node.unpack(&package.name, version)?;
-        // apt removes the hold of a package that is installed with its exact version.
+        // When apt installs a package with an explicit version, it removes the hold on that
+        // package.
         dpkg.set(Package { configured: false, ..Package::installed(&package.name, version) });
         dpkg.write(&call.node)?;
         call.point(&Point::AptUnpacked(package.name.clone()), FAILED)?;

@@ -59,7 +59,8 @@ impl<'a> Run<'a> {
         self.api.as_ref().context("there is no connection")
     }
 
-    /// Carries out the actions. After an error, it moves the old manifests back.
+    /// Carries out the actions. If an action fails, moves the old static pod manifests back to
+    /// their original paths.
     pub(super) fn carry_out(&mut self, actions: Vec<Action>) -> Result<()> {
         let done = actions.into_iter().try_for_each(|action| self.apply(action));
         if done.is_err() {
@@ -125,9 +126,9 @@ impl<'a> Run<'a> {
             }
             Action::AwaitNode { control_plane } => {
                 self.point(&Point::KubeadmJoining)?;
-                // kubeadm waits for the Node only if it must change the Node. That is always true
-                // for a control plane. Up to 1.33 it is also true for a worker, whose Node kubeadm
-                // annotates with the CRI socket (see the feature gate `NodeLocalCRISocket`).
+                // kubeadm waits for the Node only if it must change the Node. It always changes the
+                // Node of a control plane. Up to 1.33 it also changes the Node of a worker: it adds
+                // an annotation with the CRI socket (see the feature gate `NodeLocalCRISocket`).
                 if control_plane || !self.call.release("kubeadm")?.has_instance_config() {
                     self.wait("the kubelet to create its Node", |api| api.get(&own_node).ok())?;
                 }

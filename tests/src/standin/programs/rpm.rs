@@ -47,7 +47,8 @@ pub(super) fn rpm(call: &Call) -> Result<()> {
     }
 }
 
-/// Installs a package and then removes the earlier version, as a transaction does.
+/// Installs a package and then removes its earlier version, in the same order as an rpm
+/// transaction.
 pub(super) fn put_in_place(call: &Call, name: &str, version: &str) -> Result<()> {
     call.node.unpack(name, version)?;
     let mut both = RpmDatabase::read(&call.node)?;

@@ -114,8 +114,8 @@ async fn rollback_needs_its_own_signature_even_if_the_agent_crashed_right_after_
     see("the closed journal", || closed().is_some()).await;
     fleet.kill_agent("w1").unwrap();
 
-    // Simulate a crash right after the journal's last record. Undo the two writes that follow this
-    // record: the renaming of the journal, and `isDone` in signed-lease.json.
+    // Simulate a crash right after the agent wrote the journal's last record. After that record,
+    // the agent renamed the journal and set `isDone` in signed-lease.json. Undo these two changes.
     let (journal, last) = (closed().unwrap(), state.join("signed-lease.json"));
     fs::rename(&journal, journal.with_extension("journal")).unwrap();
     let done = fs::read_to_string(&last).unwrap();
@@ -194,8 +194,8 @@ async fn agent_refuses_to_reset_its_node_if_the_lease_omits_the_drain_or_the_etc
     let (fleet, mut impostor, ca) = taken(0).await;
     let (mut cp1, mut w1) = (impostor.victim("cp1").await.unwrap(), impostor.victim("w1").await.unwrap());
     refuses(&mut w1, &signed(&share(&ca, "w1", vec![reset()]), &[]), "did not order a drain").await;
-    // The forged lease claims that the control plane cp1 is a worker, and has no check of etcd. The
-    // agent must refuse it.
+    // The forged lease claims that the control plane cp1 is a worker. The lease also omits the step
+    // that checks etcd. The agent must refuse this lease.
     refuses(
         &mut cp1,
         &signed(&share(&ca, "cp1", vec![drain(), reset()]), &[]),

@@ -84,8 +84,8 @@ fn join() -> Step {
     Step::KubeadmJoin { version: FROM, role: Role::Worker, ignore_preflight_errors: Vec::new() }
 }
 
-/// Returns the part of an invented plan that concerns `node`. Operators sign such parts, which are
-/// called shares. The node's only steps are `steps`.
+/// Returns the share of `node` in a made-up plan. A share is the part of a plan that concerns one
+/// node, and is what operators sign. The node's only steps are `steps`.
 fn share(cluster_ca: &[String], node: &str, steps: Vec<Step>) -> Share {
     Share {
         plan: "ab".repeat(32),

@@ -41,7 +41,8 @@ enum Taken {
     Worker,
     /// The network half of the agent on the attacked node.
     NetworkHalf,
-    /// The coordinator's machine, and the private keys of these operators.
+    /// The attacker controls the coordinator's machine, and has the private keys of the listed
+    /// operators.
     Coordinator(&'static [&'static str]),
     /// A backup of the coordinator. The attacker can also take over the coordinator's network
     /// address.

@@ -8,10 +8,11 @@ use liftlock_proto::version::KubernetesVersion;
 
 use super::{Requests, Room};
 
-/// The memory that the kubelet keeps free. If less is free, it evicts pods. By default the kubelet
-/// reserves no other memory for itself or the system, and no CPU
-/// (<https://kubernetes.io/docs/concepts/scheduling-eviction/node-pressure-eviction/#hard-eviction-thresholds>,
-/// <https://kubernetes.io/docs/tasks/administer-cluster/reserve-compute-resources/>).
+/// The amount of memory that the kubelet keeps free. If less memory is free, the kubelet evicts
+/// pods
+/// (<https://kubernetes.io/docs/concepts/scheduling-eviction/node-pressure-eviction/#hard-eviction-thresholds>).
+/// By default the kubelet reserves no CPU and no further memory for itself or the system
+/// (<https://kubernetes.io/docs/tasks/administer-cluster/reserve-compute-resources/>).
 const KEPT_BACK_BYTES: u64 = 100 << 20;
 
 /// The default maximum number of pods on a node: `maxPods` of
@@ -34,16 +35,16 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Predicts the room for pods on this machine after it has joined in this role.
+    /// Predicts how much room for pods this machine will have after it has joined in this role.
     ///
-    /// The room is the machine's resources minus the kubelet's default reserve, and minus the
-    /// requests of pods that no drain moves, such as `DaemonSet` pods. These requests are not known
-    /// yet. So the forecast takes them from the nodes that leave the cluster (`goers`), and uses
-    /// the highest values.
+    /// The room is the machine's resources, minus the kubelet's default reserve, minus the requests
+    /// of pods that a drain does not evict, such as `DaemonSet` pods. The requests of these pods on
+    /// the new machine are not known yet. So the forecast uses the highest values found on the
+    /// nodes that leave the cluster (`goers`).
     ///
-    /// A new control plane gets the taints of the control plane that it replaces. kubeadm taints
-    /// every new control plane. So if the old control plane has no taint, the forecast gives the
-    /// new one a taint that no pod tolerates.
+    /// A new control plane gets the taints of the control plane that it replaces. If the old
+    /// control plane has no taint, the forecast gives the new one a taint that no pod tolerates,
+    /// because kubeadm taints every new control plane.
     pub(super) fn room<'a>(
         &self,
         name: &NodeName,

@@ -17,7 +17,8 @@ use crate::core::plan::blocked;
 use crate::core::plan::membership::{Membership, ended_by};
 use crate::core::plan::path::Path;
 
-/// The machines that join on this path and whose resources are unknown.
+/// Returns the machines with unknown resources among those that join the cluster during this
+/// upgrade path.
 pub(super) fn unmeasured(path: &Path, workloads: &Workloads) -> Vec<NodeName> {
     let joins = path.plans().filter_map(Membership::of).flat_map(|membership| membership.joins);
     let unknown: BTreeSet<NodeName> = joins.filter(|name| !workloads.machines.contains_key(name)).collect();

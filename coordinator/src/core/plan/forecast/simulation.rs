@@ -26,7 +26,8 @@ pub(super) struct Simulation<'a> {
     ready: BTreeMap<&'a str, u32>,
 }
 
-/// A node with its free resources. They are negative if the node is overcommitted.
+/// A node and its free resources. The amount of a free resource is negative if the node is
+/// overcommitted.
 pub(super) struct Site<'a> {
     room: Room,
     open: bool,
@@ -156,9 +157,9 @@ impl<'a> Simulation<'a> {
         met
     }
 
-    /// Drains a node that stays cordoned afterwards, and returns what happens during the drain. If
-    /// the drain is blocked or refuses to start, an operator must remove the remaining pods. So the
-    /// simulation moves these pods to other nodes too.
+    /// Drains a node that stays cordoned afterwards, and returns what happens during the drain. The
+    /// node always ends up empty. If the drain is blocked or refuses to start, the simulation
+    /// assumes that an operator removes the remaining pods, and moves them to other nodes too.
     pub(super) fn empty_for_good(
         &mut self,
         node: &NodeName,
@@ -353,7 +354,8 @@ impl<'a> Simulation<'a> {
         let suits = self.sites.iter_mut().filter(|(node, site)| {
             site.may_take(node, group) && site.keeps_apart(group) && site.has_room(group)
         });
-        // Like the default scheduler: spread a workload first, then prefer the emptiest node.
+        // Choose like the default scheduler: prefer the nodes with the fewest pods of this
+        // workload, and among them the emptiest one.
         let best =
             suits.min_by_key(|(_, site)| (site.avoided, site.of_workload(group), Reverse(site.memory_bytes)));
         let Some((node, site)) = best else {
@@ -438,7 +440,8 @@ fn forbidden(group: &PodGroup, policy: &Policy) -> Option<Forbidden> {
     }
 }
 
-/// Adds one pod of this workload to the finding `what`. `met` is the list of findings.
+/// Counts one more pod of `group` as affected by the problem `what`. If the list of findings `met`
+/// has no entry for this workload and this kind of problem, adds one.
 fn tell(met: &mut Vec<Met>, group: &PodGroup, what: What) {
     let same = |(workload, _, known): &&mut Met| {
         *workload == group.workload && discriminant(known) == discriminant(&what)

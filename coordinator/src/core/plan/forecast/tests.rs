@@ -52,7 +52,7 @@ pub(super) fn budget(healthy: u32, needed: u32) -> Budget {
     }
 }
 
-/// The nodes w1, w2, … with unlimited room.
+/// Returns `count` nodes, named w1, w2, …, each with unlimited capacity for pods.
 pub(super) fn workers(count: usize) -> BTreeMap<NodeName, Room> {
     (1..=count).map(|number| (node(&format!("w{number}")), ENDLESS)).collect()
 }
@@ -87,7 +87,7 @@ fn disruption_budget_without_allowed_evictions_blocks_every_drain() {
     }
 }
 
-/// Sets the `onBlocked` setting of w1 in this path to `word`.
+/// Gives w1, the first node in `path`, a drain step whose `onBlocked` setting is `word`.
 fn with_a_word(mut path: Path, word: OnBlocked) -> Path {
     let drain = Step::Drain {
         timeout_seconds: 600,
@@ -185,7 +185,7 @@ fn pods_cannot_move_between_nodes_that_are_drained_together() {
 }
 
 #[test]
-fn pod_that_two_disruption_budgets_select_always_blocks_the_drain() {
+fn pod_covered_by_two_disruption_budgets_always_blocks_the_drain() {
     let pods = PodGroup { budgets: vec![0, 1], ..shop(&["w1", "w2"]) };
     let other = Budget { name: "default/all".to_owned(), ..budget(2, 0) };
     let workloads = on_two_workers(vec![budget(2, 0), other], vec![pods]);
@@ -211,7 +211,7 @@ fn downtime_of_a_workload_is_reported_once() {
 }
 
 #[test]
-fn forecast_reports_an_interrupted_job_for_each_drain() {
+fn forecast_reports_each_drain_that_interrupts_a_job() {
     let job = PodGroup { workload: "Job default/report".to_owned(), ..shop(&["w1", "w2"]) };
     let starting = PodGroup { ready: false, workload: "Job default/backup".to_owned(), ..shop(&["w2"]) };
     let found = findings(&on_two_workers(Vec::new(), vec![job, starting]));
@@ -321,7 +321,7 @@ fn drain_refuses_to_start_if_the_policy_forbids_deleting_pods_or_data() {
 }
 
 #[test]
-fn forecast_shows_why_no_other_node_takes_the_pods() {
+fn forecast_shows_why_evicted_pods_fit_on_no_other_node() {
     let lack = |room: Room, pods: PodGroup| {
         let mut workloads = on_two_workers(Vec::new(), vec![pods]);
         workloads.nodes.insert(node("w2"), room);
@@ -348,7 +348,7 @@ fn forecast_shows_why_no_other_node_takes_the_pods() {
 }
 
 #[test]
-fn pending_pod_starts_again_when_its_node_is_back() {
+fn pending_pod_starts_when_the_drained_node_accepts_pods_again() {
     let mut workloads = on_two_workers(Vec::new(), vec![PodGroup { cpu_m: 2, ..shop(&["w1", "w2"]) }]);
     for room in workloads.nodes.values_mut() {
         room.cpu_m = 3;

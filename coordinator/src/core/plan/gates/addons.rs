@@ -10,8 +10,9 @@ use crate::core::lists::listed;
 use crate::core::plan::addons::{addons, set_of};
 use crate::core::plan::situation::{Candidate, Situation};
 
-/// Refuses add-ons that cannot be read or that users other than root can change. Otherwise an
-/// upgrade could apply only a part of the add-ons, or the files of another user.
+/// Refuses an upgrade if the add-ons cannot be read, or if a user other than root can change them.
+/// Without this gate, the upgrade could apply only some of the add-ons, or apply files that such a
+/// user has written.
 pub(super) static UNREADABLE: Gate = Gate {
     name: "addons-unreadable",
     about: "the agents can read the add-ons for the target version, and only root can change them",
@@ -94,8 +95,8 @@ mod tests {
         report
     }
 
-    /// The nodes that apply add-ons in a plan. Each node is followed by the first character of the
-    /// add-ons' digest: `cp3: a`.
+    /// Lists the nodes that apply add-ons in a plan. Each entry has the node's name and the first
+    /// character of the add-ons' digest, such as `cp3: a`.
     fn applying(sets: &[(&str, &str, &str)]) -> Vec<String> {
         let plan = make_plan(&with(sets), version(31), &Policy::default()).unwrap();
         let steps = plan.nodes.iter().flat_map(|node| node.steps.iter().map(move |step| (node, step)));

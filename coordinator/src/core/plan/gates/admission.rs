@@ -8,8 +8,9 @@ use crate::core::cluster::{Admission, LoneWebhook};
 /// The preflight check in which `kubeadm upgrade apply` runs a Job in the cluster.
 const CHECK: &str = "CreateJob";
 
-/// Refuses a cluster that cannot run the Job of kubeadm's preflight check. Otherwise kubeadm would
-/// fail after the node's backup, and would report only that the Job did not complete.
+/// Refuses an upgrade if the cluster cannot run the Job that kubeadm creates as a preflight check.
+/// Without this gate, kubeadm would fail after the node was backed up, and would report only that
+/// the Job did not complete.
 pub(super) static JOB: Gate = Gate {
     name: "kubeadm-job",
     about: "the cluster can run the Job with which kubeadm checks the cluster",

@@ -161,16 +161,17 @@ pub(super) static SPACE: Gate = Gate {
     }),
 };
 
-/// Refuses an upgrade during which the API is unavailable. With one or two members, etcd loses its
-/// quorum whenever a member restarts. An external etcd does not restart, but the API server does. If
-/// the cluster has only one control plane, no other API server answers meanwhile.
+/// Refuses an upgrade that would make the Kubernetes API unavailable. This happens if etcd has only
+/// one or two members, because etcd then loses its quorum whenever a member restarts. It also
+/// happens if the cluster has an external etcd and only one control plane: etcd keeps running, but
+/// the only API server restarts.
 pub(super) static API_OUTAGE: Gate = Gate {
     name: sequence::API_OUTAGE,
     about: "the API stays available while a control plane is upgraded",
     consent: Consent::Always,
     when: When::Before,
     look: Look::Once(|situation, cluster| {
-        // A plan without control planes restarts neither an etcd member nor an API server.
+        // If the plan upgrades no control plane, no etcd member or API server restarts.
         situation.to_raise().find(|node| node.control_plane())?;
         match cluster.etcd_members {
             0 if has_external_etcd(cluster) && situation.control_planes().count() == 1 => {
@@ -202,10 +203,10 @@ pub(in crate::core::plan) fn has_external_etcd(cluster: &ControlPlaneReport) -> 
     cluster.etcd_members == 0 && unasked(cluster).is_none()
 }
 
-/// Checks the state of the etcd members with the function `problem`, which returns what is wrong
-/// with them. If the state is unknown, the finding says "it is unknown …", and the argument `what`
-/// completes that phrase. Returns `None` for an external etcd, because the gate `external-etcd`
-/// already refuses such a cluster.
+/// Calls `problem` with the state of the etcd members. `problem` returns what is wrong with them,
+/// if anything. If the state is unknown, the finding says "it is unknown", followed by the text in
+/// `what`. Returns `None` for an external etcd, because the gate `external-etcd` already refuses
+/// such a cluster.
 fn check(
     cluster: &ControlPlaneReport,
     what: &str,

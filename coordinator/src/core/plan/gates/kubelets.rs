@@ -5,7 +5,7 @@
 //!
 //! A kubelet that connects through a load balancer can reach an API server that is older than the
 //! kubelet. The upgrade to 1.31 is known to break such kubelets, so a gate looks for them before
-//! this upgrade. Before other upgrades, the gate does not look for them. It would always be closed,
+//! this upgrade. The gate does not apply to other upgrades. If it did, it would always be closed,
 //! because kubeadm before 1.33 makes every kubelet use the load balancer.
 
 use liftlock_proto::version::KubernetesVersion;
@@ -56,8 +56,9 @@ pub(super) static SKEW: Gate = Gate {
     }),
 };
 
-/// Refuses a kubelet that is too old for the target's kubeadm. kubeadm checks every kubelet before
-/// it upgrades the control plane, and is stricter than Kubernetes.
+/// Refuses the upgrade if a kubelet is too old for the kubeadm of the target version. kubeadm
+/// checks the version of every kubelet before it upgrades the control plane. Its limit is stricter
+/// than the version skew policy of Kubernetes.
 pub(super) static KUBEADM_SKEW: Gate = Gate {
     name: "kubeadm-skew",
     about: "every kubelet is new enough for the target's kubeadm to upgrade a control plane",

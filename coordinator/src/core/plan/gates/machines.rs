@@ -1,5 +1,5 @@
-//! Gates for what the target's kubelet needs from its machine. If something is missing, the kubelet
-//! does not start after the upgrade.
+//! Gates that check whether each machine meets the requirements of the target version's kubelet. If
+//! a machine does not meet them, its kubelet does not start after the upgrade.
 
 use liftlock_proto::argv;
 use liftlock_proto::name::NodeName;
@@ -78,8 +78,8 @@ fn older(version: &str, than: &str) -> Option<bool> {
     Some(numbers(version)? < numbers(than)?)
 }
 
-/// Refuses nodes whose disks have too little room. Otherwise the step `measure-space` would halt
-/// the rollout.
+/// Refuses nodes with too little free disk space. Without this gate, the step `measure-space` would
+/// halt the rollout on such a node.
 pub(super) static DISK_SPACE: Gate = Gate {
     name: cluster::DISK_SPACE,
     about: "every node has enough disk space for the upgrade and its backups",
@@ -124,8 +124,9 @@ fn cgroup_v1(situation: &Situation<'_>, policy: &Policy) -> Vec<Finding> {
     let found = situation.to_raise().filter_map(|node| {
         let kubelet = node.kubelet_minor();
         let enters = kubelet < first;
-        // During an upgrade, kubeadm checks the machine against the requirements of the installed
-        // kubelet's minor plus one (`SystemVerificationCheck` in kubeadm's preflight/checks.go).
+        // During an upgrade, kubeadm checks the machine against the requirements of the next minor
+        // version after that of the installed kubelet (`SystemVerificationCheck` in kubeadm's
+        // preflight/checks.go).
         let checked = !ignores && kubelet + 1 >= first;
         let findings = &node.agent().filter(|_| enters || checked)?.findings;
         node.check("whether cgroup v2 is in use", &findings.cgroup_v2, |v2| {

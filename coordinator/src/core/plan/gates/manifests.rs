@@ -90,7 +90,8 @@ pub(super) static DRIFT: Gate = Gate {
     }),
 };
 
-/// Describes the manual edits that no kubeadm patch can keep; `None` if there are none.
+/// Describes the manual edits that the upgrade would overwrite, because no kubeadm patch can
+/// preserve them. Returns `None` if there are no such edits.
 fn lost<'a>(edits: impl IntoIterator<Item = &'a Edit>) -> Option<String> {
     let lost = edits.into_iter().filter(|edit| edit.fate == Fate::Lost).map(|edit| {
         let instead = if edit.instead.is_empty() { "nothing".to_owned() } else { plain(&edit.instead) };

@@ -1,12 +1,12 @@
 //! Gates: conditions that must hold before a rollout starts. Some are checked again before each
 //! lease.
 //!
-//! A gate checks the agents' reports and returns findings. A finding refuses the plan. Some gates
-//! let the operator accept their findings. If no agent could find out a fact, the fact is
-//! *unknown*. A gate never passes with an unknown fact.
+//! A gate checks the agents' reports and returns the problems that it finds, called findings. The
+//! plan is refused if there is a finding. Some gates let the operator accept their findings. If no
+//! agent could find out a fact, the fact is *unknown*. A gate never passes with an unknown fact.
 //!
-//! An operator can accept an unknown fact, because they can check it themselves. No operator can
-//! accept a problem that certainly makes the upgrade fail.
+//! An operator can accept a finding about an unknown fact, because the operator can check the fact
+//! by hand. No operator can accept a problem that is certain to make the upgrade fail.
 
 use std::collections::BTreeMap;
 
@@ -122,11 +122,11 @@ pub struct Finding {
     /// What is wrong, why, and what to do. If the gate could not check its condition, the message
     /// says only which fact is unknown.
     pub message: String,
-    /// The reason why the gate could not check its condition; `None` if the gate found a real
-    /// problem.
+    /// The reason why the gate could not check its condition. `None` if the gate did check the
+    /// condition and found it false.
     pub unread: Option<String>,
-    /// Whether the upgrade certainly fails because of this problem. Then no operator can accept the
-    /// finding, even if the gate's other findings can be accepted.
+    /// Whether this problem is certain to make the upgrade fail. If so, an operator cannot accept
+    /// this finding, even if the gate's other findings can be accepted.
     pub fatal: bool,
 }
 
@@ -153,8 +153,9 @@ impl Finding {
         Self { node: Some(node.clone()), ..self }
     }
 
-    /// Checks a fact with the function `problem`, which returns what is wrong with the fact. If the
-    /// fact is unknown, returns a [`Finding::unknown`] with the text `what`.
+    /// Checks a fact. The function `problem` returns what is wrong with the fact. If the fact is
+    /// unknown, the finding says "it is unknown …", and `what` completes that phrase (see
+    /// [`Finding::unknown`]).
     fn of<T>(what: &str, fact: &Fact<T>, problem: impl FnOnce(&T) -> Option<String>) -> Option<Self> {
         match fact {
             Ok(fact) => problem(fact).map(Self::closed),
@@ -177,8 +178,8 @@ impl Candidate<'_> {
     }
 }
 
-/// Maps each error that prevented a check to the first gate whose refusal explains the error. Later
-/// refusals refer to that gate instead of repeating the error.
+/// The errors that prevented gates from being checked. Each error maps to the first gate that
+/// explained it in a refusal. Later refusals refer to that gate instead of repeating the error.
 pub type Causes = BTreeMap<String, &'static str>;
 
 /// The possible results of a gate, the best first.
@@ -194,8 +195,8 @@ pub enum Verdict {
     Refused,
 }
 
-/// All gates except one, [`LAST`]. They are listed in the order in which their problems would stop
-/// an upgrade.
+/// All gates except [`LAST`]. The sooner a gate's problem would stop an upgrade, the earlier the
+/// gate is in the list.
 pub static GATES: [&Gate; 51] = [
     &planning::ROLLOUT_ACTIVE,
     &planning::NO_CONTROL_PLANE,
@@ -300,13 +301,13 @@ impl Gate {
         }
     }
 
-    /// Turns the findings of this gate into refusals of a plan, including the findings that the
-    /// operator accepted. Nodes with the same problem share one refusal.
+    /// Turns the findings of this gate into refusals of a plan. Findings that the operator accepted
+    /// are included. Nodes with the same problem share one refusal.
     ///
-    /// One problem can prevent the checks of several gates. Only the first of these gates explains
-    /// the problem, and the later refusals refer to that gate. If the problem is an unreadable
-    /// file, the later refusals are left out, because the gate `unreadable-file` already tells the
-    /// operator to repair the file.
+    /// The same problem can keep several gates from making their checks. Only the first of these
+    /// gates explains the problem; the refusals of the later gates refer to the first gate. If the
+    /// problem is an unreadable file, the later refusals are left out, because the gate
+    /// `unreadable-file` already tells the operator to repair the file.
     pub fn refusals(&self, situation: &Situation<'_>, policy: &Policy, causes: &mut Causes) -> Vec<Refusal> {
         let findings = self.findings(situation, policy).into_iter();
         let findings = findings.filter(|finding| !self.awaits_repair(finding, causes));
@@ -325,8 +326,9 @@ impl Gate {
                 message = format!("{message}; to accept this, use --accept {}", self.name);
             }
             let refusal = Refusal { rule: self.name, message, acceptable };
-            // Remember that this refusal explains the error, so that later refusals can refer to
-            // it. Skip an accepted refusal, because the plan does not show it.
+            // Record that this gate's refusal explains why a fact is unknown, so that later
+            // refusals with the same cause can refer to it. Do not record a refusal that the
+            // operator has accepted, because the plan does not show it.
             if let Some(cause) = unread.filter(|_| !refusal.is_accepted(policy)) {
                 causes.entry(cause).or_insert(self.name);
             }
@@ -352,8 +354,8 @@ impl Gate {
         }
     }
 
-    /// Returns the gate's refusals (see [`Self::refusals`]) when no report about the cluster is
-    /// available. Returns an empty list for a gate that needs such a report.
+    /// Checks the gate without a report about the cluster, and returns its refusals (see
+    /// [`Self::refusals`]). If the gate needs such a report, returns an empty list.
     pub fn on_machines(
         &self,
         situation: &Situation<'_>,

@@ -1,6 +1,7 @@
-//! Gates that check nothing themselves: the code that makes a plan checks their conditions.
-//! [`gates_on_the_way`](crate::core::plan::path::gates_on_the_way) takes the findings of these
-//! gates from the refusals of the plan.
+//! Gates that have no check of their own, because the planning code already checks their
+//! conditions. If such a condition is not met, the plan is refused.
+//! [`gates_on_the_way`](crate::core::plan::path::gates_on_the_way) converts these refusals into
+//! findings of the gates.
 
 use super::{Consent, Gate, Look, When};
 use crate::core::plan::refusal;

@@ -265,8 +265,9 @@ fn refused_values(
     found
 }
 
-/// Searches the comma-separated values of these flags for features that the upgrade removes, such
-/// as feature gates. Returns a description of each match.
+/// Searches `arguments` for features that the upgrade removes, such as feature gates. Examines only
+/// the flags listed in `flags`, whose values are comma-separated lists. Returns a description of
+/// each match.
 fn named_in(
     situation: &Situation<'_>,
     arguments: &[ExtraArgument],

@@ -6,9 +6,9 @@ use super::{Consent, Finding, Gate, Look, When};
 use crate::core::cluster::{Replicas, Workload};
 use crate::core::lists::listed_if_any;
 
-/// The last minor whose kubeadm waits for a ready `CoreDNS` pod. If no pod is ready, kubeadm prints
-/// nothing and waits until its time limit (seen on a real cluster). kubeadm waits so that it can
-/// then remove kube-dns. Later versions no longer support kube-dns
+/// The last minor version in which kubeadm waits for a ready `CoreDNS` pod before it removes
+/// kube-dns. If no pod is ready, kubeadm prints nothing and waits until it times out (seen on a
+/// real cluster). Later versions no longer support kube-dns
 /// (<https://github.com/kubernetes/kubernetes/pull/99646>).
 const LAST_TO_WAIT_FOR_COREDNS: u16 = 20;
 

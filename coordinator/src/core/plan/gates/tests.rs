@@ -197,7 +197,8 @@ fn error_that_affects_several_gates_is_reported_once() {
     let found = told(&report, &Policy::default());
     assert_eq!(found.len(), expected.len(), "{found:#?}");
     assert!(found.iter().zip(&expected).all(|(found, expected)| found.starts_with(expected)), "{found:#?}");
-    // A plan does not show an accepted refusal, so the next refusal must explain the error instead.
+    // The operator accepts the first gate, so the plan does not show that gate's refusal. The
+    // second gate's refusal must then explain the error.
     let found = told(&report, &accepting(&["removed-kubelet-flag"]));
     assert!(
         found[0].contains(WHY) && found[1].contains("the gate removed-feature-gate shows why"),
@@ -267,7 +268,7 @@ fn refusal_says_which_package_repository_to_add() {
 
 // Invariant: HOLD-2
 #[test]
-fn kubelet_flag_that_the_target_version_removes_is_refused_even_if_its_gate_is_accepted() {
+fn accepting_the_gate_does_not_allow_a_kubelet_flag_that_the_target_version_removes() {
     let mut report = cluster_at(23);
     report.kubelet_mut("w1").flags = vec![flag("--network-plugin", "/etc/default/kubelet")];
     report.agent_mut("w2").findings.kubelet = Err("permission denied".to_owned());
@@ -305,15 +306,15 @@ fn refusal_names_the_node_and_its_problem() {
 }
 
 #[test]
-fn refusal_names_cordoned_nodes_if_evicted_pods_find_no_room() {
+fn refusal_names_the_cordoned_nodes_if_no_other_node_can_take_evicted_pods() {
     let mut report = cluster_at(30);
     let gate = sequence::DRAIN_ONLY_NODE;
     report.object_mut("w1").unschedulable = true;
     assert_refused(&report, gate, &["w2 is the only node", "`kubectl uncordon w1`"], true);
     report.object_mut("w2").unschedulable = true;
     assert_refused(&report, gate, &["no node accepts pods", "w1, w2", "uncordon"], true);
-    // A cluster without workers passes the gate, because all its pods tolerate the taint of control
-    // planes.
+    // A cluster without workers passes the gate, because all pods in such a cluster tolerate the
+    // control plane taint.
     report.nodes.retain(|_, node| node.is_control_plane());
     assert_passes(&report);
 }
@@ -375,9 +376,10 @@ fn single_control_plane_causes_an_api_outage_even_with_external_etcd() {
     assert_eq!(refusals(2), [""; 0], "the other API server answers");
 }
 
-/// An old kubeadm waits until a `CoreDNS` pod is ready, so its upgrade cannot succeed without one.
+/// An old kubeadm waits until a `CoreDNS` pod is ready. With such a kubeadm, the upgrade cannot
+/// succeed while no `CoreDNS` pod is ready.
 #[test]
-fn operator_can_accept_that_no_coredns_pod_is_ready_unless_kubeadm_would_wait_for_one() {
+fn unready_coredns_can_be_accepted_unless_kubeadm_would_wait_for_coredns() {
     let down = |minor| {
         let mut report = cluster_at(minor);
         report.report_mut().dns = Ok(Some(Replicas { wanted: 2, ready: 0 }));
@@ -449,8 +451,8 @@ fn unsupported_kubelet_flag_is_refused_unless_kubeadm_removes_it() {
     report.kubelet_mut("w1").flags = vec![flag("--pod-infra-container-image", "/etc/default/kubelet")];
     assert_refused(&report, "removed-kubelet-flag", &["/etc/default/kubelet"], false);
 
-    // This kubelet goes from 1.34 directly to 1.36. Only kubeadm 1.35 cleans up the flag, so the
-    // flag stays in the file.
+    // This kubelet is upgraded from 1.34 directly to 1.36. Only kubeadm 1.35 removes the flag from
+    // `kubeadm-flags.env`, so the flag stays in this file.
     refuses(35, "removed-kubelet-flag", &["w1", "kubeadm-flags.env", "1.35"], |report| {
         report.run_etcd("3.6.11");
         report.object_mut("w1").kubelet_version = Some(version(34));
@@ -464,7 +466,7 @@ fn unsupported_kubelet_flag_is_refused_unless_kubeadm_removes_it() {
 }
 
 #[test]
-fn kubelet_flags_and_apis_that_1_37_removes_are_refused() {
+fn upgrade_to_1_37_is_refused_if_the_cluster_uses_a_removed_kubelet_flag_or_api() {
     let words = ["--containerd in ", "--boot-id-file in ", "--storage-driver-db in ", "1.37"];
     refuses(36, "removed-kubelet-flag", &words, |report| {
         report.run_etcd("3.6.11");
@@ -535,7 +537,7 @@ fn removed_api_version_in_use_is_refused_unless_accepted() {
 }
 
 #[test]
-fn stored_objects_of_a_removed_kind_are_refused_unless_accepted() {
+fn stored_objects_of_a_removed_kind_close_a_gate_that_an_operator_can_accept() {
     let mut report = cluster_at(24);
     let kind = "podsecuritypolicies.policy".to_owned();
     findings(&mut report).stored = Ok(vec![StoredKind { kind, objects: 1 }]);
@@ -563,7 +565,7 @@ fn upgrade_to_1_31_is_refused_if_the_kubelet_of_a_control_plane_uses_a_load_bala
 }
 
 #[test]
-fn minor_that_liftlock_does_not_know_is_refused_unless_accepted() {
+fn unknown_minor_version_is_refused_unless_the_operator_accepts_it() {
     needs_consent(38, "unknown-minor", &["v1.39", "choose v1.37", "install a newer version"], |report| {
         report.run_etcd("3.7.1");
     });
@@ -603,7 +605,7 @@ fn edited_manifest_is_refused_only_if_the_edit_would_be_lost() {
 }
 
 #[test]
-fn edit_of_kube_proxy_causes_one_refusal_even_if_several_control_planes_report_it() {
+fn kube_proxy_edit_that_several_control_planes_report_causes_only_one_refusal() {
     let words = ["env[HTTPS_PROXY]=http://proxy:3128", "would become nothing", "add-on"];
     needs_consent(30, "drift", &words, |report| {
         let file = "DaemonSet kube-system/kube-proxy";

@@ -19,7 +19,7 @@ const fn minor(minor: u16, patch: u16) -> KubernetesVersion {
     KubernetesVersion::new(1, minor, patch)
 }
 
-/// The versions in every repository: two releases of each minor.
+/// The versions that every test repository offers: two releases of each minor version.
 fn everything() -> Vec<KubernetesVersion> {
     (19..=36).flat_map(|number| [minor(number, 2), minor(number, 7)]).collect()
 }
@@ -108,7 +108,7 @@ fn refusal_of_an_unknown_target_minor_is_listed_before_all_other_refusals() {
 }
 
 #[test]
-fn refusal_of_a_later_stop_names_the_stop() {
+fn refusal_caused_by_a_later_stop_says_which_stop_it_is() {
     let mut report = report(1, 3, minor(19, 7));
     report.agent_mut("w2").offered.retain(|version| *version != minor(21, 2));
     let against = refusals(&report, minor(21, 2));
@@ -175,7 +175,7 @@ fn path_to_an_older_or_unavailable_version_is_refused() {
 }
 
 #[test]
-fn plan_in_a_path_no_longer_matches_its_hash_after_it_was_modified() {
+fn modified_plan_in_an_upgrade_path_no_longer_matches_its_hash() {
     let mut path = path(&report(3, 2, minor(19, 7)), minor(21, 2));
     assert_eq!(path.unsealed(), None);
     path.onward[0].nodes.swap(0, 1);
@@ -200,7 +200,7 @@ fn difference_between_two_plans_for_a_stop_is_described() {
 }
 
 #[test]
-fn plan_for_a_stop_counts_as_unchanged_if_it_only_lacks_a_deleted_node() {
+fn omitting_a_deleted_node_does_not_count_as_a_change_of_a_stops_plan() {
     let ahead = Stop::of(&path(&report(3, 3, minor(19, 7)), minor(20, 7)).first);
     let without_w3 = path(&report(3, 2, minor(19, 7)), minor(20, 7)).first;
     let gone = |node: &str| BTreeSet::from([name(node)]);
@@ -255,7 +255,7 @@ fn workers_skip_stops_as_far_as_the_version_skew_allows() {
 }
 
 #[test]
-fn worker_does_not_need_the_release_of_a_stop_that_it_skips() {
+fn worker_that_skips_a_stop_needs_no_packages_of_that_stops_version() {
     let mut report = report(3, 2, minor(29, 7));
     report.agent_mut("w1").offered.retain(|version| version.minor != 30);
     assert!(make_path(&report, minor(31, 2), &Policy::default(), &OPEN).is_err());
@@ -339,7 +339,7 @@ proptest! {
     /// The keeper plans each stop again, one at a time. Each new plan must equal the plan that was
     /// made for this stop when the whole path was planned.
     #[test]
-    fn planning_one_stop_gives_the_same_plan_as_planning_the_whole_path(from in 24_u16..31, distance in 1_u16..6, skips in any::<bool>()) {
+    fn each_stop_gets_the_same_plan_whether_planned_alone_or_with_the_whole_path(from in 24_u16..31, distance in 1_u16..6, skips in any::<bool>()) {
         let mut now = report(3, 3, minor(from, 2));
         let policy = Policy { workers_skip_stops: skips, ..Policy::default() };
         let path = make_path(&now, minor(from + distance, 7), &policy, &OPEN).unwrap();
@@ -362,7 +362,7 @@ fn on_the_way(report: &ClusterReport, target: KubernetesVersion, gate: &str) -> 
 }
 
 #[test]
-fn list_of_closed_gates_equals_the_reasons_for_which_the_plan_is_refused() {
+fn closed_gates_are_exactly_the_gates_that_refuse_the_plan() {
     let sound = report(3, 2, minor(30, 7));
     let (mut unreported, mut annotated) = (sound.clone(), sound.clone());
     unreported.cluster = None;
@@ -382,7 +382,7 @@ fn list_of_closed_gates_equals_the_reasons_for_which_the_plan_is_refused() {
 
 // Invariant: PATH-2
 #[test]
-fn settings_that_a_later_minor_removes_are_refused_before_the_upgrade() {
+fn plan_is_refused_if_a_later_stop_removes_a_flag_or_api_that_is_in_use() {
     let mut report = report(3, 2, minor(23, 7));
     let flag = Setting { name: "--network-plugin".to_owned(), file: "/etc/default/kubelet".to_owned() };
     report.kubelet_mut("w1").flags = vec![flag];
@@ -403,7 +403,7 @@ fn settings_that_a_later_minor_removes_are_refused_before_the_upgrade() {
 
 // Invariant: PATH-2
 #[test]
-fn feature_gate_of_a_worker_is_refused_even_if_the_worker_skips_the_minor_that_removes_it() {
+fn removed_feature_gate_blocks_the_path_even_if_the_worker_skips_the_minor_of_the_removal() {
     let mut report = report(3, 2, minor(29, 7));
     let gate =
         Setting { name: "KubeletPodResources".to_owned(), file: "/var/lib/kubelet/config.yaml".to_owned() };

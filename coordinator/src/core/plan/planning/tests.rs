@@ -204,7 +204,7 @@ fn node_problem_is_reported_even_without_facts_about_the_cluster() {
 }
 
 #[test]
-fn refusal_names_the_api_server_as_the_cause_if_it_does_not_answer_a_connected_agent() {
+fn refusal_blames_the_api_server_if_a_connected_agent_cannot_reach_it() {
     let mut report = report(3, 2);
     report.cluster = None;
     let why = "cannot list the Nodes (https://10.0.0.1:6443): no answer within 15s";

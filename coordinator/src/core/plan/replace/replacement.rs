@@ -1,16 +1,15 @@
 //! Makes a plan in which one machine replaces a node.
 //!
 //! The new node joins first, so that the cluster never has too few nodes. For a control plane, this
-//! is safe only if every etcd member is healthy. With a fourth member, the quorum rises from two to
-//! three, and the first three members still reach it if the fourth fails. But dead members count
-//! too. If one of three members is dead and a fourth one is added, three members must answer, and
-//! only two do until the fourth has started. So a dead member is removed before the new one is
-//! added
+//! is safe only if every etcd member is healthy. A fourth member raises the quorum from two to
+//! three. Three healthy members still form a quorum if the fourth fails. But if one of the three is
+//! dead, the quorum still rises to three, and only two members answer until the fourth has started.
+//! So a dead member is removed before the new one is added
 //! (<https://etcd.io/docs/v3.5/faq/#should-i-add-a-member-before-removing-an-unhealthy-member>).
 //!
-//! A node drains and resets itself under its own lease. Only an agent with the administrator's
-//! credentials can remove the node's etcd member and its Node. So a control plane that stays in the
-//! cluster does this under another lease.
+//! The old node drains and resets itself under its own lease. Only an agent with the
+//! administrator's credentials can remove the old node's etcd member and Node object. So a control
+//! plane that stays in the cluster removes them, under a separate lease.
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{Plan, PlannedNode, Policy, Replacement, Role};
@@ -29,9 +28,9 @@ use crate::core::plan::sequence::{
     API_OUTAGE, DRAIN_ONLY_NODE, end_memberships, join, leave, prepare_to_join,
 };
 
-/// The name of the gate that refuses to replace a node with a disconnected agent. Such a node may
-/// still run its pods. By accepting this gate, the operator confirms that the machine is off
-/// permanently.
+/// The name of the gate that refuses to replace a node whose agent is disconnected. Such a node may
+/// still run its pods. By accepting this gate, the operator confirms that the machine is
+/// permanently off.
 pub const NODE_IS_GONE: &str = "node-is-gone";
 
 /// The gates whose findings an operator can accept when a node is replaced.
@@ -160,7 +159,7 @@ pub(super) fn new_node(
     cannot_join_on_cgroup_v1(with, agent, version, policy).map(|why| Refusal::of("cgroup-v1", why))
 }
 
-/// The refusal if the agent of the node that leaves is not connected.
+/// Returns the refusal to replace the node `old`, whose agent is not connected.
 fn silent(old: &NodeName, node: &NodeReport) -> Refusal {
     if node.object.as_ref().is_some_and(|object| object.ready) {
         return refusal!(
@@ -234,8 +233,8 @@ fn unwell(etcd: &Etcd) -> impl Iterator<Item = &str> {
         .map(|member| member.name.as_str())
 }
 
-/// Refusals if etcd is not healthy enough to add a member and to remove the member on `old`.
-/// `answers` says whether the agent on `old` is connected.
+/// Checks that etcd is healthy enough to add a new member and to remove the member on the node
+/// `old`. Returns the refusals if it is not. `answers` is true if the agent on `old` is connected.
 pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) -> Vec<Refusal> {
     let ControlPlaneReport { etcd_members: members, etcd_healthy_members: healthy, .. } = *cluster;
     if has_external_etcd(cluster) {
@@ -309,9 +308,9 @@ pub fn closed_before(
     if closed.is_some() {
         return closed;
     }
-    // Wait if a node that the operator has declared switched off has a connected agent, because its
-    // machine then still runs. Nodes that leave under their own lease need no such check: they have
-    // proven that they left.
+    // The operator may have declared that a node is switched off. If that node's agent is
+    // connected, the machine still runs, so wait. Nodes that leave under their own lease need no
+    // such check: they have proven that they left.
     let back = |old: &&NodeName| {
         plan.nodes.iter().all(|node| node.name != **old)
             && report.agent(old).is_some_and(|agent| agent.connected && !agent.not_joined)
@@ -325,11 +324,12 @@ pub fn closed_before(
     })
 }
 
-/// The reason why no etcd member may be added or removed now; `None` if etcd allows the change.
+/// Returns the reason why no etcd member may be added or removed now, or `None` if etcd allows the
+/// change.
 ///
-/// An unhealthy member that the plan removes delays only the machines that join. They must wait
-/// until this member is removed, because etcd would otherwise count both the unhealthy member and
-/// the new member for its quorum.
+/// If the plan removes an unhealthy member, only joining machines have to wait for that removal. If
+/// they joined earlier, etcd would count both the unhealthy member and the new member for its
+/// quorum.
 fn etcd_closed(
     cluster: &ControlPlaneReport,
     plan: &Plan,

@@ -1,18 +1,19 @@
-//! Makes plans that replace nodes instead of upgrading them: machines join at the target version,
-//! and the old nodes leave. This module makes the plans for workers, and [`control_planes`] makes
-//! the plans for control planes.
+//! Makes plans that replace nodes: machines join at the target version, and the old nodes leave.
+//! This module makes the plans for workers, and [`control_planes`] makes the plans for control
+//! planes.
 //!
-//! The control planes are upgraded in place first, stop by stop. Meanwhile workers keep their
-//! version. The path is refused if workers would become too old for the control planes. After the
-//! upgrade of the control planes, the path continues with plans at the target version. In each of
-//! these plans, some machines join and as many workers leave. The path fixes in advance which
-//! machine replaces which worker. Workers leave in the order in which they would be upgraded.
-//! Machines join in the order that the operator gave, or else in the order of their names. The
-//! machine of a replaced worker may join again to replace the next worker.
+//! Before any node is replaced, the control planes are upgraded in place, stop by stop. Meanwhile
+//! workers keep their version. The path is refused if workers would become too old for the control
+//! planes. After the upgrade of the control planes, the path continues with plans at the target
+//! version. In each of these plans, some machines join and the same number of workers leave. The
+//! path specifies in advance which machine replaces which worker. Workers leave in the order that
+//! an in-place upgrade would use. Machines join in the order that the operator gave, or else in the
+//! order of their names. The machine of a replaced worker may join again to replace the next
+//! worker.
 //!
-//! With [`Strategy::BlueGreen`], all machines join and all pods move to them in one plan, and all
-//! workers leave in the next plan. Between the two plans is a soak time. Until the workers leave,
-//! everything can be rolled back.
+//! With [`Strategy::BlueGreen`], there are two such plans. In the first, all machines join and all
+//! pods move to them. In the second, all old workers leave. A soak time separates the two plans.
+//! Until the old workers leave, everything can be rolled back.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -47,11 +48,11 @@ pub(in crate::core::plan) fn workers(report: &ClusterReport) -> BTreeSet<NodeNam
     workers.map(|(name, _)| name.clone()).collect()
 }
 
-/// The plans in which other machines replace the workers, in order. The list is empty if every
-/// worker runs the target version. `report` is the cluster after its control planes were upgraded.
+/// Makes the plans in which other machines replace the workers, in order. The list is empty if
+/// every worker runs the target version. `report` describes the cluster after its control planes
+/// were upgraded.
 ///
-/// # Errors
-/// All closed gates.
+/// # Errors The refusals of all closed gates.
 pub(in crate::core::plan) fn replacements(
     report: &ClusterReport,
     version: KubernetesVersion,
@@ -68,8 +69,7 @@ pub(in crate::core::plan) fn replacements(
 /// Makes one plan for each turn, in order. A turn is a group of nodes that join and leave together.
 /// Updates `report`, so that it describes the cluster after the last plan.
 ///
-/// # Errors
-/// All closed gates, each one once.
+/// # Errors The refusals of all closed gates, without duplicates.
 fn plans(
     report: &mut ClusterReport,
     version: KubernetesVersion,
@@ -130,8 +130,9 @@ fn machines(
     } else {
         workers.with.iter().filter_map(find).cloned().collect()
     };
-    // In a blue-green upgrade, all machines run at the same time as the old nodes. In a surge, one
-    // machine is enough: a machine that has left can join again and replace the next worker.
+    // A blue-green upgrade needs a new machine for each old node, because they all run at the same
+    // time. A surge needs only one new machine, because each replaced worker's machine can rejoin
+    // the cluster and replace the next worker.
     let beside = workers.strategy == Strategy::BlueGreen && workers.with.is_empty();
     let needed = if beside { old.len() } else { 1 };
     if given.len() >= needed {
@@ -176,11 +177,10 @@ fn turns(old: &[NodeName], machines: Vec<NodeName>, workers: &Workers) -> Vec<Me
     }
 }
 
-/// Makes the plan for one turn: a group of machines that join the cluster and nodes that leave it.
-/// `version` is the version that the cluster runs.
+/// Makes the plan for one round of a replacement. `turn` lists the machines that join the cluster
+/// in this round, and the nodes that leave it. `version` is the version that the cluster runs.
 ///
-/// # Errors
-/// All closed gates.
+/// # Errors Returns a refusal for each closed gate.
 pub fn plan(
     report: &ClusterReport,
     version: KubernetesVersion,
@@ -280,7 +280,8 @@ fn cannot_leave(report: &ClusterReport, name: &NodeName) -> Option<Refusal> {
     })
 }
 
-/// Changes `report` as if the new machines in `turn` had joined and its old nodes had left.
+/// Changes `report` to describe the cluster after one round of node replacement: the machines in
+/// `turn.joins` have joined, and the nodes in `turn.leaves` have left.
 fn take_places(report: &mut ClusterReport, version: KubernetesVersion, turn: &Membership) {
     let control_plane = role(report, &turn.leaves).is_control_plane();
     let joins = turn.joins.iter().map(|name| (name, true));

@@ -64,8 +64,8 @@ fn alert_delays_the_rollout_unless_it_is_filtered_out() {
     assert_eq!(AlertFilter::default().alarm(&Ok(Vec::new())), None);
 }
 
-/// The rollout waits if Prometheus cannot be queried. Messages about firing alerts shorten long
-/// alert names and long lists of alerts.
+/// The rollout waits if Prometheus cannot be queried. The test also checks that long alert names
+/// and long lists of alerts are shortened in messages.
 #[test]
 fn failed_query_for_alerts_delays_the_rollout() {
     let unknown = AlertFilter::default().alarm(&Err("it does not answer".to_owned())).unwrap().to_string();

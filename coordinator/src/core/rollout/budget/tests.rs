@@ -213,7 +213,7 @@ fn pause_after_a_pool_starts_only_when_the_rollbacks_in_that_pool_have_ended() {
 
 // Invariant: DRAIN-2
 #[test]
-fn pause_does_not_prevent_the_rollback_after_a_blocked_drain() {
+fn node_whose_drain_was_blocked_is_rolled_back_even_if_the_rollout_is_paused() {
     let start = pooled(&["w1@w", "w2@w", "w3@w"], vec![pool("w", 2)], 0);
     let both = after(&start, &[granted("w1", 1), granted("w2", 2), blocked("w1", 1)]);
     let paused = after(&both, &[Event::Paused, ended("w2", 2, None)]);
@@ -229,7 +229,7 @@ fn pause_does_not_prevent_the_rollback_after_a_blocked_drain() {
 
 // Invariant: CRASH-8
 #[test]
-fn node_with_an_unknown_lease_is_upgraded_before_the_next_zone_starts() {
+fn node_whose_lease_is_missing_from_the_store_is_upgraded_before_any_other_zone() {
     let start = pooled(&["w1@w/a", "w2@w/b"], vec![pool("w", 1)], 0);
     let found = after(&start, &[Event::LeaseFound { node: name("w2"), lease: lease(1) }]);
     assert_eq!(due(&found), ["w2"]);

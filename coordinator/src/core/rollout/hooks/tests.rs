@@ -210,7 +210,7 @@ fn only_the_host_of_a_hook_url_is_shown() {
 }
 
 #[test]
-fn hook_moment_such_as_before_node_is_unchanged_after_printing_and_parsing() {
+fn hook_moment_round_trips_through_its_string_form() {
     let moments = [
         Moment::BeforePlan,
         Moment::AfterPlan,

@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// The control plane is upgraded, and the first of two workers cannot be drained.
+/// Returns a rollout in which the control plane has been upgraded, and the drain of the first of
+/// two workers is blocked.
 fn first_worker_blocked() -> Rollout {
     after(&ready(3), &[granted("n0", 1), ended("n0", 1, None), granted("n1", 2), blocked("n1", 2)])
 }
@@ -40,8 +41,8 @@ fn operator_can_retry_a_skipped_worker() {
 }
 
 // Invariant: DRAIN-2
-/// A blocked drain of a control plane halts the rollout. After an abort, the rollout does not skip
-/// a worker with a blocked drain either.
+/// If the drain of a control plane is blocked, the rollout halts. The test also checks a worker
+/// whose drain is blocked after the rollout was aborted: this worker is not skipped either.
 #[test]
 fn control_plane_with_a_blocked_drain_is_not_skipped() {
     let held = after(&ready(2), &[granted("n0", 1)]);

@@ -36,7 +36,8 @@ fn happens() -> impl Strategy<Value = Happens> {
 }
 
 impl World {
-    /// Lets every lease succeed until nothing more happens without an operator.
+    /// Advances the rollout, with every lease succeeding, until the rollout ends or needs an
+    /// operator.
     fn carried_on(mut self) -> Self {
         for _ in 0..200 {
             let before = self.rollout.clone();
@@ -56,8 +57,8 @@ impl World {
     }
 }
 
-/// Checks that a rollout is not stuck when it no longer advances. The rollout must have ended, or
-/// it must be waiting for an operator.
+/// Checks a rollout that no longer advances: it must have ended, or it must be waiting for an
+/// operator. Otherwise it is stuck.
 fn came_to_rest(world: &World) -> Result<(), TestCaseError> {
     let rollout = &world.rollout;
     let (phase, nodes) = (rollout.phase(), &rollout.nodes);

@@ -20,7 +20,7 @@ fn mins(minutes: i64) -> SignedDuration {
     SignedDuration::from_mins(minutes)
 }
 
-/// The first two periods in which upgrades may start, in UTC:
+/// The first two periods in which upgrades may start. Each has the form `START/END` in UTC, such as
 /// `2026-11-28T21:00:00Z/2026-11-29T03:00:00Z`.
 fn told(windows: &[Window], now: &str) -> Vec<String> {
     let openings = openings(windows, at(now)).into_iter().take(2);
@@ -28,7 +28,7 @@ fn told(windows: &[Window], now: &str) -> Vec<String> {
 }
 
 #[test]
-fn window_opens_in_its_time_zone_and_can_close_the_next_day() {
+fn window_follows_its_time_zone_even_if_it_spans_midnight() {
     let nights = [window(&[Day::Sat], "22:00", "04:00", "Europe/Berlin")];
     let expected = ["2026-11-28T21:00:00Z/2026-11-29T03:00:00Z", "2026-12-05T21:00:00Z/2026-12-06T03:00:00Z"];
     for now in ["2026-11-25T12:00:00Z", "2026-11-28T21:00:00Z", "2026-11-29T02:59:59Z"] {
@@ -73,7 +73,7 @@ fn upgrade_of_a_node_starts_only_if_it_can_end_inside_the_window() {
 
 // Invariant: HOLD-4
 #[test]
-fn window_shrinks_if_daylight_saving_time_skips_or_repeats_its_start_or_end_time() {
+fn window_shrinks_if_its_start_or_end_falls_in_the_hour_of_a_daylight_saving_change() {
     // Berlin's clocks skip the hour from 02:00 to 03:00 on 2026-03-29, and show this hour twice on
     // 2026-10-25.
     let (spring, autumn) = ("2026-03-28T00:00:00Z", "2026-10-24T00:00:00Z");
@@ -84,7 +84,8 @@ fn window_shrinks_if_daylight_saving_time_skips_or_repeats_its_start_or_end_time
         ("02:30", "05:00", autumn, "2026-10-25T01:30:00Z/2026-10-25T04:00:00Z"),
         ("00:30", "02:30", autumn, "2026-10-24T22:30:00Z/2026-10-25T00:30:00Z"),
         ("01:00", "05:00", autumn, "2026-10-24T23:00:00Z/2026-10-25T04:00:00Z"),
-        // The window does not exist on the day of the change, but it does one week later.
+        // On the day of the clock change, this window lies within the skipped hour and does not
+        // open. It opens one week later.
         ("02:15", "02:45", spring, "2026-04-05T00:15:00Z/2026-04-05T00:45:00Z"),
     ] {
         let sundays = window(&[Day::Sun], from, to, "Europe/Berlin");
@@ -93,7 +94,7 @@ fn window_shrinks_if_daylight_saving_time_skips_or_repeats_its_start_or_end_time
 }
 
 #[test]
-fn invalid_days_times_and_zones_are_refused_with_an_example() {
+fn error_for_an_invalid_day_time_or_zone_shows_a_valid_example() {
     for text in ["", "22", "24:00", "22:60", "9:00", "22:00:00", "-1:00", "+2:00", "aa:bb"] {
         let error = TimeOfDay::try_from(text.to_owned()).unwrap_err().to_string();
         assert!(error.contains(&format!("\"{text}\"")) && error.contains("such as 22:00"), "{error}");
@@ -178,7 +179,7 @@ proptest! {
 
     // Invariant: HOLD-4
     #[test]
-    fn reported_next_window_opens_at_the_earliest_time_at_which_a_node_upgrade_can_start(
+    fn reported_start_of_the_next_window_is_the_earliest_time_a_node_upgrade_may_start(
         windows in some_windows(),
         now in 1_267_000_000_i64..1_900_000_000,
         takes in 1_i64..600,

@@ -15,13 +15,13 @@ use crate::testing::http;
 #[derive(Default)]
 pub(super) struct State {
     pub(super) objects: Vec<Value>,
-    /// Older versions of the objects, which the server lists instead of `objects`. `None` if its
-    /// lists are up to date.
+    /// Outdated versions of the objects. If this is set, the server answers list requests with them
+    /// instead of `objects`. `None` if the server lists the current objects.
     pub(super) behind: Option<Vec<Value>>,
     /// Errors that the server will send instead of its normal answers, in this order. Each error is
     /// paired with the HTTP method of the request that gets it.
     pub(super) faults: VecDeque<(&'static str, String)>,
-    /// The methods of all requests.
+    /// The HTTP method of each request that the server has received.
     pub(super) asked: Vec<String>,
     pub(super) events: Vec<Value>,
     version: u64,

@@ -12,7 +12,8 @@ pub(super) fn autumn() -> Value {
     listed(&json!({"toVersion": "v1.20.2"}))
 }
 
-/// The status that a coordinator writes to an object while its rollout is running.
+/// The status that a coordinator writes to an `UpgradePlan` object while the object's rollout is
+/// running.
 fn running() -> Value {
     status(&Acceptance::Begun, Some(&rollout(v1::RolloutPhase::Running, "")), &Before::default(), NOW_MS)
 }
@@ -45,7 +46,7 @@ async fn status_update_is_retried_after_a_conflict() {
 }
 
 #[tokio::test]
-async fn no_error_is_reported_for_the_status_of_a_deleted_object() {
+async fn failure_to_write_the_status_of_a_deleted_object_is_not_reported() {
     let server = ApiServer::start(vec![autumn()]).await;
     server.state().faults.push_back(("PUT", refusal("404 Not Found", "", "not found")));
     let mut follower = follower(&server);

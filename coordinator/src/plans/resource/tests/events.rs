@@ -1,12 +1,12 @@
-//! Tests that each change of an object's state creates one Kubernetes event, and that the
-//! coordinator continues if it cannot create an event.
+//! Tests that the coordinator creates one Kubernetes event for each change in the state of an
+//! `UpgradePlan` object. Also tests that the coordinator continues if it cannot create an event.
 
 use super::api_server::{ApiServer, refusal};
 use super::conflicts::{autumn, follower};
 use super::*;
 
 #[tokio::test]
-async fn each_change_of_an_objects_state_creates_one_event() {
+async fn each_state_change_of_an_upgrade_plan_object_creates_one_kubernetes_event() {
     let server = ApiServer::start(vec![autumn()]).await;
     let mut follower = follower(&server);
     for _ in 0..3 {
@@ -24,7 +24,8 @@ async fn each_change_of_an_objects_state_creates_one_event() {
     );
     assert_eq!(event["message"], server.state().objects[0]["status"]["conditions"][0]["message"]);
     assert_eq!(event["metadata"]["namespace"], "default");
-    // A new generation changes the status but not the object's state, so no event is created.
+    // After a change of `metadata.generation`, the coordinator writes the status again. It creates
+    // no event, because the reason of the `Ready` condition is unchanged.
     server.state().write("autumn", |object| object["metadata"]["generation"] = json!(4));
     follower.look().await;
     let state = server.state();

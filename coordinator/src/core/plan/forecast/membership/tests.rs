@@ -17,7 +17,7 @@ use crate::core::plan::forecast::{
 };
 use crate::core::plan::sequence::{empty, end_memberships, join, keep_a_snapshot, leave};
 
-/// A plan with these nodes and steps, in the order of their leases.
+/// A plan with these nodes and their steps. The nodes get their leases in the order of `parts`.
 fn with_parts(parts: &[(&str, Role, Vec<Step>)], policy: &Policy) -> Plan {
     let nodes = parts.iter().map(|(name, role, steps)| planned(name, *role, steps.clone())).collect();
     Plan { policy: policy.clone(), ..plan(nodes) }
@@ -31,8 +31,8 @@ fn of(names: &[String]) -> Vec<&str> {
     names.iter().map(String::as_str).collect()
 }
 
-/// A plan in which these machines join, and then these workers leave. cp1 removes the workers'
-/// Nodes.
+/// Returns a plan in which the machines in `joins` join the cluster, and then the workers in
+/// `leaves` leave it. cp1 deletes the Node objects of these workers.
 fn turn(joins: &[&str], leaves: &[&str], policy: &Policy) -> Plan {
     let joining = joins.iter().map(|name| (*name, Role::Worker, join(Role::Worker, TO, policy)));
     let leaving = leaves.iter().map(|name| (*name, Role::Worker, leave(Role::Worker, policy)));
@@ -40,8 +40,8 @@ fn turn(joins: &[&str], leaves: &[&str], policy: &Policy) -> Plan {
     with_parts(&joining.chain(leaving).chain([end]).collect::<Vec<_>>(), policy)
 }
 
-/// A path in which these machines join and take the pods of all workers, and then the workers
-/// leave.
+/// A path in which the machines `joins` join the cluster and take over the pods of the workers
+/// `old`. Then the old workers leave.
 fn blue_green(joins: &[&str], old: &[&str], policy: &Policy) -> Path {
     let snapshot = ("cp1", Role::ControlPlane, keep_a_snapshot());
     let joining = joins.iter().map(|name| (*name, Role::Worker, join(Role::Worker, TO, policy)));
@@ -61,8 +61,8 @@ fn machine(cpus: u64) -> Machine {
     Machine { cpus, memory_bytes: 8 * GIB, architecture: "amd64".to_owned() }
 }
 
-/// A cluster with these pods. The workers w1, w2, … have unlimited room. Each machine has the given
-/// number of CPUs.
+/// A cluster with `pods` and `count` workers. The workers are named w1, w2, … and have unlimited
+/// room for pods. `machines` lists the name and the number of CPUs of each machine.
 fn cluster(count: usize, machines: &[(&str, u64)], pods: Vec<PodGroup>) -> Workloads {
     let machines = machines.iter().map(|(name, cpus)| (node(name), machine(*cpus))).collect();
     Workloads { nodes: workers(count), pods, machines, ..Workloads::default() }
@@ -91,7 +91,8 @@ fn forecast_moves_each_pod_only_once_and_only_to_a_newly_joined_machine() {
     let path = surge(&[(&["n1"], &["w1"]), (&["n2"], &["w2"]), (&["w1"], &["w3"])]);
     let workloads = cluster(3, &[("n1", 4), ("n2", 4), ("w1", 4)], vec![pods]);
     assert_eq!(met(&path, &workloads), []);
-    // Each pod has moved to a newly joined machine, and none to an old worker that leaves later.
+    // Each pod has moved to a newly joined machine; w1 is one too, because it left and joined
+    // again. No pod has moved to an old worker that is removed later.
     assert_eq!(places(&path, &workloads), ["n1", "n2", "w1"]);
 }
 
@@ -200,7 +201,7 @@ fn unmanaged_pod_prevents_the_drain_of_a_node_that_is_replaced() {
 }
 
 #[test]
-fn disconnected_node_is_not_drained_but_its_pods_need_room() {
+fn forecast_needs_room_for_the_pods_of_a_disconnected_node_that_is_removed_without_a_drain() {
     let pods = PodGroup { budgets: vec![0], cpu_m: 1500, ..shop(&["w1", "w1"]) };
     let mut workloads = cluster(1, &[("n1", 2)], vec![pods]);
     workloads.budgets = vec![budget(2, 2)];

@@ -1,4 +1,4 @@
-//! Tests of what the target's kubelet needs from its machine.
+//! Tests that a machine must meet the requirements of the target version's kubelet.
 
 use super::*;
 
@@ -90,12 +90,13 @@ fn cgroup_v1_is_refused_unless_both_the_kubelet_and_kubeadm_allow_it() {
 fn cgroup_v1_gate_depends_on_the_installed_kubelet_version() {
     // The upgrade from 1.33 to 1.34 passes, because 1.34 still accepts cgroup v1.
     assert_passes(&on_cgroup_v1(33, false));
-    // The kubelet of 1.35 already runs on cgroup v1, so its configuration must allow cgroup v1. The
-    // upgrade is refused anyway, because kubeadm checks the cgroup version in every upgrade.
+    // The node already runs kubelet 1.35 on cgroup v1, which proves that the kubelet's
+    // configuration allows cgroup v1. The upgrade is refused anyway, because kubeadm checks the
+    // cgroup version in every upgrade.
     assert_refused(&on_cgroup_v1(35, true), "cgroup-v1", &["w1", "kubeadm of 1.36"], false);
-    // kubeadm checks the requirements of the installed kubelet's minor plus one. This kubelet has
-    // skipped a stop and still runs 1.33. So kubeadm checks the requirements of 1.34, which accepts
-    // cgroup v1.
+    // kubeadm checks the requirements of the minor that follows the installed kubelet's minor. This
+    // kubelet has skipped a stop and still runs 1.33. So kubeadm checks the requirements of 1.34,
+    // which accepts cgroup v1.
     let mut behind = on_cgroup_v1(34, true);
     behind.object_mut("w1").kubelet_version = Some(version(33));
     assert_passes(&behind);

@@ -58,7 +58,7 @@ fn required_stops_are_added_to_the_path() {
 }
 
 #[test]
-fn refusal_of_a_version_names_the_nearest_approved_versions() {
+fn error_for_an_unapproved_version_lists_the_nearest_approved_versions() {
     let report = report(3, 2, minor(19, 2));
     let on_it = ["v1.19.2", "v1.19.7", "v1.20.2 bad", "v1.20.7"];
     let bad = refused(&report, minor(20, 2), &on_it);

@@ -42,7 +42,7 @@ fn rules(report: &ClusterReport, policy: &Policy) -> Vec<&'static str> {
     crate::core::fixtures::rules(&planned(report, policy).err().unwrap_or_default())
 }
 
-/// Why the node at this position in the plan must wait.
+/// Returns why the node at index `at` of the plan must wait, or `None` if it need not wait.
 fn closed(report: &ClusterReport, plan: &Plan, at: usize) -> Option<String> {
     closed_before(report, plan, &plan.nodes[at], &Membership::of(plan).unwrap())
 }
@@ -92,15 +92,15 @@ fn dead_etcd_member_is_removed_before_another_joins() {
 }
 
 #[test]
-fn dead_worker_is_deleted_after_the_new_one_has_joined() {
+fn node_object_of_a_dead_worker_is_deleted_after_its_replacement_has_joined() {
     let mut report = report();
     dead(&mut report, "w2");
     let plan = planned(&report, &policy("w2", &[NODE_IS_GONE])).unwrap();
     assert_eq!(changes(&plan), ["n1: kubeadm-join", "cp1: delete-node"]);
 }
 
-/// A reinstalled machine can replace its own dead node, and the operator does not need to accept a
-/// gate for this.
+/// If the machine of a dead node is reinstalled, it can replace that node. The operator does not
+/// need to accept a gate for this.
 #[test]
 fn dead_node_can_be_replaced_by_its_own_reinstalled_machine() {
     let mut report = report();
@@ -190,7 +190,8 @@ fn replacement_waits_while_another_node_is_not_ready() {
     assert_eq!(closed(&report, &plan, 0).as_deref(), Some("w1 is not Ready"));
 }
 
-/// A plan in which n1 replaces cp3, and the cluster after n1 has joined.
+/// Returns a plan in which n1 replaces cp3. Also returns a report that shows the cluster after n1
+/// has joined.
 fn control_plane_replaced() -> (Plan, ClusterReport) {
     let plan = planned(&report(), &policy("cp3", &[])).unwrap();
     let mut joined = report();

@@ -32,7 +32,7 @@ fn path(report: &ClusterReport, to: u16, workers: Workers) -> Result<Path, Vec<R
     make_path(report, version(to), &policy(workers), &OPEN)
 }
 
-/// A summary of each plan of a path.
+/// Returns a summary of each plan in the upgrade path `path`.
 pub(super) fn way(path: &Path) -> Vec<String> {
     let words = |plan: &Plan| match Membership::of(plan) {
         Some(membership) => membership.to_string(),
@@ -80,7 +80,7 @@ fn named_machines_join_in_the_given_order() {
 }
 
 #[test]
-fn path_skips_control_planes_that_are_already_upgraded() {
+fn upgrade_path_skips_control_planes_that_are_already_upgraded() {
     let mut half = report(&["n1"]);
     let whole = path(&half, 31, surge()).unwrap();
     half.run(&["cp1", "cp2", "cp3"], version(31));
