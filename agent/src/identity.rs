@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn join_token_errors_say_what_to_do_and_hide_the_token() {
+    async fn errors_for_a_missing_or_invalid_join_token_give_advice_without_revealing_the_token() {
         let (disk, store, _, enrolled) = stored();
         let path = Utf8Path::new("/etc/liftlock/join-token");
         let missing = store

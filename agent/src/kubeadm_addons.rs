@@ -20,7 +20,7 @@ pub const COREDNS: Addon = Addon { name: "coredns", kind: "Deployment", plural: 
 /// kube-proxy, which forwards traffic to Services. Some network plugins replace it.
 pub const KUBE_PROXY: Addon = Addon { name: "kube-proxy", kind: "DaemonSet", plural: "daemonsets" };
 
-/// Both add-ons.
+/// The two add-ons that kubeadm installs.
 pub const ADDONS: [Addon; 2] = [COREDNS, KUBE_PROXY];
 
 impl Addon {

@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn external_etcd_has_no_extra_arguments() {
+    fn extra_arguments_are_found_for_local_etcd_but_not_for_external_etcd() {
         let local =
             "etcd: {local: {dataDir: /var/lib/etcd, extraArgs: [{name: quota-backend-bytes, value: '8'}]}}";
         assert_eq!(arguments("etcd", local), [("--quota-backend-bytes".to_owned(), "8".to_owned())]);

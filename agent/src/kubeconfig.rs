@@ -30,9 +30,9 @@ struct User {
     client_certificate: Option<Utf8PathBuf>,
 }
 
-/// Returns the client certificate of the first user in the kubeconfig that has a certificate. A
-/// kubeconfig from kubeadm has only one user. Returns `None` if no user has a certificate, or if
-/// the content is not a kubeconfig.
+/// Returns the first client certificate among the users in a kubeconfig. A kubeconfig from kubeadm
+/// has only one user. Returns `None` if no user has a certificate, or if the content is not a
+/// kubeconfig.
 pub fn client_certificate(kubeconfig: &[u8]) -> Option<ClientCertificate> {
     let kubeconfig: Kubeconfig = serde_saphyr::from_str(std::str::from_utf8(kubeconfig).ok()?).ok()?;
     kubeconfig.users.into_iter().find_map(|Named { user }| match user.client_certificate_data {

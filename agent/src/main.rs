@@ -63,10 +63,10 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Runs all asynchronous work on one thread. The engines that run steps, the answers to the
-/// coordinator's questions, and blocking calls get their own threads. These threads end when they
-/// have no more work. A pool of threads would waste memory, because a node's agent is idle nearly
-/// all of the time.
+/// Runs `work` on a single-threaded runtime. Separate threads are started only for engines that run
+/// steps, for answering the coordinator's questions, and for blocking calls. These threads end when
+/// they have no more work. A permanent pool of threads would waste memory, because a node's agent
+/// is idle nearly all of the time.
 fn with_runtime(work: impl Future<Output = Result<()>>) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.context("cannot start the agent's event loop")?;
@@ -149,9 +149,9 @@ impl Start {
             || Ok::<_, anyhow::Error>(self.disk.read(&self.token_file).with_context(unreadable)?.is_some());
         let mut enrolled = match self.store.load()? {
             Some(enrolled) if clock.unix_ms() < enrolled.ends_at_ms || !token_is_there()? => enrolled,
-            // Enrolment may fail, because the file may still contain the join token that the first
-            // enrolment used up. The agent then keeps the expired certificate. The session can
-            // replace that certificate without a token.
+            // Enrolment may fail, because the token file may still contain the token that was used
+            // up by the first enrolment. The agent then keeps the expired certificate. It can still
+            // ask the coordinator to replace that certificate without a token.
             Some(expired) => self.enroll(line, clock).await.unwrap_or_else(|error| {
                 let error = format!("{error:#}");
                 tracing::warn!(error, "cannot enrol with the join token; the agent tries to replace its expired certificate without it");

@@ -44,8 +44,8 @@ impl TryFrom<BTreeMap<String, Words>> for HookCommands {
             check_name(name).map_err(|why| format!("[hooks.{name}] {why}"))?;
             let program = command.first().map(String::as_str).unwrap_or_default();
             clean(program).map_err(|why| format!("[hooks.{name}] command: the program {program:?} {why}"))?;
-            // A hook runs through `env`, which would read a program path with `=` as the assignment
-            // of an environment variable.
+            // A hook is started through `env`. If the program's path contained `=`, `env` would
+            // treat the path as a variable assignment.
             if program.contains('=') {
                 return Err(format!(
                     "[hooks.{name}] command: the program {program:?} has a `=` in its path: use another path"

@@ -33,7 +33,7 @@ pub struct RealConfig {
     /// The container runtime's socket, as a path or as `unix://` and a path. `None` uses the
     /// kubelet's setting.
     pub runtime_endpoint: Option<String>,
-    /// The endpoint of this node's etcd. `None` uses the one in etcd's manifest.
+    /// The endpoint of this node's etcd. If `None`, the agent uses the endpoint in etcd's manifest.
     pub etcd_endpoint: Option<String>,
     /// How long a step keeps asking an API server that does not answer. The default is
     /// [`API_TIMEOUT`].

@@ -1,8 +1,9 @@
 //! The file `redeployed.json` in the agent's state folder. It exists if Liftlock has replaced this
 //! host's whole system.
 //!
-//! Only this file distinguishes a new system from the old one. The kubelet's version and file times
-//! are no proof, because a package manager could have installed the same kubelet on the old system.
+//! Only this file distinguishes a new system from the old one. Neither the kubelet's version nor
+//! the timestamps of files prove a replacement, because a package manager could have installed the
+//! same kubelet on the old system.
 
 use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_proto::name::{FencingToken, PlanId};
@@ -13,9 +14,9 @@ use crate::host::{Host, HostError, HostResult, Layout};
 /// The file in the agent's state folder that records the replacement of the system.
 const NAME: &str = "redeployed.json";
 
-/// The record that this node's whole system was replaced. The agent writes the record on the new
-/// system, after it has restored all saved files except the kubelet's kubeconfig and the fencing
-/// token.
+/// The record that this node's whole system was replaced. The agent writes it on the new system,
+/// near the end of restoring the saved files. Only the kubelet's kubeconfig and the fencing token
+/// are restored later.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Record {
@@ -34,8 +35,8 @@ impl Record {
         layout.state_dir.join(NAME)
     }
 
-    /// Reads the record that this node's system was replaced. Returns `None` if the system was not
-    /// replaced.
+    /// Reads the file that records the replacement of this node's system. Returns `None` if the
+    /// system was not replaced.
     pub async fn read(host: &Host) -> HostResult<Option<Self>> {
         let path = Self::path(&host.layout);
         let Some(json) = host.files.read(&path).await? else {

@@ -5,14 +5,15 @@ use camino::Utf8Path;
 use crate::host::trees::{Kind, Survey};
 use crate::host::{HostResult, Layout, Trees};
 
-/// Returns a message if a file cannot be trusted. The message gives the reason and says what to do.
+/// Checks whether a file can be trusted. If not, returns a message that gives the reason and says
+/// what to do.
 ///
-/// A file is not trusted if users other than the owner of / can write to the file or to a folder
-/// above it. A file is not trusted either if its path contains a symbolic link.
+/// Only the owner of `/` may have write access to the file and to the folders above it. And the
+/// file's path must not contain a symbolic link.
 pub async fn distrust(trees: &dyn Trees, layout: &Layout, place: &Utf8Path) -> HostResult<Option<String>> {
     let look = async |path: &Utf8Path| HostResult::Ok(trees.survey(Survey::at(path)).await?.root);
-    // Find the owner of the node's root folder. For / itself, the lookup returns nothing, because /
-    // has no parent folder. The user root then counts as the owner.
+    // Find the owner of the node's root folder. If that folder is `/`, the lookup returns nothing,
+    // because `/` has no parent folder. In that case, assume that the owner is `root`.
     let (uid, gid) = look(&layout.root).await?.map_or((0, 0), |root| (root.uid, root.gid));
     for path in place.ancestors().take_while(|path| *path != layout.root) {
         let Some(entry) = look(path).await? else { continue };

@@ -1,5 +1,5 @@
-//! Parses YAML that people and kubeadm write. Every error is one line that names the file and the
-//! place in it, so that plans, events and the log can contain it.
+//! Parses YAML written by people or by kubeadm. Every error message names the file and the position
+//! in it. The message is a single line, so that it can appear in plans, events and the log.
 
 use serde::de::DeserializeOwned;
 use serde_saphyr::{DuplicateKeyPolicy, Error};

@@ -126,7 +126,8 @@ pub fn rollout(
     }
 }
 
-/// Makes a gRPC message with the commands that an operator can give to the rollout now.
+/// Makes a gRPC message that says which orders, such as pause or abort, the rollout currently
+/// accepts from an operator.
 pub fn accepted_orders(orders: AcceptedOrders) -> v1::AcceptedOrders {
     let AcceptedOrders { pause, resume, abort, rollback, rollback_of_all } = orders;
     let rollback = rollback.into_iter().map(String::from).collect();

@@ -15,8 +15,8 @@ pub struct ControlPlanes {
     /// control planes are first upgraded and then replaced with other machines, one at a time.
     #[serde(skip_serializing_if = "is_default")]
     pub strategy: Strategy,
-    /// The names of all control planes that the cluster has after a replacement with
-    /// [`Strategy::Surge`]. The names are kept as the operator wrote them.
+    /// The names of all control planes that the cluster will have after [`Strategy::Surge`] has
+    /// replaced the old ones. The names are stored as the operator wrote them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<String>,
 }

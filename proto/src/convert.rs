@@ -24,16 +24,19 @@ pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// Converts types to and from the gRPC messages with the same names and fields. A call such as
-/// `CanarySpec = Canary` instead converts between two Rust types: `CanarySpec`, which documents
-/// use, and `Canary`. Fields after the word `elsewhere` exist only in the second type, because
-/// documents have these settings in another place. Such fields get their default values.
+/// Generates conversions between a Rust type and the gRPC message that has the same name and
+/// fields.
+///
+/// The form `CanarySpec = Canary` generates conversions between two Rust types instead. The first
+/// type is the one that documents use. Fields listed after the word `elsewhere` exist only in the
+/// second type, because documents have these settings in another place. The conversion to the
+/// second type gives these fields their default values.
 ///
 /// By default a field is converted with `into` and `try_into`. A word after the field's name
 /// changes that:
 /// - `option` and `list`: the values in an `Option` or a `Vec` are converted.
 /// - `nested`: the field is a message. It is left out if it has its default value.
-/// - `oneof`: like `option`, but a value of a kind that only later versions know becomes `None`.
+/// - `oneof`: like `option`, but a value becomes `None` if only later versions know its kind.
 #[macro_export]
 macro_rules! same_fields {
     ($($Type:ident { $($field:ident $(: $word:ident)?),+ $(,)? })+) => {$(

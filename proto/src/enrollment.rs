@@ -109,7 +109,8 @@ impl Identity {
     }
 }
 
-/// An endpoint whose connections regularly check whether the coordinator still answers.
+/// An endpoint for connecting to the coordinator. Its connections send keep-alive pings to check
+/// that the coordinator still answers.
 fn endpoint(coordinator: &CoordinatorUrl) -> Result<Endpoint, tonic::transport::Error> {
     let endpoint = Endpoint::from_shared(coordinator.to_string())?.connect_timeout(CONNECT_TIMEOUT);
     Ok(endpoint.http2_keep_alive_interval(KEEP_ALIVE).keep_alive_timeout(KEEP_ALIVE))

@@ -13,7 +13,7 @@ use crate::convert::as_text;
 pub struct EtcdRelease {
     /// The major release, which is always 3 so far.
     pub major: u16,
-    /// The minor version. etcd refuses data that an etcd with a higher minor version has written.
+    /// The minor version. etcd refuses data that was written by a higher minor version of etcd.
     pub minor: u16,
     /// The patch release.
     pub patch: u16,

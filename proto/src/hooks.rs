@@ -13,8 +13,8 @@ pub const LONGEST_NAME: u32 = 63;
 /// The pattern of a hook's name.
 pub const NAME_PATTERN: &str = "^[a-z0-9-]+$";
 
-/// The error if a text is not a valid hook name. The error message starts with "is not a hook
-/// name", so the caller must print the invalid text in front of it.
+/// The error for an invalid hook name. Its message starts with "is not a hook name", so the caller
+/// must print the invalid name in front of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("is not a hook name: write up to {LONGEST_NAME} lower-case letters, digits and dashes")]
 pub struct NoHookName;

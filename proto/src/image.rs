@@ -5,7 +5,8 @@ pub fn repository(image: &str) -> &str {
     split(image).0
 }
 
-/// The tag: `3.6.8-0`. `None` if the name has no tag, or only a digest.
+/// The image's tag, such as `3.6.8-0`. `None` if the name has no tag. A digest does not count as a
+/// tag.
 pub fn tag(image: &str) -> Option<&str> {
     split(image).1
 }
@@ -13,7 +14,7 @@ pub fn tag(image: &str) -> Option<&str> {
 fn split(image: &str) -> (&str, Option<&str>) {
     let name = image.split_once('@').map_or(image, |(name, _digest)| name);
     match name.rsplit_once(':') {
-        // A colon before a slash starts the port of the registry.
+        // If a slash follows the colon, the colon introduces the registry's port, not a tag.
         Some((repository, tag)) if !tag.contains('/') => (repository, Some(tag)),
         _ => (name, None),
     }

@@ -1,6 +1,7 @@
 //! The gRPC messages between the coordinator, agents and operators (`liftlock.v1`), and the types
-//! that `liftlock` and `liftlock-agent` share: versions, names, fencing tokens, steps, the exact
-//! commands of each step, enrollment, and the format and the server of their metrics.
+//! that `liftlock` and `liftlock-agent` share. These types cover versions, names, fencing tokens,
+//! steps, the exact commands of each step, and enrollment. The two programs also share their
+//! metrics format and their metrics server.
 //!
 //! This crate also has the parts of etcd's API and of the container runtime interface (CRI) that
 //! agents use.

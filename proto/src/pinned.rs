@@ -29,7 +29,7 @@ pub fn certificate_sha256(der: &[u8]) -> String {
      answering at this address, or something may be intercepting the connection; check the address"
 )]
 pub struct ForeignCa {
-    /// The hash in the join token.
+    /// The hash of the CA, as given in the join token.
     pub expected: String,
 }
 

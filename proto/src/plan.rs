@@ -66,7 +66,8 @@ pub struct Policy {
     pub delete_empty_dir_data: bool,
     /// Names of kubeadm preflight checks whose errors are ignored.
     pub ignore_preflight_errors: Vec<String>,
-    /// Names of gates that the operator accepts even if they do not pass.
+    /// The names of the gates that the operator accepts. The upgrade starts even if these gates are
+    /// closed.
     pub accepted: Vec<String>,
     /// What happens after a node has failed permanently.
     pub on_failure: OnFailure,

@@ -358,9 +358,9 @@ mod tests {
         }
     }
 
-    /// Both the arguments and the output of an operator's command are masked.
+    /// If an operator has configured a command, both its arguments and its output are masked.
     #[test]
-    fn arguments_and_output_of_commands_that_operators_configured_are_masked() {
+    fn operator_commands_have_their_arguments_and_output_masked() {
         assert_eq!(masked_command("/opt/lb --pin 1234"), "/opt/lb ***");
         assert_eq!(masked_command("/opt/lb"), "/opt/lb");
         assert_eq!(masked_command("kubeadm upgrade node"), "kubeadm upgrade node");
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn hook_output_is_masked_up_to_the_next_log_entry() {
+    fn hook_output_in_a_log_is_masked_until_the_next_entry_starts() {
         let log = "2026-01-01T12:00:00.000000Z  WARN a hook failed: `/opt/x`; its last output: a\nplain secret\n\
                    2026-01-01T12:00:01.000000Z  INFO next\n";
         let shown = masked_lines(log, starts_entry);

@@ -115,9 +115,9 @@ pub enum Step {
     Drain {
         /// The time limit of the drain.
         timeout_seconds: u32,
-        /// Delete pods that no controller would start again.
+        /// Whether the drain also deletes pods that no controller would recreate.
         delete_unmanaged_pods: bool,
-        /// Delete pods with emptyDir volumes, whose data is lost.
+        /// Delete pods that have emptyDir volumes. The data in these volumes is lost.
         delete_empty_dir_data: bool,
         /// Drain the node even if no other node accepts pods.
         allow_only_schedulable_node: bool,
@@ -171,7 +171,8 @@ pub enum Step {
     DeleteNode {
         /// The node that has left.
         node: NodeName,
-        /// Other nodes that have left at the same time.
+        /// Other nodes that have left the cluster together with `node`. The step deletes their
+        /// Nodes too.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         also: Vec<NodeName>,
     },
@@ -197,8 +198,9 @@ pub enum Step {
     ApplyAddons {
         /// The target version.
         version: KubernetesVersion,
-        /// The SHA-256 of the add-on manifests, which every control plane reported when the plan
-        /// was made. An agent refuses the step if its manifests have a different hash.
+        /// The SHA-256 of the add-on manifests. Every control plane reported this hash when the
+        /// plan was made. An agent refuses the step if the add-on manifests on its node have a
+        /// different hash.
         digest: String,
     },
     /// Calls hooks one after the other. Their commands come from the agent's configuration on the

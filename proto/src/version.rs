@@ -20,8 +20,8 @@ pub struct KubernetesVersion {
     pub patch: u16,
 }
 
-/// A version as people type it: `V1.31.2` and ` 1.31.2 ` both mean `v1.31.2`. Stored and sent
-/// versions are parsed strictly, as [`KubernetesVersion`].
+/// A version that a person has typed. It is parsed leniently: `V1.31.2` and ` 1.31.2 ` both mean
+/// `v1.31.2`. Versions that Liftlock stores or sends are parsed strictly, as [`KubernetesVersion`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct TypedVersion(pub KubernetesVersion);

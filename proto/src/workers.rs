@@ -79,7 +79,7 @@ pub struct Canary {
     pub soak_seconds: u32,
 }
 
-/// A group of workers that is upgraded together.
+/// A group of workers that a label selector picks. Pools are upgraded one after another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Pool {
@@ -87,7 +87,8 @@ pub struct Pool {
     pub name: String,
     /// A label selector in kubectl's syntax: `pool=gpu,tier in (a,b),!legacy`.
     pub selector: String,
-    /// The limit of unavailable workers in this pool. Overrides [`Workers::max_unavailable`].
+    /// How many workers of this pool may be unavailable at once. Overrides
+    /// [`Workers::max_unavailable`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_unavailable: Option<Share>,
     /// The canaries of this pool. Overrides [`Workers::canary`].
@@ -141,7 +142,7 @@ pub struct Place {
      \"1%\" to \"100%\""
 )]
 pub struct ShareError {
-    /// The value that is not a valid share.
+    /// The invalid value, which was given as a number or percentage of workers.
     given: String,
 }
 
@@ -167,7 +168,8 @@ impl Share {
         }
     }
 
-    /// Whether the share is valid: at least one worker, or 1% to 100%.
+    /// Whether the value is valid: a number of workers must be at least 1, and a percentage must be
+    /// from 1 to 100.
     pub fn is_valid(self) -> bool {
         match self {
             Self::Nodes(nodes) => nodes > 0,

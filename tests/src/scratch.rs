@@ -1,9 +1,9 @@
 //! Temporary folders that are deleted when they are dropped. They are in memory if the machine has
 //! room for them.
 //!
-//! The tests write whole clusters there, and sync every record of every journal. Only the tests in
-//! [`powercut`](crate::powercut) check what a disk keeps after a power cut. They do so by recording
-//! system calls. A real disk would only slow down the other tests.
+//! The tests write whole clusters into these folders, and sync every record of every journal. A
+//! real disk would only slow the tests down. Only the tests in [`powercut`](crate::powercut) check
+//! what a disk keeps after a power cut, and they do this by recording system calls.
 
 use std::env;
 use std::fs;
@@ -16,8 +16,9 @@ use tempfile::{Builder, TempDir};
 /// Linux's folder for files in memory.
 const MEMORY: &str = "/dev/shm";
 
-/// The free space that [`MEMORY`] must have for a temporary folder, in bytes. Each node needs
-/// several hundred MiB before it is upgraded, and containers often have only 64 MiB.
+/// The free space, in bytes, that [`MEMORY`] must have before it is used for a temporary folder.
+/// Each node needs several hundred MiB before it is upgraded, and in a container `/dev/shm` often
+/// has only 64 MiB.
 const ROOM: u64 = 2 << 30;
 
 /// Creates a temporary folder for files that need not survive a crash. If `TMPDIR` is set, the

@@ -29,8 +29,8 @@ const REDACTIONS: [(&str, &str); 16] = [
     (r"\b\d+ ?ms\b", "DURATION"),
     (r"(lease|child|wait|snapshot|overhead)_s(.?): [\d.]+", "${1}_s${2}: NUMBER"),
     (r"(/tmp|/dev/shm)/liftlock-[A-Za-z0-9]+", "FOLDER"),
-    // Hide the value of `last_output`. Which line a command printed last before the end of a lease
-    // depends on timing.
+    // Hide the value of `last_output`, because it depends on timing. It is the last line that a
+    // command printed before the lease ended.
     (r"(last_output.?: ).+", "${1}LINE"),
     // Reduce the padding between table columns to two spaces, because the width of a column depends
     // on its contents.
@@ -138,7 +138,8 @@ async fn once(fleet: &Fleet, name: &str, arguments: &[&str]) {
     golden(name, &transcript(arguments, &fleet.cli(arguments).await.unwrap()));
 }
 
-/// Runs a command in each output format and compares all three with one golden file.
+/// Runs a command once in each of the three output formats. Compares the combined output with one
+/// golden file.
 async fn in_every_format(fleet: &Fleet, name: &str, arguments: &[&str]) {
     let mut text = String::new();
     for format in ["table", "json", "yaml"] {
@@ -224,7 +225,7 @@ fn ordered(history: &str) -> String {
 }
 
 #[tokio::test]
-async fn tokens_are_shown_once_and_listed_without_their_secret() {
+async fn token_secret_is_shown_only_when_the_token_is_created() {
     let fleet = Fleet::without_agents(&Shape::new(1, 0)).await.unwrap();
     let mut text = String::new();
     for arguments in [

@@ -71,8 +71,8 @@ fn deb_and_rpm_packages_have_the_same_files() {
     }
 }
 
-/// This test only reads the unit files. The cluster test `hooks` checks their effect: a hook cannot
-/// read the coordinator's CA.
+/// This test only reads the unit files. Their effect is tested on a real cluster: the scenario
+/// `hooks` checks that a hook cannot read the coordinator's CA.
 // Invariant: HOOK-6, ACCESS-12
 #[test]
 fn coordinator_and_hooks_and_network_half_each_run_as_a_different_user() {
@@ -103,7 +103,7 @@ fn readme_of_the_cluster_tests_lists_every_scenario() {
 }
 
 #[test]
-fn agent_counts_stored_objects_for_every_removed_api_kind() {
+fn agent_reports_an_object_count_for_every_api_kind_that_kubernetes_removes() {
     let table = liftlock::core::plan::minors::minors();
     let vanishing: BTreeSet<&str> = table
         .removed(0, u16::MAX, liftlock::core::plan::minors::Removed::Kind)

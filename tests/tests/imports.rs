@@ -127,7 +127,7 @@ fn imports(source: &Utf8Path) -> Result<Imports> {
     Ok(imports)
 }
 
-/// The shortest circle of imports through a module.
+/// The shortest import cycle that includes `module`.
 fn circle_through(module: &Utf8Path, imports: &Imports) -> Option<Vec<String>> {
     let mut ways = VecDeque::from([(module, Vec::new())]);
     let mut reached = BTreeSet::new();
@@ -199,7 +199,7 @@ fn circular_imports_between_files_of_one_folder_are_allowed() {
 }
 
 #[test]
-fn module_file_counts_as_part_of_the_folder_with_the_same_name() {
+fn rs_file_and_folder_with_the_same_name_count_as_one_module() {
     let folder = [
         ("lib.rs", "mod a; mod b;"),
         ("a.rs", "mod x; fn f() { crate::b::f(x::X) }"),

@@ -208,8 +208,9 @@ fn check_journals(state: &State) {
 // Invariant: CRASH-3
 #[test]
 fn journal_records_and_fencing_tokens_survive_a_power_cut() {
-    // `Disk` requires a file system that persists appended bytes in the order in which they were
-    // written. On other file systems, the journal may be reported as damaged.
+    // The journal requires a file system that persists appended bytes in the order in which they
+    // were written. On other file systems, a power cut may leave a journal that is reported as
+    // damaged.
     let states = Recording { appended_in_order: true, ..recorded("journal") }.states(20, 4000);
     assert!(states.len() > 100, "{} states", states.len());
     states.iter().for_each(check_journals);
@@ -386,8 +387,8 @@ fn furnish(root: &Path) {
     }
 }
 
-/// Returns the root folder of the simulated node, which is next to `folder`. `folder` holds the
-/// node's backups, and the test records the changes to `folder`.
+/// Returns the root folder of the simulated node, which is a sibling of `folder`. The node keeps
+/// its backups in `folder`, where the test records all changes.
 fn node_of(folder: &Path) -> Utf8PathBuf {
     utf8(folder).with_file_name("node")
 }

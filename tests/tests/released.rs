@@ -36,8 +36,8 @@ fn released(program: &str) -> Result<&'static Utf8Path> {
     Ok(Box::leak(Utf8PathBuf::from(folder).join(program).into_boxed_path()))
 }
 
-/// Starts the tests' default upgrade. The cluster has only one control plane, so the upgrade
-/// interrupts its API.
+/// Starts the tests' default upgrade. Accepts the gate `api-outage`, because the cluster has only
+/// one control plane, and the upgrade therefore interrupts the Kubernetes API.
 async fn apply(fleet: &Fleet) -> Result<()> {
     let policy =
         Policy { drain_timeout_seconds: 60, accepted: vec!["api-outage".to_owned()], ..Policy::default() };
@@ -202,7 +202,7 @@ async fn printed(
     Ok(printed)
 }
 
-/// Adds the JSON path of every non-null field to `found`, such as `.nodes[].name`.
+/// Adds to `found` the JSON path of every non-null field, such as `.nodes[].name`.
 fn collect_fields(value: &Value, path: &str, found: &mut BTreeSet<String>) {
     match value {
         Value::Null => {}

@@ -53,7 +53,8 @@ fn node_replacement_succeeds_after_a_crash_at_any_journal_record() {
 }
 
 // Invariant: WORKER-1
-/// The coordinator crashes before and after each commit to its store, with one crash per run.
+/// The test runs the upgrade many times, with one coordinator crash in each run. The runs cover the
+/// moments before and after each commit to the store.
 #[test]
 fn max_unavailable_is_respected_after_any_coordinator_crash() {
     let pool = PoolTerms {

@@ -52,7 +52,7 @@ fn rollout_recovers_automatically_from_a_crash_at_any_point() {
 const LESSONS: [u64; 4] = [7_009_532, 19_330, 36_574, 2_432];
 
 #[test]
-fn seeds_that_found_bugs_in_earlier_simulations_break_no_invariant() {
+fn seeds_of_earlier_simulation_failures_now_break_no_invariant() {
     let authority = authority().unwrap();
     for seed in LESSONS {
         let ended = run(&Schedule::of(seed), None, &authority, false);

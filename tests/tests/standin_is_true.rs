@@ -84,7 +84,8 @@ async fn started<const N: usize>(shape: Shape, releases: [(u16, u16); N]) -> Rea
 }
 
 impl RealShape {
-    /// Runs a program on a node with the transcript's arguments, and compares the output.
+    /// Runs the command from a recorded transcript on `node`, and compares the output with the
+    /// recorded output.
     async fn compare(&self, node: &str, transcript: &str) {
         let transcript = Transcript::read(transcript).unwrap();
         let (status, stdout, stderr) = self.run(node, &transcript.argv).await;
@@ -186,7 +187,7 @@ fn normalized_word(word: &str) -> String {
 
 // Invariant: TEST-1
 #[tokio::test]
-async fn fake_etcdctl_restores_and_refuses_snapshots_like_the_real_one() {
+async fn fake_etcdctl_snapshot_restore_behaves_like_the_real_one() {
     let real = recorded_shape().await;
     let folder = tempfile::tempdir().unwrap();
     let folder = Utf8Path::from_path(folder.path()).unwrap();
@@ -378,9 +379,9 @@ async fn fake_apt_handles_packages_like_the_real_one() {
     );
 }
 
-/// The lines in the output of dnf or rpm that a test compares: rows of names and versions, and
-/// errors. All other lines only report progress. Removes the build number `150500.` from versions,
-/// because only the real packages have it.
+/// Extracts the lines that a test compares from the output of dnf or rpm. These are the errors and
+/// the table rows with package names and versions. All other lines only report progress. Removes
+/// the build number `150500.` from versions, because only the real packages have it.
 fn said_by_dnf(stdout: &str, stderr: &str) -> Vec<String> {
     let rows = stdout.lines().filter(|line| line.contains('\t'));
     let mut said: Vec<String> = rows

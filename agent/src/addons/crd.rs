@@ -1,5 +1,5 @@
-//! Reads `CustomResourceDefinition`s: which kind an object defines, and whether the API server
-//! serves this kind.
+//! Reads from a `CustomResourceDefinition` which kind of object it defines, and whether the API
+//! server already serves this kind.
 
 use serde_json::{Value, json};
 

@@ -22,7 +22,8 @@ use crate::host::{HostError, HostResult};
 pub struct Earlier {
     /// The record of the add-ons that earlier plans applied; `None` if there were none.
     pub record: Option<Record>,
-    /// All objects that may be applied or deleted, in the order in which they are applied.
+    /// The earlier state of every object that the plan may apply or delete. The list is in the
+    /// order in which the objects are applied.
     pub objects: Vec<EarlierObject>,
 }
 

@@ -1,4 +1,4 @@
-//! The add-ons that a control plane reports.
+//! Collects the facts about add-ons that a control plane reports to the coordinator.
 
 use liftlock_proto::v1::{AddonFacts, AddonSet};
 
@@ -6,8 +6,8 @@ use super::Addons;
 use super::set::{Set, names};
 use crate::host::{Host, HostResult};
 
-/// The largest number of add-on sets that the agent reports. Each set is for one Kubernetes
-/// version, and no upgrade passes through so many versions.
+/// The maximum number of add-on sets that the agent reports. There is one set per Kubernetes
+/// version, and every upgrade passes through fewer versions than this limit.
 const MOST: usize = 32;
 
 /// The add-on sets on this node; `None` if there are none.

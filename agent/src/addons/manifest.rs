@@ -8,7 +8,7 @@ use super::{LABEL, record};
 use crate::host::objects::ObjectName;
 use crate::yaml;
 
-/// An object that can be applied.
+/// A Kubernetes object of an add-on, ready to be applied to the cluster.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Manifest {
     /// The file that contains the object.

@@ -1,7 +1,7 @@
-//! Previews the changes of an add-on set, with dry runs on the API server.
+//! Previews the changes that a set of add-ons would make, with dry runs on the API server.
 //!
-//! A preview needs a request to the API server for each object. So the agent makes one only for a
-//! plan, and not each time it collects facts.
+//! A preview needs a request to the API server for each object. So the agent makes a preview only
+//! for a plan, and not each time it collects facts.
 
 use liftlock_proto::v1::{AddonChange, AddonChangeKind, AddonPreview};
 use liftlock_proto::version::KubernetesVersion;

@@ -81,7 +81,7 @@ impl Record {
         }
     }
 
-    /// Removes the record from the cluster.
+    /// Deletes the `ConfigMap` that records the applied add-ons.
     pub async fn remove(cx: &Context) -> HostResult<()> {
         let there = cx.host.objects.object(&Resource::config_maps(), &name()).await?;
         if let Some(map) = there.filter(is_ours) {

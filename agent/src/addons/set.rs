@@ -1,4 +1,4 @@
-//! The add-on manifests for one version, as they are on this node.
+//! The add-on manifests that this node has for one Kubernetes version.
 
 use std::collections::BTreeMap;
 

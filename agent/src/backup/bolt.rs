@@ -27,8 +27,8 @@ const BUCKET_HEADER: usize = 16;
 const BRANCH: u16 = 0x01;
 const LEAF: u16 = 0x02;
 const IS_BUCKET: u32 = 0x01;
-/// The largest accepted depth of a B+ tree in the database. No valid tree is this deep: with four
-/// children for each branch page, even a tree of 2^64 pages has a depth of only 32.
+/// The largest accepted depth of a B+ tree in the database. No valid tree is this deep. If each
+/// branch page has four children, even a tree of 2^64 pages is only 32 levels deep.
 const DEEPEST: usize = 40;
 /// The largest accepted size of a page with its overflow pages, in bytes. Valid pages are much
 /// smaller, because by default a request to etcd has at most 1.5 MiB.
@@ -66,13 +66,13 @@ pub fn contents(file: &mut dyn RandomAccess) -> Result<Contents, String> {
     Ok(store.contents())
 }
 
-/// The latest revision and the keys of an etcd database. Each change that is read from the database
-/// updates both fields. The changes must be read in the order of their revisions.
+/// The latest revision and the keys of an etcd database. Both fields are computed from the changes
+/// that the database has recorded. These changes must be read in the order of their revisions.
 #[derive(Default)]
 struct Store {
     last: u64,
-    /// Maps the digest of each key to whether the key still exists (false if its last change
-    /// deleted it).
+    /// The digest of each key, and whether that key still exists. A key no longer exists if its
+    /// last change was a deletion.
     keys: HashMap<[u8; 16], bool>,
 }
 

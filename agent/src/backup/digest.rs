@@ -138,7 +138,8 @@ impl SnapshotWriter {
         Self { file, proof: SnapshotProof::default() }
     }
 
-    /// Finishes the file if the snapshot is complete. Otherwise fails, and no file remains.
+    /// Saves the file under its final name if the snapshot is complete. Otherwise returns an error
+    /// and leaves no file behind.
     pub async fn finish(self) -> HostResult<FileDigest> {
         let digest = self.proof.finish().map_err(|why| HostError::Malformed {
             what: "the snapshot that etcd sent".to_owned(),
@@ -182,7 +183,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn complete_snapshot_is_accepted_whatever_the_size_of_the_chunks_in_which_it_is_read(sectors in 1_usize..8, chunk in 1_usize..700) {
+        fn complete_snapshot_is_accepted_with_any_read_chunk_size(sectors in 1_usize..8, chunk in 1_usize..700) {
             let bytes = snapshot(sectors);
             prop_assert_eq!(prove(&bytes, chunk).unwrap().size, bytes.len() as u64);
         }

@@ -73,7 +73,7 @@ fn is_kubeadms(name: &str) -> bool {
     KUBEADM.iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// If `name` marks a half-removed backup folder, returns the folder's original name.
+/// If `name` is the name of a partly deleted backup folder, returns the folder's original name.
 fn removed_name(name: &str) -> Option<&str> {
     let name = name.strip_prefix('.')?.strip_suffix(HALF_REMOVED)?;
     (is_kubeadms(name) || name.parse::<BackupName>().is_ok()).then_some(name)

@@ -63,8 +63,8 @@ pub const PATCHES: &str = "patches";
 
 const CLOSED: &str = "closed";
 
-/// The name of the file that saves the Kubernetes objects that add-ons may change. This file is
-/// written after the backup's index.
+/// The name of the file with saved copies of the Kubernetes objects that applying the add-ons may
+/// change. This file is written after the backup's index.
 pub const ADDONS: &str = "addons.json";
 
 /// The prefix of the folders that preserve changes to protected files. Before the agent restores a
@@ -186,7 +186,8 @@ impl Folder {
     }
 }
 
-/// A backup with a valid index. It shows the state of the node before the plan changed anything.
+/// A backup with a valid index. The backup holds the node's state from before the plan changed
+/// anything.
 #[derive(Debug, Clone)]
 pub struct Backup {
     /// The backup's folder.
@@ -267,8 +268,8 @@ impl Backup {
         })
     }
 
-    /// Reads one of the backup's own files, such as `node.json`. It is not meant for the copies of
-    /// the node's files. Returns `None` if the backup does not contain the file.
+    /// Reads one of the backup's own files, such as `node.json`. Do not use this function for files
+    /// that were copied from the node. Returns `None` if the backup does not contain the file.
     pub async fn read(&self, cx: &Context, path: &str) -> Result<Option<Vec<u8>>, StepFailure> {
         let Some(entry) = self.index.entries.iter().find(|entry| entry.path == path) else { return Ok(None) };
         let file = self.folder.path.join(path);

@@ -12,8 +12,9 @@ use liftlock_proto::name::{NameError, NodeName, PlanId};
 const TIME: &str = "%Y%m%dT%H%M%SZ";
 const TIME_LENGTH: usize = 16;
 
-/// A name such as `liftlock-p-0123456789ab-cp1-20261121T150007Z`: the plan, the node, and the
-/// second in which the backup was started. It is always a single path component.
+/// The name of a backup, such as `liftlock-p-0123456789ab-cp1-20261121T150007Z`. It contains the
+/// plan's id, the node's name and the backup's start time, in whole seconds. The name is always a
+/// single path component.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupName {
     /// The plan that the backup belongs to. The backup was made before this plan changed anything

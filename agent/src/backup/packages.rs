@@ -1,5 +1,5 @@
-//! `packages.json` lists the installed packages and the held packages, as they were before the plan
-//! changed anything on the node.
+//! The file `packages.json` records which packages were installed and which were on hold before the
+//! plan changed anything on the node.
 
 use std::collections::BTreeMap;
 

@@ -21,8 +21,9 @@ pub struct Wish {
     pub dry_run: bool,
 }
 
-/// Removes the backups that `wish` selects, the oldest first. If `wish` asks for it, also removes
-/// the folders that kubeadm left. Returns the removed folders and the number of backups that stay.
+/// Removes the backups that `wish` selects, the oldest first. If `wish.kubeadm_leftovers` is set,
+/// also removes the folders that kubeadm left behind. Returns the removed folders and the number of
+/// remaining backups.
 pub async fn prune(
     host: &Host,
     node: &NodeName,

@@ -32,9 +32,9 @@ const RESTORE: Limits = Limits { time: Duration::from_mins(15), silence: Duratio
 pub struct Rehearsal {
     /// The snapshot's revision and number of keys.
     pub contents: Contents,
-    /// The program that restored the snapshot, with its version, such as `etcdctl 3.4.23`. If the
-    /// node has no etcd program that can restore the snapshot, the agent only reads the snapshot
-    /// itself, and the value is `liftlock`.
+    /// The program that restored the snapshot, with its version, such as `etcdctl 3.4.23`. The
+    /// value is `liftlock` if the node has no etcd program that can restore the snapshot. In that
+    /// case, the agent reads the snapshot but does not restore it.
     pub with: String,
 }
 
@@ -60,10 +60,10 @@ pub async fn rehearse<C: Clearance>(
     let scratch = folder.path().join(SCRATCH);
     let restore = argv::etcd_rehearse(tool.program, path.as_str(), scratch.as_str());
     if host.files.exists(&scratch).await? {
-        // An interrupted trial restore has left the temporary folder behind, and its command may
-        // still be running. This call waits for that command, so that the folder can then be
-        // removed. If the command has already ended, the call starts it again. The command then
-        // fails at once, because the folder exists.
+        // An interrupted trial restore has left the temporary folder behind, and its restore
+        // command may still be running. If so, `run_undisturbing` waits for that command, so that
+        // the folder can then be removed. Otherwise it starts the command again, which fails at
+        // once because the folder exists.
         if let Err(error) = host.commands.run_undisturbing(unit, &restore, RESTORE, lines).await {
             tracing::debug!(%error, "could not complete an interrupted trial restore of a snapshot; starting a new one");
         }
@@ -121,9 +121,9 @@ struct Tool {
 }
 
 impl Tool {
-    /// Finds an etcdutl or etcdctl on this node that can restore snapshots of the etcd version
-    /// `etcd`. Only versions 3.4 and 3.5 of etcdctl are suitable: later versions cannot restore
-    /// snapshots, and earlier versions use another API.
+    /// Finds an etcdutl or etcdctl on this node that can restore etcd's snapshots. The parameter
+    /// `etcd` is etcd's version. etcdctl is suitable only in versions 3.4 and 3.5: later versions
+    /// cannot restore snapshots, and earlier versions use another API.
     async fn find(host: &Host, etcd: Option<&str>) -> Option<Self> {
         for (program, from, to) in [("etcdutl", 5, u32::MAX), ("etcdctl", 4, 5)] {
             let Ok(said) = host.commands.read(&argv::etcd_tool_version(program), VERSION).await else {

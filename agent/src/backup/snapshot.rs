@@ -38,8 +38,8 @@ impl SnapshotFacts {
         folder.read_json(host, FACTS).await
     }
 
-    /// Writes this description of the snapshot to the backup folder. The written file shows that
-    /// the snapshot has passed its trial restore.
+    /// Writes this description of the snapshot to the backup folder. The existence of this file
+    /// proves that the snapshot has passed its trial restore.
     pub async fn write(&self, cx: &Context, folder: &Folder) -> HostResult<()> {
         folder.write_json(cx, FACTS, self).await.map(drop)
     }

@@ -1,5 +1,5 @@
 //! Locates the copies of the `CoreDNS` and kube-proxy workloads in a control plane's backup.
-//! Backups that earlier releases of Liftlock made do not contain these copies.
+//! Backups from earlier releases of Liftlock do not contain these copies.
 
 use super::Folder;
 use crate::host::{Host, HostResult};

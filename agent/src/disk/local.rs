@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn replaced_file_can_be_appended_to_and_no_temporary_file_is_left() {
+    fn replacing_a_file_leaves_only_the_new_file_and_allows_appending_to_it() {
         let folder = NodeFolder::new();
         let path = folder.at("journal");
         LocalDisk.replace(&path, b"1").unwrap();
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_file_is_read_as_none_and_removed_without_error() {
+    fn reading_or_removing_a_missing_file_is_not_an_error() {
         let missing = NodeFolder::new().at("no");
         assert_eq!(LocalDisk.read(&missing).unwrap(), None);
         assert!(LocalDisk.list(&missing).unwrap().is_empty());

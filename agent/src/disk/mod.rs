@@ -22,8 +22,8 @@ pub trait Disk: Send + Sync {
     fn list(&self, folder: &Utf8Path) -> io::Result<Vec<String>>;
     /// Creates a folder and its parents, accessible only to the agent's user.
     fn create_folder(&self, folder: &Utf8Path) -> io::Result<()>;
-    /// Creates or replaces a whole file (0600). After a power cut either the old or the new file
-    /// exists, never a part.
+    /// Creates or replaces a whole file (0600). After a power cut, either the old or the new file
+    /// exists, never a partly written one.
     fn replace(&self, path: &Utf8Path, content: &[u8]) -> io::Result<()>;
     /// Opens a file for appending, and first truncates it to `length` bytes.
     fn append_to(&self, path: &Utf8Path, length: u64) -> io::Result<Box<dyn Appender>>;

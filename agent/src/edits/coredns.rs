@@ -10,9 +10,9 @@ use super::{Compared, Patch, PatchType, edit, pod};
 /// The first minor whose kubeadm can patch the Deployment of `CoreDNS`.
 const PATCHED: u16 = 32;
 
-/// The agent looks for an operator's changes in these fields of the `CoreDNS` pod template. It
-/// skips them if kubeadm is too old to patch the Deployment, because an old kubeadm writes values
-/// that the agent does not expect.
+/// The fields of the `CoreDNS` pod template in which the agent looks for changes by an operator.
+/// The agent ignores these fields if kubeadm is too old to patch the Deployment. Such an old
+/// kubeadm writes values that the agent does not expect.
 const FIELDS: [&str; 4] = ["affinity", "nodeSelector", "tolerations", "topologySpreadConstraints"];
 
 /// The values that kubeadm writes into the Deployment of `CoreDNS`
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn edit_of_the_coredns_memory_limit_is_lost_if_kubeadm_cannot_patch_coredns() {
+    fn edited_coredns_memory_limit_is_lost_if_kubeadm_does_not_support_patches_for_coredns() {
         let recorded = include_str!("../../../tests/fixtures/real/api/deployment-coredns/stdout");
         let mut found: Value = serde_json::from_str(recorded).unwrap();
         assert!(compare(&found, PATCHED - 1).edits.is_empty());

@@ -29,8 +29,10 @@ pub struct Difference {
 }
 
 /// Returns the reason why the manifests cannot be compared with those that kubeadm would write.
-/// Returns `None` if a comparison is possible. A kubeadm of another minor version writes different
-/// manifests, and these differences would look like an operator's edits.
+/// Returns `None` if a comparison is possible.
+///
+/// kubeadm must have the same minor version as the running API server. Otherwise it would write
+/// different manifests, and these differences would look like an operator's edits.
 pub fn unseen(kubeadm: KubernetesVersion, running: KubernetesVersion) -> Option<String> {
     (kubeadm.minor != running.minor).then(|| {
         format!(
@@ -43,11 +45,12 @@ pub fn unseen(kubeadm: KubernetesVersion, running: KubernetesVersion) -> Option<
 }
 
 /// Finds the manifests of this control plane that differ from what kubeadm would write for the
-/// version `running`. The installed kubeadm must have the same minor version as `running`.
+/// Kubernetes version in `running`. The installed kubeadm must have the same minor version as
+/// `running`.
 ///
 /// `kubeadm upgrade diff` leaves out etcd's manifest, so the agent compares that manifest itself.
-/// This function does so if kubeadm is older than [`FIRST_WITH_PATCHES`]. With a newer kubeadm,
-/// [`super::Edits::find`] does so.
+/// If kubeadm is older than [`FIRST_WITH_PATCHES`], this function makes that comparison. Otherwise
+/// [`super::Edits::find`] makes it.
 pub async fn find(host: &Host, running: KubernetesVersion) -> HostResult<Vec<Difference>> {
     let mut found = match host.commands.read(&argv::kubeadm_upgrade_diff(running), LIMIT).await {
         Err(HostError::Command { output, .. }) if output.contains(CRI_SOCKET) => {
@@ -107,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn edited_manifest_is_found_with_its_changed_lines() {
+    fn parsed_kubeadm_diff_lists_the_changed_lines_of_an_edited_manifest() {
         let found = parse(include_str!("../../../tests/fixtures/v1.36/kubeadm/upgrade-diff-edited/stdout"));
         let [Difference { path, lines, made }] = found.as_slice() else { panic!("{found:?}") };
         assert_eq!(path, "/etc/kubernetes/manifests/kube-scheduler.yaml");

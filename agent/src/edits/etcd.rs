@@ -51,8 +51,8 @@ pub(super) fn compare(found: &Value, configuration: &ClusterConfiguration) -> Co
     pod::compare("etcd", &made(found, &configured, &configuration.variables("etcd")), found, &configured)
 }
 
-/// The operator's changes of etcd's manifest, in the format of `kubeadm upgrade diff`. `None` if
-/// there are none.
+/// The changes that the operator has made to etcd's manifest, in the format of `kubeadm upgrade
+/// diff`. `None` if there are no changes.
 pub(super) async fn difference(host: &Host) -> HostResult<Option<Difference>> {
     let Some(found) = pod(host, "etcd", MANIFEST).await? else { return Ok(None) };
     let Compared { edits, .. } = compare(&found, &ClusterConfiguration::read(host).await?);

@@ -1,5 +1,5 @@
-//! Finds settings in a node's kubelet configuration that differ from the cluster's configuration.
-//! kubeadm overwrites the file with the `ConfigMap` kubelet-config.
+//! Finds settings in a node's kubelet configuration file that differ from the cluster's `ConfigMap`
+//! kubelet-config. kubeadm overwrites the file with the content of this `ConfigMap`.
 
 use liftlock_proto::v1::{Edit, EditFate};
 use serde_json::{Map, Value};
@@ -9,15 +9,15 @@ use super::{Compared, Patch, PatchType, edit};
 /// The fields that kubeadm sets separately on each node.
 const KUBEADMS: [&str; 3] = ["apiVersion", "containerRuntimeEndpoint", "kind"];
 
-/// kubeadm's name for the kubelet's configuration as the target of a patch. kubeadm recognizes such
-/// a patch by this word in its file name.
+/// The target name that kubeadm uses for patches to the kubelet's configuration. kubeadm recognizes
+/// such a patch by this name in the patch's file name.
 pub(super) const TARGET: &str = "kubeletconfiguration";
 
 /// The field that kubeadm sets if systemd-resolved is running.
 const RESOLVED: (&str, &str) = ("resolvConf", "/run/systemd/resolve/resolv.conf");
 
-/// Compares a node's kubelet configuration with the cluster's. If only the node's file has a
-/// setting, a patch keeps this setting. If the cluster's configuration has the setting too, kubeadm
+/// Compares a node's kubelet configuration with the cluster's. A setting that exists only in the
+/// node's file is preserved with a patch. If a setting exists in both configurations, kubeadm
 /// writes the cluster's value.
 pub(super) fn compare(cluster: &Value, node: &Value) -> Compared {
     let mut edits = Vec::new();
@@ -41,7 +41,8 @@ pub(super) fn changed(earlier: &Value, node: &Value) -> Value {
     Value::Object(settings)
 }
 
-/// The kubelet settings that are in this node's file but not in the cluster's configuration.
+/// The settings in this node's kubelet configuration that the cluster's kubelet configuration does
+/// not have, or has with a different value.
 pub(super) fn own_settings(cluster: &Value, node: &Value) -> Value {
     Value::Object(own(cluster, node, "", &mut Vec::new()))
 }

@@ -51,8 +51,8 @@ const OF_CONTROL_PLANES: &str = "/etc/kubernetes/controller-manager.conf";
 /// The largest number of characters in the reported value of a setting. Longer values are cut.
 const LENGTH: usize = 2000;
 
-/// An operator's changes to files and objects that kubeadm overwrites, and the patches that keep
-/// these changes.
+/// The changes that an operator has made to files and objects, and that kubeadm would overwrite.
+/// Also holds the patches that preserve these changes.
 #[derive(Debug, Default)]
 pub struct Edits {
     /// The files and cluster objects that the operator has changed. A file is named by its absolute
@@ -139,9 +139,9 @@ impl Edits {
         Ok(Some(edits))
     }
 
-    /// Finds the changes that an operator has made to the file at `path` since the copy `copy` was
-    /// taken. `path` is one of [`REWRITTEN`]. `kubeadm` is the version of the kubeadm that is about
-    /// to overwrite the file.
+    /// Finds an operator's changes to the file at `path`, by comparing the file with its earlier
+    /// content, `copy`. `path` is one of [`REWRITTEN`]. `kubeadm` is the version of the kubeadm
+    /// that is about to overwrite the file.
     ///
     /// The result includes patches that keep the changes. [`late_patches`] returns the file names
     /// of these patches. The result is `None` if the file is missing or damaged, for example after
@@ -231,8 +231,9 @@ pub async fn kubelet_to_come(host: &Host) -> HostResult<Option<(Value, Value)>> 
     }))
 }
 
-/// The cluster's kubelet configuration and this node's file. `None` if the file does not exist, for
-/// example before the machine joins.
+/// Returns two kubelet configurations: the one in the cluster's `ConfigMap`, and the one in this
+/// node's file. `None` if either is missing. For example, the file does not exist before the
+/// machine joins.
 async fn kubelet_configurations(host: &Host) -> HostResult<Option<(Value, Value)>> {
     let Some(node) = file(host, KUBELET_CONFIGURATION).await? else { return Ok(None) };
     let name = "kubelet-config";

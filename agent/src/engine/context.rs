@@ -100,15 +100,16 @@ impl Context {
         self.timed(TimeSpent::Child, self.host.commands.run(&permit, &unit, argv, bounds, self)).await
     }
 
-    /// Whether an earlier agent process started the command with the short name `what`, and no
-    /// agent has read its result yet.
+    /// Whether an earlier agent process started a command whose result no agent has read yet.
+    /// `what` is the command's short name.
     pub async fn is_running(&self, what: &str) -> HostResult<bool> {
         Ok(self.running(what).await?.is_some())
     }
 
     /// Returns the full command line of a command that an earlier agent process started. `what` is
     /// the command's short name. Returns `None` if there is no such command, or if an agent has
-    /// already read its result. An argument that contains a space is returned as several arguments.
+    /// already read the command's result. The line is split at every space, even at a space inside
+    /// an argument.
     pub async fn running(&self, what: &str) -> HostResult<Option<Argv>> {
         let unit = format!("{}.service", self.unit(what));
         let state = self.timed(TimeSpent::Child, self.host.commands.unit_state(&unit)).await?;

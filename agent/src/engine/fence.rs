@@ -109,8 +109,9 @@ impl Fence {
     }
 }
 
-/// Encodes a fencing token for its file, as the number and its checksum: `17 8f2d…`. Without the
-/// checksum, the agent could read a smaller number from a damaged file, and accept an old lease.
+/// Encodes a fencing token as the content of the token's file: the number and its checksum, such as
+/// `17 8f2d…`. Without the checksum, the agent could read a smaller number from a damaged file, and
+/// accept an old lease.
 pub(crate) fn encode(token: FencingToken) -> String {
     let number = token.to_string();
     format!("{number} {:08x}\n", crc32fast::hash(number.as_bytes()))
@@ -146,10 +147,9 @@ mod tests {
         assert_eq!(fence.highest(), FencingToken(0));
     }
 
-    // The error suggests a command that overwrites the damaged file instead of removing it. If the
-    // file were missing, `liftlock-agent redeploy import` would treat the system as newly
-    // installed. The import would then fail if the folder for saved files contained only the files
-    // of other nodes.
+    // The error suggests a command that overwrites the damaged file. The file must not be removed:
+    // without it, `liftlock-agent redeploy import` would treat the system as newly installed. The
+    // import would then fail if the folder for saved files contained only the files of other nodes.
     #[test]
     fn error_explains_how_to_replace_a_damaged_fencing_token_file() {
         let error = FenceError::Damaged(PATH.into()).to_string();

@@ -44,8 +44,8 @@ pub struct Header {
     pub step_list: u32,
     /// The lease's steps, in order.
     pub steps: Vec<Step>,
-    /// The states that steps captured under earlier leases of this plan. Each entry describes this
-    /// node as it was before one step ran. A step that was rolled back has no entry.
+    /// The node's states that were captured during earlier leases of this plan. Each entry
+    /// describes the node as it was before one step ran. A step that was rolled back has no entry.
     pub inherited: Captured,
     /// The time at which the agent received the lease, in milliseconds since the Unix epoch.
     pub granted_at_ms: u64,
@@ -117,7 +117,8 @@ pub enum JournalError {
         /// The cause.
         source: io::Error,
     },
-    /// An earlier append failed. The end of the file is unknown until the journal is opened again.
+    /// An earlier append failed. The agent does not know where the file ends until it opens the
+    /// journal again.
     #[error(
         "the agent wrote nothing more to the journal {0}, because an earlier write to this file failed. The agent \
          opens the journal again before the next step"

@@ -1,5 +1,5 @@
-//! Adds up the time that a lease spends on child processes, on waits and on the etcd snapshot.
-//! Forwards every report to the real reporter.
+//! Measures how much time goes to child processes, to waiting and to the etcd snapshot during a
+//! lease. The meter wraps the real reporter, and forwards every report to it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -63,7 +63,8 @@ impl Meter {
         }
     }
 
-    /// The time that the lease has spent since `before`, an earlier result of [`Self::spent`].
+    /// The time that the lease has spent in child processes, in waits and on the etcd snapshot
+    /// after `before` was measured. `before` is an earlier result of [`Self::spent`].
     pub(crate) fn since(&self, before: Spent) -> Spent {
         let now = self.spent();
         Spent {

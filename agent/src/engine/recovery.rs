@@ -99,8 +99,7 @@ impl Journals {
         Ok(self.entries()?.iter().any(|entry| entry.plan == *plan && entry.token == token))
     }
 
-    /// Whether this machine has received a lease of this plan that contains the step
-    /// `kubeadm-join`.
+    /// Whether this machine has received a lease with the step `kubeadm-join` for this plan.
     pub(crate) fn joined_under(&self, plan: &PlanId) -> Result<bool, JournalError> {
         for entry in self.entries()?.iter().filter(|entry| entry.plan == *plan) {
             if self.read(entry)?.header.steps.iter().any(|step| matches!(step, Step::KubeadmJoin { .. })) {
@@ -153,12 +152,12 @@ impl Journals {
         }
     }
 
-    /// Removes the journals of ended leases, and returns their paths. Keeps the newest
-    /// `NEWEST_KEPT` of these journals.
+    /// Removes the journals of ended leases, except for the newest `NEWEST_KEPT`. Returns the paths
+    /// of the removed journals.
     ///
-    /// Also keeps all journals of a plan in two cases. If the plan is in `needed`, it can still be
-    /// rolled back. If the plan has an open journal, its next lease inherits the states that the
-    /// steps have captured in the plan's journals.
+    /// Keeps all journals of a plan that is in `needed`, because such a plan can still be rolled
+    /// back. Also keeps all journals of a plan that has an open journal, because the plan's next
+    /// lease inherits the states that the steps have captured in them.
     pub fn prune(&self, _: &Idle, needed: &BTreeSet<PlanId>) -> Result<Vec<Utf8PathBuf>, JournalError> {
         let (open, mut over): (Vec<Entry>, Vec<Entry>) =
             self.entries()?.into_iter().partition(|entry| entry.open);
@@ -178,8 +177,9 @@ impl Journals {
     }
 
     fn create(&self, mut lease: Header, entries: &[Entry]) -> Result<Journal, JournalError> {
-        // An older lease of this plan may have left the node half changed. The state that the older
-        // lease captured shows the node before any change. So the new lease inherits this state.
+        // An older lease of this plan may have left the node half changed. So the new lease
+        // inherits the state that the older lease has captured, because that state describes the
+        // node before any change.
         let earlier = entries.iter().filter(|entry| entry.plan == lease.plan && entry.token < lease.token);
         let newest = earlier.max_by_key(|entry| entry.token).map(|entry| self.read(entry)).transpose()?;
         if lease.purpose == Purpose::RollBack && newest.as_ref().is_none_or(lacks_first_lease) {
@@ -487,7 +487,8 @@ mod tests {
         let open = disk.content(Utf8Path::new("/journal/p-0123456789ab-2.journal"));
         close(&disk, 2);
         (10..30).for_each(|token| over(&disk, "p-dddddddddddd", token));
-        // This journal is damaged, so it stays open although newer leases started after it.
+        // This journal is damaged. It therefore never counts as ended, even though newer leases
+        // have started.
         let path = Utf8Path::new("/journal/p-0123456789ab-3.journal");
         disk.put(path, &open[..open.len() / 2]);
         let went = prune(&disk, &[]);

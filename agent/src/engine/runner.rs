@@ -25,8 +25,8 @@ const MAX_CUT_OFF: u32 = 5;
 
 /// Receives each event of a step after the engine has written the event to the journal.
 pub(crate) trait Observer: Send + Sync {
-    /// Receives an event. `attempt` is the number of the step's run, counted from 1. It is 0 if the
-    /// step never ran.
+    /// Receives an event. `attempt` says which attempt at the step this is, counted from 1. It is 0
+    /// if the step never ran.
     fn journalled(&self, step: &str, attempt: u32, event: &Event);
 }
 

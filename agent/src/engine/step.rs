@@ -65,14 +65,16 @@ pub enum StepFailure {
     /// An operation on the machine failed.
     #[error(transparent)]
     Host(#[from] HostError),
-    /// The step failed for a reason that only an operator can remove. The text says what is wrong,
-    /// why, and what to do. The engine does not retry, even if the policy allows more attempts.
+    /// The step failed because of a problem that only an operator can fix. The text says what is
+    /// wrong, why, and what to do. The engine does not retry, even if the policy allows more
+    /// attempts.
     #[error("{0}")]
     Refused(String),
     /// A `PodDisruptionBudget` blocked the drain until its time limit.
     #[error(transparent)]
     Blocked(HostError),
-    /// The step ran, but it is not complete.
+    /// The step ran, but did not complete: the check after the run shows that work is missing, or
+    /// the step was interrupted too many times.
     #[error("{0}")]
     Unproven(String),
     /// The captured state cannot be parsed.

@@ -51,7 +51,7 @@ pub enum Event {
     Undone {
         /// The step's position in the lease, counted from 0.
         index: usize,
-        /// The time that the undo spent on each kind of work.
+        /// How much time each kind of work took while the step was being undone.
         spent: Spent,
     },
     /// The lease has ended on this node. This is the last event.
@@ -97,7 +97,7 @@ pub struct Spent {
     pub child_ms: u64,
     /// Time waiting for Kubernetes.
     pub wait_ms: u64,
-    /// Time for the etcd snapshot.
+    /// The time spent on the etcd snapshot.
     pub snapshot_ms: u64,
 }
 

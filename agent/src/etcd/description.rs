@@ -88,7 +88,7 @@ async fn configured(host: &Host, description: &mut EtcdDescription) -> HostResul
     description.certificates_dir =
         places::certificates(host.files.as_ref(), &host.layout).await?.into_string();
     description.configured_version = version_of(&pod.image).unwrap_or_default();
-    // Without `ctr` the image counts as missing.
+    // If `ctr` is not available, the image counts as missing.
     let images = host.commands.read(&argv::ctr_image(&pod.image), LOOKUP).await.unwrap_or_default();
     if images.lines().any(|image| image == pod.image) {
         description.image = pod.image;

@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn agent_predicts_the_etcd_quota_after_the_upgrade() {
+    fn agent_predicts_which_quota_etcd_will_have_after_the_upgrade() {
         let manifest = |flag: &str| {
             let manifest = format!("spec: {{containers: [{{name: etcd, command: [etcd, '{flag}']}}]}}");
             StaticPod::parse("etcd", manifest.as_bytes()).unwrap()

@@ -23,8 +23,8 @@ const FLAG_FILES: [&str; 3] =
 /// the agent skips /lib if it has already found the kubelet's drop-in files in /usr/lib.
 const UNIT_FOLDERS: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 
-/// The source that the agent reports for a kubelet setting from the cluster-wide configuration. For
-/// other settings, the source is usually a file.
+/// The agent reports where each kubelet setting comes from, which is usually a file. It reports
+/// this text if the setting comes from the cluster-wide configuration.
 const CLUSTERS: &str = "the ConfigMap kubelet-config";
 
 /// Collects facts about the flags and the configuration of this node's kubelet.
@@ -153,14 +153,13 @@ struct Layer {
     configuration: Configuration,
 }
 
-/// The configuration that the upgraded kubelet will use. It consists of the kubelet's configuration
-/// file, in the form that kubeadm will write, and the files in the folder that `--config-dir`
-/// names.
+/// Returns the configuration that the upgraded kubelet will use. It has two parts: the kubelet's
+/// configuration file as kubeadm will write it, and the files in the `--config-dir` folder.
 async fn layers(host: &Host, path: &Utf8Path, folder: Option<&str>) -> HostResult<Vec<Layer>> {
     let mut layers = Vec::new();
-    // The kubelet's future configuration comes from the API server. If no API server answers, use
-    // the node's current file instead. Ignore the error, because other gates report an unreachable
-    // API server.
+    // The configuration that the kubelet will have after the upgrade is read from the API server.
+    // If no API server answers, use the node's current file instead. Ignore the error, because
+    // other gates report an unreachable API server.
     let to_come =
         if path == KUBELET_CONFIGURATION { kubelet_to_come(host).await.ok().flatten() } else { None };
     if let Some((cluster, own)) = to_come {

@@ -16,9 +16,9 @@ const OF_ALL: usize = 256 * 1024;
 /// The overhead of one label in a report, in bytes. It does not include the label's key and value.
 const FRAME: usize = 8;
 
-/// The labels of each Node, or `None` if they are too large for the report. A Node's labels are
-/// reported completely or not at all, because a selector would give wrong results if some labels
-/// were missing.
+/// Returns the labels of each Node. A Node's entry is `None` if its labels do not fit into the
+/// report. A Node's labels are reported completely or not at all, because a selector would give
+/// wrong results if some labels were missing.
 pub(crate) fn of_nodes(nodes: &[NodeState]) -> Vec<Option<Vec<Label>>> {
     let mut left = OF_ALL;
     let told = nodes.iter().map(|node| {

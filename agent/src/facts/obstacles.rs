@@ -14,7 +14,7 @@ use crate::edits;
 use crate::host::{Files, Host, HostError, HostResult};
 use crate::steps::missing_space;
 
-/// The manifests that kubeadm writes.
+/// The names of the static pods whose manifests kubeadm writes.
 const STATIC_PODS: [&str; 4] = ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"];
 
 /// Finds all obstacles on this node.

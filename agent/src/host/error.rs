@@ -30,7 +30,7 @@ pub enum HostError {
     Command {
         /// The program and its arguments.
         argv: Argv,
-        /// The reason: `exit status 1` or `it was not started: …`.
+        /// Why the command failed, for example `exit status 1` or `it was not started: …`.
         status: String,
         /// The last lines that the command printed; empty if it printed nothing.
         output: String,
@@ -62,7 +62,7 @@ pub enum HostError {
     /// An API did not answer, or refused the request.
     #[error("{what} ({endpoint}): {why}")]
     Api {
-        /// The failed request: `cannot read the Node`.
+        /// Says which request failed, such as `cannot read the Node`.
         what: String,
         /// The API's address, or the kubeconfig that contains the address.
         endpoint: String,

@@ -10,12 +10,12 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 #[derive(Debug, Clone, Default)]
 pub struct Turn(Arc<Mutex<()>>);
 
-/// The guard that the engine holds while it has the lock [`Turn`]. The engine keeps the guard until
-/// it stops. This prevents housekeeping, such as the removal of old backups, during a lease.
+/// The guard of the lock [`Turn`]. The engine holds this guard for as long as it runs, which
+/// prevents housekeeping (such as the removal of old backups) during a lease.
 #[derive(Debug)]
 pub struct Busy(#[expect(dead_code, reason = "dropping the guard releases the lock")] OwnedMutexGuard<()>);
 
-/// Proves that no lease runs on this node. No lease starts before this value is dropped.
+/// A lock guard. While it exists, no lease runs or starts on this node.
 #[derive(Debug)]
 pub struct Idle(#[expect(dead_code, reason = "dropping the guard releases the lock")] OwnedMutexGuard<()>);
 
@@ -26,7 +26,8 @@ impl Turn {
         Busy(Arc::clone(&self.0).lock_owned().await)
     }
 
-    /// Takes the lock for housekeeping. Returns `None` while a lease or other housekeeping runs.
+    /// Takes the lock so that housekeeping can run. Returns `None` while a lease or another
+    /// housekeeping task holds the lock.
     pub fn idle(&self) -> Option<Idle> {
         Arc::clone(&self.0).try_lock_owned().ok().map(Idle)
     }

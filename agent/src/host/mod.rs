@@ -120,7 +120,8 @@ impl Layout {
         self.root.join(path.trim_start_matches('/'))
     }
 
-    /// The path as it would be on a real node, without the root of a simulated node.
+    /// Removes the root folder of a simulated node from `path`. The result is the path that a real
+    /// node would have.
     pub fn on_node(&self, path: &Utf8Path) -> Utf8PathBuf {
         path.strip_prefix(&self.root).map_or_else(|_| path.to_owned(), |below| Utf8Path::new("/").join(below))
     }
@@ -282,7 +283,7 @@ pub struct Space {
     pub device: u64,
 }
 
-/// A regular file that was copied, alone or with its folder.
+/// A regular file that was copied, either on its own or as part of a folder.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct CopiedFile {
     /// The file's path relative to the copied folder; empty if a single file was copied.
@@ -335,19 +336,19 @@ pub trait Commands: Send + Sync {
     async fn unit_state(&self, unit: &str) -> HostResult<UnitState>;
 }
 
-/// How long a command may run, and how long it may print nothing.
+/// The time limits of a command: one for its total run time, and one for a period without output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
     /// How long the command may run.
     pub time: Duration,
-    /// How long the command may print nothing.
+    /// The longest time that the command may run without printing anything.
     pub silence: Duration,
 }
 
 /// The time limits and the read-only paths of a command that runs under a lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bounds {
-    /// The time limits for the command's total run time and for a period without output.
+    /// How long the command may run in total, and how long it may run without printing anything.
     pub limits: Limits,
     /// The paths that are read-only for the command. They are absolute and below the node's root
     /// folder. Paths that do not exist are skipped. The command has its own mount namespace, so
@@ -404,8 +405,8 @@ pub trait Packages: Send + Sync {
     /// interrupted dpkg left half installed or unconfigured is missing here.
     async fn installed(&self) -> HostResult<BTreeMap<String, String>>;
     /// The Kubernetes versions for which the repositories offer kubeadm, kubelet and kubectl,
-    /// oldest first. If each minor version has a separate repository, the list also includes the
-    /// versions in the repositories of later minor versions.
+    /// oldest first. If the repositories are split by minor version, this also searches the
+    /// repositories of later minor versions.
     async fn offered(&self) -> HostResult<Vec<KubernetesVersion>>;
     /// Whether the node's current package sources offer this version of kubeadm, kubelet and
     /// kubectl.
@@ -476,18 +477,20 @@ pub trait Kube: Send + Sync {
     /// Whether this node's Node object exists. The kubelet creates the Node after the machine has
     /// joined. Since Kubernetes 1.34, `kubeadm join` does not wait for the Node of a worker.
     async fn has_node(&self) -> HostResult<bool>;
-    /// All Nodes. Uses admin.conf if the node has it. Since Kubernetes 1.32, a worker's kubelet is
-    /// not allowed to list Nodes (403).
+    /// Lists all Nodes. Uses admin.conf if this node has that file. Without it, the request fails
+    /// (403) since Kubernetes 1.32, because a worker's kubelet is not allowed to list Nodes.
     async fn nodes(&self) -> HostResult<Vec<NodeState>>;
     /// Watches this node's Node until it satisfies the condition.
     async fn wait_for_node(&self, condition: NodeCondition, limit: Duration) -> HostResult<NodeState>;
-    /// Cordons this node. The same patch sets the annotation [`CORDONED_BY`], which names the plan.
-    /// So a crash cannot leave a cordon that looks like an operator's.
+    /// Cordons this node, and in the same patch sets the annotation [`CORDONED_BY`], which names
+    /// the plan. So a crash cannot leave a cordon without the annotation, which would look as if an
+    /// operator had cordoned the node.
     async fn cordon(&self, permit: &Permit, plan: &PlanId) -> HostResult<()>;
-    /// Removes the cordon and its annotation in one patch; succeeds if the node is not cordoned.
+    /// Removes the cordon and its annotation in one patch. Also succeeds if the node was not
+    /// cordoned.
     async fn uncordon(&self, permit: &Permit) -> HostResult<()>;
-    /// Writes the socket of the container runtime to the annotation [`CRI_SOCKET`] of this node's
-    /// Node, where kubeadm reads it.
+    /// Writes the container runtime's socket to the annotation [`CRI_SOCKET`] on this node's Node
+    /// object. kubeadm reads the socket from there.
     async fn name_cri_socket(&self, permit: &Permit, socket: &str) -> HostResult<()>;
     /// The pods bound to this node.
     async fn pods(&self) -> HostResult<Vec<PodState>>;
@@ -538,8 +541,8 @@ pub trait Kube: Send + Sync {
     /// Waits until this node's own API server answers /readyz with "ok" and reports the version.
     /// Uses the server's own address, not the load balancer.
     async fn wait_for_own_api_server(&self, version: KubernetesVersion, limit: Duration) -> HostResult<()>;
-    /// Asks this node's own API server once, without the load balancer, whether it is ready. Needs
-    /// admin.conf.
+    /// Asks this node's own API server whether it is ready. Sends one request, which does not go
+    /// through the load balancer. Needs admin.conf.
     async fn own_api_server(&self) -> HostResult<OwnApiServer>;
     /// The deprecated API versions that clients have requested from this node's API server since it
     /// started, such as `policy/v1beta1/podsecuritypolicies`. Each comes with the minor version of
@@ -551,7 +554,8 @@ pub trait Kube: Send + Sync {
     /// DNS. Needs admin.conf.
     async fn unready_system_workloads(&self) -> HostResult<Vec<(String, Replicas)>>;
     /// A lower bound for the number of objects in the collection at this API path
-    /// (`/apis/policy/v1beta1/…`); 0 if the API server does not serve it. Needs admin.conf.
+    /// (`/apis/policy/v1beta1/…`). Returns 0 if the API server does not serve the path. Needs
+    /// admin.conf.
     async fn stored_objects(&self, collection: &str) -> HostResult<u32>;
     /// The pods that a drain of any node would evict, the disruption budgets of these pods, and the
     /// free capacity of other nodes. Reads every Node, `PodDisruptionBudget` and pod of the
@@ -629,8 +633,7 @@ pub struct OwnApiServer {
     pub unready: String,
 }
 
-/// The condition that [`Kube::wait_for_node`] waits for. In addition to this condition, that method
-/// always waits until the Node is Ready.
+/// What [`Kube::wait_for_node`] waits for, besides the Node being Ready.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeCondition {
     /// The version that the Node's kubelet must report; `None` accepts any version.
@@ -668,7 +671,8 @@ pub struct NodeState {
     /// The annotation `liftlock.dev/on-blocked`, which says what to do if disruption budgets block
     /// the drain. Empty if the Node does not have this annotation.
     pub on_blocked: String,
-    /// The annotation [`CRI_SOCKET`]: `unix:///run/containerd/containerd.sock`.
+    /// The value of the annotation [`CRI_SOCKET`], such as
+    /// `unix:///run/containerd/containerd.sock`.
     pub cri_socket: Option<String>,
 }
 
@@ -733,7 +737,7 @@ pub trait Etcd: Send + Sync {
     async fn keys(&self, revision: u64) -> HostResult<u64>;
     /// All members of the etcd cluster. Each one is asked for its own status.
     async fn members(&self) -> HostResult<Vec<EtcdMember>>;
-    /// The active alarms of etcd: `NOSPACE on cp2`.
+    /// The active alarms of etcd, such as `NOSPACE on cp2`.
     async fn alarms(&self) -> HostResult<Vec<String>>;
     /// Removes a member from the etcd cluster by its id; succeeds if it does not exist.
     async fn remove_member(&self, permit: &Permit, id: u64) -> HostResult<()>;
@@ -854,8 +858,8 @@ pub struct RunningContainer {
 /// The clock.
 #[async_trait]
 pub trait Clock: Send + Sync {
-    /// Time since a fixed moment. It never runs backwards, and it counts while the machine is
-    /// suspended (`CLOCK_BOOTTIME`).
+    /// The time that has passed since a fixed moment. This clock never runs backwards, and it keeps
+    /// running while the machine is suspended (`CLOCK_BOOTTIME`).
     fn monotonic(&self) -> Duration;
     /// The time in milliseconds since the Unix epoch. Use it for times that people read, and in
     /// file names.

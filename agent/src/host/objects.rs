@@ -92,8 +92,8 @@ pub trait Objects: Send + Sync {
     async fn resource(&self, api_version: &str, kind: &str) -> HostResult<Option<Resource>>;
     /// An object; `None` if it does not exist.
     async fn object(&self, resource: &Resource, name: &ObjectName) -> HostResult<Option<Value>>;
-    /// All objects at this API path, which may contain a label selector. Empty if the API server
-    /// does not serve the kind.
+    /// All objects at this API path. The path may contain a label selector. The result is empty if
+    /// the API server does not serve this kind of object.
     async fn list(&self, path: &str) -> HostResult<Vec<Value>>;
     /// The result that a server-side apply would have. Changes nothing.
     async fn try_apply(

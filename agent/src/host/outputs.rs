@@ -13,9 +13,9 @@ use crate::host::{Files, HostError, HostResult, Layout, inspected};
 /// is in a file with the same name and the extension `.log`.
 const RECORD: &str = ".json";
 
-/// The largest number of bytes of a command's output that the agent sends in one message. The
-/// message must stay within the coordinator's limit of 1 MiB, even if the output triples in size.
-/// That can happen because each byte that is not valid UTF-8 is replaced with three bytes.
+/// The maximum number of bytes of command output that the agent sends in one message. The output
+/// can triple in size, because each byte that is not valid UTF-8 is replaced with three bytes. Even
+/// then, the message must stay within the coordinator's limit of 1 MiB.
 const PAGE: u64 = 256 * 1024;
 
 /// The largest number of commands that `liftlock logs` lists for a node. It lists the newest
@@ -99,8 +99,8 @@ pub fn folder(layout: &Layout) -> Utf8PathBuf {
     layout.state_dir.join("output")
 }
 
-/// Selects the record files from the file names in `files`. Returns their names without the
-/// extension.
+/// Returns the names of the record files in `files`, without their extension. Ignores all other
+/// files.
 pub fn names(files: &[String]) -> impl Iterator<Item = &str> {
     files.iter().filter_map(|file| file.strip_suffix(RECORD))
 }
@@ -135,8 +135,8 @@ pub async fn list(files: &dyn Files, layout: &Layout, step: &str) -> HostResult<
     Ok(records.split_off(records.len().saturating_sub(LISTED)))
 }
 
-/// Reads the output of a command from an offset on: as many whole lines as fit into one message to
-/// the coordinator. `None` if the output no longer exists.
+/// Reads a part of a command's output, starting at an offset. Returns as many whole lines as fit
+/// into one message to the coordinator, or `None` if the output no longer exists.
 pub async fn page(
     files: &dyn Files,
     layout: &Layout,

@@ -93,8 +93,8 @@ impl Lines for Printed {
     }
 }
 
-/// Fake commands. `answer` gets each command and the receiver of its output, and returns the
-/// command's result.
+/// Returns a fake `Commands` that calls `answer` instead of running a command. `answer` gets the
+/// command line and a sink for output lines, and returns the command's result.
 pub(crate) fn commands(
     answer: impl Fn(&Argv, &dyn Lines) -> HostResult<String> + Send + Sync + 'static,
 ) -> Arc<dyn Commands> {

@@ -21,7 +21,8 @@ use super::{ChunkSink, Clearance, HostResult};
 #[async_trait]
 pub trait Trees: Send + Sync {
     /// Scans the file or folder at a path, and describes it and everything below it. Does not read
-    /// a file whose metadata are the same as in the result of the earlier scan, [`Survey::known`].
+    /// a file's content if its metadata have not changed since the earlier scan
+    /// ([`Survey::known`]).
     async fn survey(&self, survey: Survey) -> HostResult<Tree>;
     /// Sends a regular file to `sink` in chunks. False if the file does not exist.
     async fn read(&self, place: &Place, sink: &mut dyn ChunkSink) -> HostResult<bool>;
@@ -58,7 +59,7 @@ pub enum Content {
         file: Utf8PathBuf,
         /// The key that decrypts `file`. `None` if `file` is not encrypted.
         key: Option<SecretKey>,
-        /// The offset in `file` at which the part starts, counted in decrypted bytes.
+        /// The offset in `file` at which the range of bytes starts, counted in decrypted bytes.
         offset: u64,
         /// The length of the part in bytes.
         length: u64,
@@ -67,7 +68,7 @@ pub enum Content {
     },
 }
 
-/// The parameters of a survey, which lists a folder's files with their metadata and digests.
+/// The parameters of a scan that lists a folder's files with their metadata and digests.
 #[derive(Debug, Clone)]
 pub struct Survey {
     /// The file or folder to scan. The path is absolute, and lies below the node's root folder.
@@ -89,21 +90,21 @@ impl Survey {
     }
 }
 
-/// How deep a survey goes.
+/// How deep a scan descends below its path, and whether it reads the content of files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Depth {
     /// Scan everything below the path, and read the content of every file.
     Whole,
-    /// Only the path itself is described. If it is a file, its content is not read. If a folder
-    /// above the path is a symbolic link, the link is followed.
+    /// Describes only the path itself, and nothing below it. Does not read the content of a file.
+    /// Follows symbolic links in the folders above the path.
     Root,
     /// Describes only the path itself, as [`Depth::Root`] does. If the path is a file, also reads
     /// its content.
     Content,
 }
 
-/// The location of a file or folder: the root folder of a [`Survey`], and a path relative to that
-/// folder.
+/// The location of a file or folder in two parts: the folder that was scanned (see [`Survey`]), and
+/// a path relative to that folder.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Place {
     /// The absolute path of the folder that was scanned. This folder is below the node's root
@@ -133,9 +134,9 @@ pub const PART: &str = ".liftlock-part";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Tree {
-    /// The time at which the scan of the folder started. Timestamps can be so coarse that a second
-    /// change to a file leaves its timestamps the same. So the next scan rereads every file that
-    /// changed less than two seconds before this time.
+    /// The time at which the scan of the folder started. File timestamps can be so coarse that two
+    /// changes in quick succession get the same timestamp. So the next scan rereads every file that
+    /// changed less than two seconds before this scan started.
     pub began: Moment,
     /// The file system that contains the root folder of this tree. `None` if this folder does not
     /// exist.
@@ -146,8 +147,8 @@ pub struct Tree {
     pub folders: BTreeMap<Name, Arc<Listing>>,
 }
 
-/// The entries of a folder, by name. If the folder has not changed between two scans ([`Survey`]),
-/// their results share this map.
+/// The entries of a folder, by name. Two scans ([`Survey`]) share this map if the folder has not
+/// changed between them.
 pub type Listing = BTreeMap<Name, Entry>;
 
 /// A mounted file system. Device numbers are not stored, because they may change at a reboot.
@@ -170,7 +171,8 @@ pub struct Mount {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Entry {
-    /// The type, with the digest of a file or the target of a link.
+    /// The entry's type. It includes the digest if the entry is a file, or the target if the entry
+    /// is a link.
     pub kind: Kind,
     /// Permission bits, with the set-id and sticky bits.
     pub mode: u32,
@@ -178,7 +180,7 @@ pub struct Entry {
     pub uid: u32,
     /// The gid of the group.
     pub gid: u32,
-    /// The number of hard links to the file, including links outside the surveyed folder.
+    /// The number of hard links to the file, including links outside the scanned folder.
     pub links: u64,
     /// The metadata used to detect a change to the entry, such as its size and timestamps.
     pub stamp: Stamp,

@@ -56,8 +56,8 @@ impl Access {
         }
     }
 
-    /// Sends a request and parses the answer. `what` is the beginning of the error message:
-    /// `cannot read the Node`.
+    /// Sends a request and parses the answer. If this fails, the error message begins with `what`,
+    /// for example `cannot read the Node`.
     pub(super) async fn json<T: DeserializeOwned>(
         &self,
         what: &str,
@@ -131,9 +131,10 @@ impl Access {
         self.call(request, |client, request| async move { client.request_events(request).await }).await
     }
 
-    /// Sends a request. If the server rejects the credentials, reads the kubeconfig again and
-    /// repeats the request, because kubelets and `kubeadm certs renew` replace credentials. After a
-    /// connection error, the next request reads the kubeconfig again.
+    /// Sends a request. If the server rejects the credentials, this method reads the kubeconfig
+    /// again and repeats the request. The kubelet or `kubeadm certs renew` may have replaced the
+    /// credentials in the meantime. After a connection error, the next request also reads the
+    /// kubeconfig again.
     async fn call<T, F>(
         &self,
         request: &Request<Vec<u8>>,

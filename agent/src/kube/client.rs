@@ -32,7 +32,7 @@ use tower::ServiceBuilder;
 
 const CONNECT: Duration = Duration::from_secs(5);
 
-/// The error if rustls rejects the certificates.
+/// The error message that is used if rustls rejects the certificates.
 const CERTIFICATES: &str = "cannot use the certificates of the kubeconfig";
 
 /// Creates a client for the server in `config`. The client has a time limit for connecting, but

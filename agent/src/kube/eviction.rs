@@ -22,8 +22,7 @@ pub(super) fn refused(status: &Status, pod: &PodState) -> Option<Eviction> {
     }
     match status.code {
         404 => Some(Eviction::Accepted),
-        // The pod with this name now has another uid, so the pod that was to be evicted no longer
-        // exists.
+        // The pod to evict no longer exists. A pod with a different uid now has its name.
         409 if status.message.contains("UID") => Some(Eviction::Accepted),
         // Another client changed the pod at the same time.
         409 => blocked(in_words(status)),
@@ -37,9 +36,9 @@ pub(super) fn knows_no_such_eviction(status: &Status) -> bool {
     status.code == 400 && status.message.contains("no kind \"Eviction\" is registered")
 }
 
-/// Whether the eviction was refused because several disruption budgets select the pod. Among the
-/// refusals with the code 500, only this one is permanent. The API server sets no reason and no
-/// cause for it, so this function checks the message.
+/// Whether the eviction was refused because the pod matches several disruption budgets. This is the
+/// only permanent refusal with the status code 500. The API server sets neither `reason` nor
+/// `causes` for it, so this function checks the message.
 fn has_two_budgets(status: &Status) -> bool {
     status.code == 500 && status.message.contains("more than one PodDisruptionBudget")
 }

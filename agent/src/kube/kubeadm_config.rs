@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use crate::host::{EtcdPin, HostError, HostResult};
 use crate::yaml;
 
-/// The annotation that stores the operator's tag of etcd's image while Liftlock has set another
-/// tag. The annotation's value is empty if the operator had set no tag.
+/// While Liftlock overrides the tag of etcd's image, this annotation stores the tag that the
+/// operator had set. The annotation's value is empty if the operator had set no tag.
 const BEFORE: &str = "liftlock.dev/etcd-image-tag-before";
 
 /// kubeadm's default image registry.
@@ -135,8 +135,8 @@ mod tests {
         let pinned = patched(&map, Some("3.5.32-0"));
         let pin = etcd_pin(&pinned).unwrap();
         assert_eq!((pin.registry.as_str(), pin.image_tag.as_str()), ("mirror:5000/k8s", "3.6.8-0"));
-        // After an interrupted plan, Liftlock may set a second image tag in place of its first one.
-        // The operator's original tag must still be restored.
+        // After an interrupted plan, Liftlock may replace its own temporary image tag with another
+        // one. The operator's original tag must still be restored.
         let again = patched(&pinned, Some("3.5.33-0"));
         assert_eq!(etcd_pin(&again).unwrap().image_tag, "3.6.8-0");
         assert_eq!(configuration(&patched(&again, None)).unwrap(), configuration(&map).unwrap());

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::objects::ObjectMeta;
 
-/// A Node and its taints with all their fields.
+/// The metadata and the taints of a Node. Each taint keeps all its fields.
 #[derive(Debug, Deserialize)]
 pub(super) struct Taints {
     metadata: ObjectMeta,

@@ -1,4 +1,4 @@
-//! Reads the deprecated API versions from an API server's metrics.
+//! Reads an API server's metrics to find out which deprecated API versions clients have requested.
 
 /// The prefix of the lines in an API server's metrics that report a deprecated API version. The
 /// metric is 1 if the version was requested since the API server's start. The metric exists since

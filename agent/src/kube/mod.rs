@@ -228,8 +228,8 @@ impl Kube for RealKube {
     async fn report_running(&self, _: &Permit, pod: &MirrorPod) -> HostResult<()> {
         let MirrorPod { name, resource_version, .. } = pod;
         let status = format!("/api/v1/namespaces/kube-system/pods/{name}/status");
-        // With the resource version, the patch cannot overwrite a status that the kubelet has
-        // written in the meantime.
+        // The patch includes the `resourceVersion`, so it cannot overwrite a status that the
+        // kubelet has written since the pod was read.
         let patch =
             json!({"metadata": {"resourceVersion": resource_version}, "status": {"phase": "Running"}});
         let request = with_body(Method::PATCH, &status, "application/merge-patch+json", &patch)?;
@@ -525,8 +525,8 @@ impl RealKube {
         }
     }
 
-    /// Adds Liftlock's taint to a Node if the parameter `is` is true, and otherwise removes the
-    /// taint. `node` is the Node's last known state.
+    /// If `is` is true, adds Liftlock's taint to a Node. Otherwise removes the taint. `node` is the
+    /// Node's last known state.
     async fn mark(&self, mut node: Taints, is: bool) -> HostResult<()> {
         let path = format!("/api/v1/nodes/{}", node.name());
         let what = format!("cannot change the taints of the Node {}", node.name());

@@ -48,8 +48,8 @@ impl StaticPod {
         found.map(|manifest| Self::parse(name, &manifest)).transpose()
     }
 
-    /// Parses the container `name` in a manifest such as
-    /// `/etc/kubernetes/manifests/kube-apiserver.yaml`.
+    /// Parses a static pod's manifest, such as `/etc/kubernetes/manifests/kube-apiserver.yaml`, and
+    /// returns the container that is called `name`.
     pub fn parse(name: &str, manifest: &[u8]) -> Result<Self, HostError> {
         let path = path(name);
         let manifest: Manifest = yaml::parse(&path, manifest)?;
@@ -109,7 +109,7 @@ mod tests {
         assert!(pod.required("no-such-flag").is_err());
     }
 
-    /// The value of a flag may follow an equals sign, or it may be the next argument.
+    /// Also checks that a flag's value may follow an equals sign or be the next argument.
     #[test]
     fn last_value_of_a_repeated_flag_is_used() {
         let manifest = b"spec: {containers: [{name: x, command: [x, --a, '1', --b], args: [--a=2, --c]}]}";

@@ -288,7 +288,7 @@ async fn pod_deletion_has_the_uid_as_a_precondition() {
 }
 
 #[tokio::test]
-async fn eviction_of_a_pod_on_another_node_is_not_retried() {
+async fn refused_eviction_of_another_nodes_pod_is_not_retried() {
     let error = evict([replay(recorded!("api/eviction-refused-other-node"))]).await.0.unwrap_err();
     let HostError::Api { what, why, transient: false, .. } = &error else { panic!("{error}") };
     assert_eq!(what, "cannot evict default/app");
@@ -610,8 +610,9 @@ fn bound_pod(name: &str, changes: &Value) -> Value {
     pod
 }
 
-/// Returns the groups of similar pods into which the client sorts `pods`. The test server lists one
-/// pod per page. All pods are on node w1, and one disruption budget (policy/v1) covers all pods.
+/// Serves `pods` from a test server, one pod per page, and returns the groups of similar pods that
+/// the client forms. The server also lists one node, w1, and one disruption budget (policy/v1) that
+/// covers all pods.
 async fn groups(pods: &[Value]) -> Vec<liftlock_proto::v1::PodGroup> {
     let node = json!({"metadata": {"name": "w1"}, "status": {"allocatable": {"cpu": "4"}}});
     let last = pods.len() - 1;

@@ -11,8 +11,8 @@ use super::access::{Access, REQUEST, Refusal};
 use super::objects::List;
 use crate::host::{HostError, HostResult};
 
-/// The duration of one watch, in seconds. After this time the agent lists the objects again. The
-/// time is short, because a broken connection does not always cause an error.
+/// The duration of one watch, in seconds. After this time the agent lists the objects again. A
+/// watch is kept short, because its connection can break without reporting an error.
 const SECONDS: u64 = 30;
 /// The pause before the next request to an API server that did not answer. The agent must poll,
 /// because no event reports that the server is available again.
@@ -29,7 +29,8 @@ pub(super) enum Seen<T> {
 }
 
 impl<T> Seen<T> {
-    /// The objects in this list or watch event, except for a deleted object.
+    /// Returns the objects in this list or watch event. Returns no object if the event is a
+    /// deletion.
     pub(super) fn objects(self) -> Vec<T> {
         match self {
             Self::All(objects) => objects,

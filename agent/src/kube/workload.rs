@@ -64,8 +64,9 @@ impl Workload {
     }
 
     /// If the workload has too few ready pods, returns its kind and name, and the numbers of wanted
-    /// and ready pods. A pod counts as ready only if it has the current template. Always returns
-    /// `None` for the cluster's DNS, which is checked separately.
+    /// and ready pods. A pod counts as ready only if it was created from the current pod template,
+    /// unless the update strategy is `OnDelete`. Always returns `None` for the cluster's DNS, which
+    /// is checked separately.
     pub(super) fn unready(self, kind: &str) -> Option<(String, Replicas)> {
         let pods = Replicas {
             wanted: self.spec.replicas + self.status.desired_number_scheduled,

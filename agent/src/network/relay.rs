@@ -1,5 +1,5 @@
-//! Connects the root half to other machines. All traffic goes through the socket of the network
-//! half.
+//! Connects the agent's root half to other machines. All traffic goes through the socket of the
+//! agent's network half.
 
 use std::future::ready;
 use std::net::SocketAddr;

@@ -49,8 +49,8 @@ impl Ahead {
         Self { machine, folder }
     }
 
-    /// The folder with an apt source file for each repository that the method `look` has found.
-    /// These are the repositories of later Kubernetes minor versions.
+    /// The folder with one apt source file for each repository of a later Kubernetes minor version.
+    /// The method `look` finds these repositories.
     fn offers(&self) -> Folder {
         self.folder.below("offers")
     }
@@ -59,8 +59,7 @@ impl Ahead {
         self.folder.below("lists")
     }
 
-    /// Returns a set of package sources for apt. The file `list` is the only source file in this
-    /// set.
+    /// Returns a [`View`] in which apt reads its package sources only from the file `list`.
     fn view_of(&self, list: Utf8PathBuf) -> View {
         View { list, parts: NOTHING.into(), lists: self.lists().path().to_owned() }
     }

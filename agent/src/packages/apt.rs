@@ -3,8 +3,8 @@
 //! With `--allow-change-held-packages`, apt removes the hold from the packages that it changes
 //! (seen with apt 2.6, fixture `upgrade/cp1-showhold-after`). So the agent first writes the names
 //! of the held packages to a file. After the installation, it puts these packages on hold again and
-//! removes the file. If the file still exists after a crash, the packages in it do not count as
-//! installed, and the agent repeats the installation.
+//! removes the file. If the file still exists after a crash, the agent treats the listed packages
+//! as not installed and repeats the installation.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -57,7 +57,8 @@ impl Apt {
         })
     }
 
-    /// Adds the packages in the file [`Self::note`] to `held`, and sorts the result.
+    /// Reads the packages that must be put on hold again from the file at [`Self::note`]. Adds them
+    /// to `held`, and sorts the result.
     async fn with_noted(&self, mut held: Vec<String>) -> HostResult<Vec<String>> {
         held.extend(self.noted().await?);
         held.sort();
@@ -77,8 +78,8 @@ impl Apt {
         self.hold(permit, lines).await
     }
 
-    /// Puts the packages that are listed in the file at [`Self::note`] on hold again. Then removes
-    /// this file.
+    /// Restores the holds on packages. Reads the names of the packages from the file at
+    /// [`Self::note`], puts them on hold, and then removes the file.
     async fn hold(&self, permit: &Permit, lines: &dyn Lines) -> HostResult<()> {
         let held = self.noted().await?;
         if held.is_empty() {
@@ -167,7 +168,8 @@ impl Manager for Apt {
         }
         let unit = format!("liftlock-apt-download-{}", version.bare());
         let argv = {
-            // The lock is released before the download, so that queries do not wait for it.
+            // Release the lock before the download starts. Otherwise package queries would have to
+            // wait for the download.
             let _nobody_else = self.machine.scratch.lock().await;
             self.looking_for(version, argv::Apt.fetch(&KUBERNETES_PACKAGES, version, "")).await?
         };

@@ -59,8 +59,8 @@ pub struct NodePackages {
 }
 
 impl NodePackages {
-    /// Creates the clients. Does not detect the package manager yet. Programs are searched in the
-    /// folders of `path`.
+    /// Creates a client for each supported package manager, but does not yet detect which one the
+    /// node uses. `path` lists the folders that are searched for programs.
     pub fn new(
         settings: &PackageSettings,
         layout: &Layout,

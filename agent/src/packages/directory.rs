@@ -38,7 +38,8 @@ pub(super) struct Directory {
     format: PackageFormat,
 }
 
-/// A package or program file of kubeadm, kubelet or kubectl in the package folder.
+/// A file in the package folder that provides kubeadm, kubelet or kubectl, either as a package or
+/// as a plain executable.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Offer {
     /// The program's name: `kubeadm`.
@@ -184,7 +185,8 @@ impl Directory {
         Ok(found)
     }
 
-    /// Verified copies of exact package versions, such as (`kubeadm`, `1.30.4-1.1`).
+    /// Returns the paths of the agent's verified copies of `packages`. Each package is given by its
+    /// name and exact version, such as (`kubeadm`, `1.30.4-1.1`).
     pub(super) async fn exact(&self, packages: &[(String, String)]) -> HostResult<Vec<Utf8PathBuf>> {
         let mut found = Vec::new();
         for (name, version) in packages {
@@ -306,7 +308,7 @@ fn no_list(list: &Utf8Path) -> HostError {
     }
 }
 
-/// Reads program and version from a file name.
+/// Parses the name and the version of a program or package from a file name.
 pub(super) fn offer(format: PackageFormat, file: &str) -> Option<Offer> {
     let base = file.rsplit('/').next()?;
     let (name, version) = match format {
@@ -348,7 +350,7 @@ fn is_for_this_machine(file: &str) -> bool {
     base.and_then(|(base, before, own)| Some(own.contains(&base.rsplit_once(before)?.1))).unwrap_or(false)
 }
 
-/// This machine's architecture as dpkg and as rpm write it.
+/// The two names of this machine's architecture: dpkg's name and rpm's name.
 fn architecture() -> (&'static str, &'static str) {
     match std::env::consts::ARCH {
         "x86_64" => ("amd64", "x86_64"),
@@ -505,8 +507,8 @@ mod tests {
         let back = run(&twin, directory.exact(&installed())).unwrap();
         let back: Vec<String> = back.iter().map(|path| content(&twin, path)).collect();
         assert_eq!(back, ["kubeadm 1.30.4", "kubelet 1.30.4"]);
-        // Damage the copy, so that the agent does not use it. Without `SHA256SUMS`, the agent
-        // cannot make a new copy.
+        // Damage the agent's copy of the package. The agent then rejects this copy and tries to
+        // make a new one, which fails because `SHA256SUMS` is missing.
         put_at(&twin, forward.as_str(), "broken");
         assert!(why(&twin, directory.package("kubeadm", TO)).contains("SHA256SUMS"));
     }

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::host::HostResult;
 use crate::kubeadm_config;
 
-/// The fields of kubeadm's `ClusterConfiguration` that select images, from v1beta2 on (`images.go`
-/// in kubeadm's source).
+/// The fields of kubeadm's `ClusterConfiguration` that select images, in API version v1beta2 and
+/// later. See `images.go` in kubeadm's source.
 #[derive(Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct ClusterConfiguration {
@@ -103,7 +103,7 @@ mod tests {
 
     /// For an external etcd, `kubeadm config images list` gets the endpoints but no certificates.
     #[test]
-    fn configuration_for_listing_images_omits_external_etcd_certificates() {
+    fn kubeadm_config_images_list_gets_no_certificates_for_an_external_etcd() {
         let configuration = "apiVersion: kubeadm.k8s.io/v1beta3\nkind: ClusterConfiguration\nkubernetesVersion: v1.32.1\n\
                              dns: {}\netcd:\n  external:\n    caFile: /etc/ca.crt\n    endpoints: ['https://10.0.0.7:2379']\n";
         let given = given(configuration);

@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn every_error_that_says_the_package_manager_is_locked_is_recognized() {
+    fn all_lock_errors_of_the_package_managers_are_recognized() {
         let lock = |output: &str| {
             let (argv, status) = (Vec::new(), String::new());
             held::<()>(&Err(HostError::Command { argv, status, output: output.to_owned() }))

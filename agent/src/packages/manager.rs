@@ -31,8 +31,8 @@ pub(super) const INSTALL: Limits = Limits { time: Duration::from_mins(20), silen
 /// The time limit for queries.
 pub(super) const ASKING: Duration = Duration::from_mins(1);
 
-/// The agent looks for the package repositories of at most this many later Kubernetes minor
-/// versions. The search starts after the newest minor in the node's package sources. Kubernetes
+/// The maximum number of later Kubernetes minor versions for which the agent looks for a package
+/// repository. The search starts after the newest minor in the node's package sources. Kubernetes
 /// releases about three minors a year.
 pub(super) const FURTHEST: u16 = 8;
 
@@ -110,8 +110,8 @@ pub(super) struct Change<'a> {
     pub(super) lines: &'a dyn Lines,
 }
 
-/// The error if kubeadm, kubelet and kubectl were installed without packages, and no folder with
-/// newer versions is configured.
+/// Returns the error for a node on which kubeadm, kubelet and kubectl cannot be upgraded: they were
+/// not installed from packages, and no folder with newer versions is configured.
 pub(super) fn no_directory() -> HostError {
     HostError::Malformed {
         what: "the programs of Kubernetes on this node".to_owned(),
@@ -153,8 +153,8 @@ impl Machine {
         self.asking.run_undisturbing(unit, argv, REFRESH, lines).await
     }
 
-    /// Runs a command that updates the package lists of a later Kubernetes minor. Returns false if
-    /// the repository of this minor does not answer.
+    /// Runs a command that fetches the package lists for `minor`, a later minor version of
+    /// Kubernetes. Returns false if the repository for that version does not answer.
     pub(super) async fn finds_minor(
         &self,
         minor: u16,
@@ -186,7 +186,8 @@ impl Machine {
         split_files(self.files.as_ref(), &self.layout).await
     }
 
-    /// Fills the folder `to` with package source files for another Kubernetes minor.
+    /// Fills the folder `to` with the files that define the package sources for another Kubernetes
+    /// minor.
     ///
     /// `from` is the node's folder with the original files. The parameter `led` lists the files
     /// that must change for the other minor, each with its new content. These files are written to

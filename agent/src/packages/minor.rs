@@ -59,14 +59,15 @@ pub async fn split_files(files: &dyn Files, layout: &Layout) -> HostResult<Vec<S
     Ok(found)
 }
 
-/// All minors that these files name, such as 30 for `v1.30`.
+/// The Kubernetes minor versions that appear in these package source files, such as 30 for `v1.30`.
 pub fn minors_of(files: &[SplitFile]) -> BTreeSet<u16> {
     files.iter().flat_map(|file| minors(&file.content)).collect()
 }
 
 /// Switches package source files to the minor version `minor`, in memory only. Returns the changed
-/// files with their new content. If `files` point to several minor versions, changes only the URLs
-/// that point to the newest one. The result is empty if a file already points to `minor`.
+/// files with their new content. If the files refer to several minor versions, only the URLs of the
+/// newest version are changed. If any file already refers to `minor`, nothing is changed and the
+/// result is empty.
 pub fn led_to(files: &[SplitFile], minor: u16) -> Vec<SplitFile> {
     let there = minors_of(files);
     let Some(newest) = there.last().copied().filter(|_| !there.contains(&minor)) else { return Vec::new() };
@@ -94,9 +95,9 @@ fn led(content: &str, from: u16, to: u16) -> String {
     words(content).map(lead).collect()
 }
 
-/// Splits a package source file into words. Each item is a word, including the separator after it,
-/// and a flag that says whether the word's line is active. A line is active unless it is commented
-/// out or disabled.
+/// Splits a package source file into words. Each item is a pair: a word with the separator that
+/// follows it, and whether the word's line is active. A line is active unless it is commented out
+/// or disabled.
 fn words(content: &str) -> impl Iterator<Item = (&str, bool)> {
     lines(content)
         .into_iter()
@@ -131,8 +132,8 @@ fn switches_off(line: &str) -> bool {
         && ["0", "no", "false", "off", "without", "disable"].contains(&value.as_str())
 }
 
-/// Finds the minor version in the URL of a repository for a single minor. Returns the position of
-/// the digits after `v1.`, and their value.
+/// Finds the minor version in a repository URL, if the repository serves only one minor version.
+/// Returns the position of the digits after `v1.`, and their value.
 fn in_url(word: &str) -> Option<(Range<usize>, u16)> {
     let (scheme, rest) = word.trim_end_matches(separates).split_once("://")?;
     let (authority, path) = rest.split_once('/')?;
@@ -140,7 +141,7 @@ fn in_url(word: &str) -> Option<(Range<usize>, u16)> {
     let mut at = scheme.len() + "://".len() + authority.len() + 1;
     let (mut before, mut last) = ("", "");
     for part in path.split('/') {
-        // Some mirrors omit the colons.
+        // The path normally contains `core:/stable:`, but some mirrors omit the colons.
         let is_stream = before.trim_end_matches(':') == "core" && last.trim_end_matches(':') == "stable";
         if let Some(digits) = part.strip_prefix("v1.")
             && (is_stream || host == HOST)

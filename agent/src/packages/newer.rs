@@ -124,7 +124,8 @@ mod tests {
 
     const FORMATS: [PackageFormat; 2] = [PackageFormat::Deb, PackageFormat::Rpm];
 
-    /// Checks that versions are compared correctly. `order` lists them: `1.30.4-1.9 < 1.30.4-1.10`.
+    /// Checks that `compare` puts versions in the expected order. `order` lists the versions from
+    /// oldest to newest, such as `1.30.4-1.9 < 1.30.4-1.10`.
     fn holds(format: PackageFormat, order: &str) {
         let versions: Vec<&str> = order.split(" < ").collect();
         for (at, one) in versions.iter().enumerate() {

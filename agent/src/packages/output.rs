@@ -88,7 +88,7 @@ pub(super) fn offered_by_all(rows: &[(String, String)], packages: &[&str]) -> Ve
     in_all(rows.iter().filter_map(|(name, version)| Some((name.as_str(), upstream(version)?))), packages)
 }
 
-/// The Kubernetes versions in which every one of these packages is available, oldest first.
+/// The Kubernetes versions for which all of `packages` are available, oldest first.
 pub(super) fn in_all<'a>(
     offers: impl Iterator<Item = (&'a str, KubernetesVersion)>,
     packages: &[&str],
@@ -112,8 +112,8 @@ pub(super) fn kubectl_version(text: &str) -> HostResult<KubernetesVersion> {
     version.parse().map_err(|error| malformed(format!("{error}")))
 }
 
-/// The Kubernetes versions that `apt-cache madison` lists for every one of the packages, oldest
-/// first.
+/// The Kubernetes versions in which all of `packages` are available, according to `apt-cache
+/// madison`. The oldest version comes first.
 pub(super) fn offered(text: &str, packages: &[&str]) -> Vec<KubernetesVersion> {
     let rows = text.lines().filter_map(|line| {
         let mut fields = line.split('|').map(str::trim);
@@ -224,7 +224,7 @@ mod tests {
 
     // Invariant: PKG-7
     #[test]
-    fn older_version_is_found_if_rpm_lists_two_versions_of_a_package() {
+    fn older_of_two_installed_versions_is_identified_in_the_output_of_rpm() {
         let real = recorded!("rpm/query");
         assert_eq!(installed_once(real).get("kubeadm").map(String::as_str), Some("1.30.4-150500.1.1"));
         assert_eq!((installed_once(real).len(), older_of_two(real)), (3, Vec::new()));
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn strongest_checksum_of_a_repository_is_used() {
+    fn package_is_verified_with_the_strongest_checksum_that_its_repository_lists() {
         for (text, checksum) in [
             (recorded!("apt/print-uris-sha512"), "SHA-512 01ac7485"),
             (recorded!("apt/split-print-uris-ahead"), "SHA-256 1fbdb238"),
@@ -310,7 +310,7 @@ mod tests {
         }
 
         #[test]
-        fn offered_versions_are_sorted_and_include_only_those_available_for_all_packages(
+        fn offered_versions_are_a_sorted_list_of_the_versions_available_for_every_package(
             rows in proptest::collection::vec((0_usize..3, 0_u16..4, 0_u16..4), 0..30)
         ) {
             let row = |(package, minor, patch): &(usize, u16, u16)| {

@@ -206,7 +206,7 @@ mod tests {
         run(&twin, describe(&host, &wanted))
     }
 
-    /// If a specific version is requested, only that version can be offered.
+    /// The test also requests specific versions. In that case, no other version may be offered.
     #[test]
     fn newest_allowed_agent_version_is_offered_by_default() {
         for (by_dnf, wanted, offered) in [

@@ -19,7 +19,8 @@ use super::manager::{Change, Machine, Manager, no_directory};
 use crate::host::real::scratch::Scratch;
 use crate::host::{HostError, HostResult, Lines};
 
-/// The folder for replaced programs, inside the state folder.
+/// The folder in which the agent keeps a copy of each program that it replaces. It is inside the
+/// state folder.
 pub(super) const KEPT: &str = "programs";
 
 pub(super) struct PlainFiles {
@@ -121,8 +122,8 @@ impl Manager for PlainFiles {
 
     async fn download(&self, version: KubernetesVersion, lines: &dyn Lines) -> HostResult<()> {
         self.refuse_links().await?;
-        // Pass `false`, because a rollback needs no files from the package folder. It uses the
-        // agent's own copies of the programs that the upgrade has replaced.
+        // Pass `false`, so that no files are prepared for a rollback. A rollback does not use the
+        // package folder: the agent keeps its own copy of each program that the upgrade replaces.
         for file in self.required()?.prepare(&self.installed().await?, version, false).await? {
             lines.line(&format!("{file} has the checksum that SHA256SUMS lists"));
         }

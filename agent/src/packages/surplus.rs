@@ -36,8 +36,8 @@ pub async fn remove(host: &Host, node: &NodeName, idle: &Idle) -> HostResult<Vec
     for name in [TAKEN, RPMS, KEPT] {
         let folder = host.layout.state_dir.join(name);
         for file in host.files.files_below(&folder).await? {
-            // A file without a version in its name was left by an interrupted operation, so it is
-            // removed too.
+            // Also remove files that have no version in their names. An interrupted operation left
+            // them behind.
             if file != LIST && !version_of(&file).is_some_and(|version| needed.contains(&version)) {
                 removed.push(folder.join(file));
             }
@@ -94,7 +94,8 @@ mod tests {
 
     const STATE: &str = "/var/lib/liftlock";
 
-    /// Writes a backup's list of installed packages. It lists only the kubelet, at `version`.
+    /// Writes the list of installed packages into a backup. The list contains only the kubelet, at
+    /// `version`.
     fn say(twin: &Twin, backup: &BackupName, version: &str) {
         let host = twin.host(NODE);
         let folder = crate::backup::Folder::of(&host, backup);

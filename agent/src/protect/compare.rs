@@ -21,7 +21,7 @@ pub enum Difference {
     Target,
     /// The file or folder has another owner or group.
     Owner,
-    /// The file or folder has other permission bits.
+    /// The permission bits of the file or folder have changed.
     Mode,
     /// The extended attributes of the file or folder have changed. POSIX ACLs and capabilities
     /// count as extended attributes.
@@ -30,7 +30,8 @@ pub enum Difference {
     Time,
     /// The file's hard links within the protected path have changed.
     Links,
-    /// Another file system is mounted at the path.
+    /// The mount that contains the path has changed, for example because a different file system
+    /// was mounted there.
     Mount,
     /// The folder was replaced by a new folder at the same path: its inode has changed.
     Replaced,
@@ -142,8 +143,8 @@ fn of_entries(was: &Entry, is: &Entry) -> BTreeSet<Difference> {
     found
 }
 
-/// Finds the files that have several hard links within `tree`. Maps each path of such a file to the
-/// alphabetically first of its paths.
+/// Finds the files that have several hard links within `tree`. Returns a map from the path of each
+/// link to the same file's first path in alphabetical order.
 pub fn first_names(tree: &Tree) -> BTreeMap<Name, Name> {
     let mut groups: HashMap<(u64, u64), Vec<Name>> = HashMap::new();
     for (path, entry) in tree.entries() {
@@ -287,7 +288,7 @@ mod tests {
     /// `live` is the class of protected paths whose content may change. Such a path must not be
     /// removed, replaced, or moved to another mount.
     #[test]
-    fn live_protected_path_counts_as_changed_if_it_is_replaced_or_removed() {
+    fn protected_path_of_class_live_counts_as_changed_if_it_is_replaced_or_removed() {
         let mount = |source: &str| Mount {
             point: "/var/lib/etcd".to_owned(),
             kind: "ext4".to_owned(),

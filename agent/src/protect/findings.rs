@@ -19,11 +19,11 @@ use crate::replaced_system::Record;
 /// A protected file or folder that changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// The absolute path, without the root folder of a simulated node. It is for messages; use
-    /// `place` to open the file.
+    /// The absolute path as the node itself sees it, so on a simulated node it does not start with
+    /// the node's root folder. Use it only in messages. To open the file, use `place`.
     pub path: Utf8PathBuf,
-    /// The location of the file or folder, given as the protected path that contains it and a path
-    /// relative to that one.
+    /// The location of the file or folder, in two parts: the protected path that contains it, and
+    /// its relative path below that protected path.
     pub place: Place,
     /// How the file or folder differs from its earlier state.
     pub differences: BTreeSet<Difference>,
@@ -88,13 +88,13 @@ impl Finding {
     }
 }
 
-/// Compares every protected path with the earlier state that is recorded in `manifest`. Ignores
+/// Compares every protected path with its earlier state, which is recorded in `manifest`. Ignores
 /// changes that the current rules allow, because the operator may have added a rule since the state
 /// was recorded.
 ///
-/// `plan` is the plan whose backup contains `manifest`. If this plan has replaced the node's whole
-/// system, the agent has recreated the saved folders. Such a folder may have a new inode or be on
-/// another mount, which does not count as a change.
+/// `manifest` comes from the backup that was made for `plan`. If that plan has replaced the node's
+/// whole system, the agent has recreated the saved folders. A recreated folder may have a new inode
+/// or be on another mount. Neither counts as a change.
 pub async fn find(
     host: &Host,
     plan: &PlanId,
@@ -135,8 +135,9 @@ async fn sealed(
     written: bool,
 ) -> HostResult<Vec<Finding>> {
     let now = look(host, rules, &tree.path, tree.class, Some(Arc::clone(&tree.tree))).await?;
-    // Collect the nested paths that have their own rules. Include those that had their own rules
-    // when the earlier state (`manifest`) was recorded. The comparison below skips all of them.
+    // The comparison below skips nested paths that have their own rules. Collect the paths that
+    // have such rules now, and those that had them when the earlier state (`manifest`) was
+    // recorded.
     let mut others = rules.below(&tree.path);
     others.extend(below(&tree.path, manifest.trees.iter().map(|other| other.path.as_path())));
     let skip = |path: &Name| {

@@ -78,7 +78,7 @@ pub async fn pack(cx: &Context, folder: &Folder, manifest: &mut Manifest) -> Res
 pub struct Contents(Vec<u8>);
 
 impl Contents {
-    /// Reads all copies into memory.
+    /// Reads the backup's copies of protected files into memory.
     pub async fn open(cx: &Context, backup: &Backup) -> HostResult<Self> {
         let path = backup.folder.path().join(NAME);
         let bytes = cx.host.files.read(&path).await?.ok_or_else(|| HostError::Malformed {

@@ -10,11 +10,12 @@ use crate::host::{ChunkSink, Host, HostResult};
 /// The extensions of compressed logs. Their content is not checked.
 const PACKED: [&str; 4] = ["bz2", "gz", "xz", "zst"];
 
-/// Checks that a log still has the content that it had earlier. `size` (in bytes) and `hash`
-/// describe this content.
+/// Checks that a log has not lost its earlier content. `size` is the length of the earlier content
+/// in bytes, and `hash` is its hash.
 ///
-/// Returns true if the log at `path`, or a rotated file of this log, begins with this content. Also
-/// returns true if any rotated file is compressed, because compressed files are not checked.
+/// Returns true if the log at `path`, or a rotated file of this log, begins with the earlier
+/// content. Also returns true if any rotated file is compressed, because compressed files are not
+/// checked.
 ///
 /// On a simulated node, `path` includes the node's root folder.
 pub(super) async fn hold(host: &Host, path: &Utf8Path, size: u64, hash: Hash) -> HostResult<bool> {

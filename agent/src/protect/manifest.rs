@@ -49,9 +49,10 @@ fn is_usual(certificates: &Utf8Path) -> bool {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Protected {
-    /// The absolute path, without the root folder of a simulated node.
+    /// The absolute path. On a simulated node, it does not include the node's root folder as a
+    /// prefix.
     pub path: Utf8PathBuf,
-    /// The class of the path.
+    /// The condition that the path must satisfy after an upgrade.
     pub class: Class,
     /// Whether the agent copied the contents of the path's files.
     pub kept: bool,

@@ -32,8 +32,9 @@ const ROUNDS: usize = 3;
 /// The largest number of paths in an error message. The log contains all of them.
 const NAMED: usize = 20;
 
-/// Restores all changed paths that can be restored. Fails if other changed paths remain, and names
-/// them. Does nothing if the backup contains no record of the protected paths' state.
+/// Restores the protected paths that have changed. If some of them cannot be restored, fails with
+/// an error that lists them. Does nothing if the backup contains no record of the protected paths'
+/// state.
 pub async fn restore(cx: &Context) -> Result<(), StepFailure> {
     let Some(backup) = Backup::find(cx).await? else { return Ok(()) };
     let Some(manifest) = Manifest::of(&cx.host, &backup).await? else { return Ok(()) };
@@ -138,8 +139,8 @@ impl Repair<'_> {
                 folders.insert((finding.place.root.clone(), finding.place.path.clone()));
             }
         }
-        // Restore these folders' metadata last, because their times changed when their content was
-        // restored.
+        // Restore the metadata of these folders last, because restoring a folder's content changes
+        // its timestamps.
         for (root, path) in folders.into_iter().rev() {
             let tree =
                 self.manifest.trees.iter().find(|tree| self.cx.host.layout.at(tree.path.as_str()) == root);

@@ -21,10 +21,10 @@ struct Seal {
 }
 
 impl Seal {
-    /// Finds the most recently recorded state of the protected paths, and its backup. `None` if the
-    /// node has no such record. A damaged record is an error. The function does not fall back to an
-    /// older record, because a comparison would then also report changes from before the last
-    /// upgrade.
+    /// Finds the newest record of the state of the protected paths, and the backup that contains
+    /// this record. `None` if the node has no such record. A damaged record is an error. The
+    /// function does not fall back to an older record, because a comparison would then also report
+    /// changes from before the last upgrade.
     async fn newest(host: &Host, node: &NodeName) -> HostResult<Option<Self>> {
         for Stored { name, folder, index, .. } in Inventory::take(host, node).await?.backups.into_iter().rev()
         {

@@ -1,5 +1,6 @@
-//! The list of protected paths. It consists of the default list, `/etc/jelastic/redeploy.conf` and
-//! `/etc/liftlock/protect.d/*.conf`, which overrides the other two.
+//! The list of protected paths. It has three sources: the default list,
+//! `/etc/jelastic/redeploy.conf`, and `/etc/liftlock/protect.d/*.conf`. The last source overrides
+//! the other two.
 //!
 //! ```text
 //! # one absolute path per line; sealed unless a class precedes it
@@ -8,8 +9,8 @@
 //! except /root/.terraform.d
 //! ```
 //!
-//! The default list does not protect files that a login changes. Otherwise Liftlock would report a
-//! change whenever an operator logs in during an upgrade.
+//! The default list leaves out files that change when a user logs in. Otherwise Liftlock would
+//! report a change whenever an operator logs in during an upgrade.
 
 use camino::{Utf8Path, Utf8PathBuf};
 
@@ -21,7 +22,7 @@ use crate::places;
 
 /// The folder where operators add and change rules.
 pub const FOLDER: &str = "/etc/liftlock/protect.d";
-/// The file in which Jelastic's add-on lists the paths to keep, one on each line.
+/// On the Jelastic platform, this file lists the paths to keep, one on each line.
 pub const REDEPLOY: &str = "/etc/jelastic/redeploy.conf";
 
 /// The folders in which the package manager may write even to paths of the class `sealed`.
@@ -85,9 +86,9 @@ impl Rules {
         })
     }
 
-    /// Combines the default list, Liftlock's own folders, and the node's rules. `etcd` contains the
-    /// folders with etcd's data, `redeploy` the content of [`REDEPLOY`], and `files` the path and
-    /// content of each file in [`FOLDER`]. The error names the invalid line.
+    /// Combines the default list, Liftlock's own folders, and the node's rules. `etcd` lists etcd's
+    /// data folders. `redeploy` is the content of [`REDEPLOY`]. `files` has the path and content of
+    /// each file in [`FOLDER`]. If a line is invalid, the error names it.
     pub fn read(
         state_dir: &Utf8Path,
         etcd: &[Utf8PathBuf],
@@ -109,8 +110,8 @@ impl Rules {
             }
         }
         for rule in redeploy.map_or(Ok(Vec::new()), |content| parse(REDEPLOY, content))? {
-            // redeploy.conf lists paths without protection classes. If a path is already in the
-            // default list, keep the class that it has there.
+            // redeploy.conf does not give a protection class for its paths. If a path is already in
+            // the default list, keep the class that it has there.
             if !rules.iter().any(|there| there.path == rule.path) {
                 rules.push(rule);
             }
@@ -186,7 +187,7 @@ pub(super) fn below<'a>(above: &Utf8Path, paths: impl Iterator<Item = &'a Utf8Pa
     below.filter(|rest| !rest.as_str().is_empty()).map(|rest| rest.as_str().into()).collect()
 }
 
-/// Whether the package manager may write to this sealed path.
+/// Whether the package manager may write to this path even if the path has the class `sealed`.
 pub fn packages_bring_files(path: &Utf8Path) -> bool {
     OF_PACKAGES.iter().any(|folder| path.starts_with(folder))
 }
@@ -266,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn kubeadm_can_write_etcd_data_even_if_its_parent_folder_is_read_only() {
+    fn kubeadm_can_write_to_the_etcd_data_folder_even_if_the_parent_folder_is_read_only() {
         let rules = read(None, &[("a.conf", "/srv\n")]).unwrap();
         assert_eq!(class_of(&rules, "/srv/etcd"), Some(Class::Live));
         assert_eq!(rules.below("/srv".into()), ["etcd".into()]);

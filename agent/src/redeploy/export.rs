@@ -22,9 +22,9 @@ use crate::host::trees::{Depth, Kind, Name, Place, Survey, Tree};
 use crate::protect::pack::Pack;
 use crate::protect::rules::{REDEPLOY, Rules};
 
-/// Two paths that the agent always saves before the node's system is replaced: the agent's
-/// configuration folder, and the file in which the hosting platform Jelastic lists the paths to
-/// keep.
+/// Two paths that the agent always saves before the node's system is replaced. The first is the
+/// agent's configuration folder. The second is the file that lists the paths to keep on Jelastic, a
+/// hosting platform.
 const OURS: [&str; 2] = ["/etc/liftlock", REDEPLOY];
 
 /// The space that an export needs in addition to the saved files, in bytes. It is for the export's
@@ -34,7 +34,8 @@ const MARGIN: u64 = 64 << 20;
 /// Encryption adds one byte of overhead for every `AGE_OVERHEAD` bytes of data.
 const AGE_OVERHEAD: u64 = 4096;
 
-/// Saves all protected paths for the new system, and the agent's own state and configuration.
+/// Saves the files that the new system needs: all protected paths, and the agent's own state and
+/// configuration.
 pub async fn export(cx: &Context, replacement: &Replacement) -> Result<Export, StepFailure> {
     let store = replacement.store(&cx.host.layout);
     let export = Export::of(&store, &cx.node, cx.lease.token());
@@ -128,8 +129,8 @@ async fn look(cx: &Context, replacement: &Replacement, index: &mut Index) -> Res
     Ok(())
 }
 
-/// Whether `path` is inside the exported path `exported`, and so is saved already. Returns false
-/// for a path on another file system that is mounted below `exported`.
+/// Whether `path` is inside `exported`, which means that it is already saved. Returns false if
+/// `path` is on another file system that is mounted below `exported`.
 fn holds(exported: &Exported, path: &Utf8Path) -> bool {
     let seen =
         |tree: &Tree, path: &Name| tree.entry(path).is_some_and(|entry| entry.kind != Kind::MountPoint);

@@ -30,8 +30,8 @@ const FENCE: &str = "fence";
 /// The name of the journals' folder, which is inside the agent's state folder.
 const JOURNALS: &str = "journal";
 
-/// The suffix for a file of the new system that is in the way of a saved file. The import renames
-/// the new system's file and adds this suffix.
+/// If a file of the new system is in the way of a saved file, the import renames the new system's
+/// file. The new name ends with this suffix.
 const FOUND: &str = ".liftlock-found";
 
 /// Proof that this node's operating system is freshly installed, so that restoring the saved files
@@ -63,16 +63,15 @@ pub enum ImportError {
     /// An operation on the machine failed.
     #[error(transparent)]
     Host(#[from] HostError),
-    /// The folder for the saved files of a replaced system is missing, so it is unknown whether any
-    /// files were saved.
+    /// The folder in which files are saved before the host's system is replaced is missing. The
+    /// agent therefore cannot tell whether any files were saved.
     #[error(
         "the folder {0} is missing, so the agent cannot tell whether the replaced system saved any files to restore. \
          Nothing was changed; mount the folder, then run `systemctl start liftlock-agent`, which also restores the \
          files"
     )]
     NoStore(Utf8PathBuf),
-    /// The folder in which a replaced system saves its files contains files from other nodes, but
-    /// none from this node.
+    /// The folder for saved files contains files of other nodes, but none of this node.
     #[error(
         "the folder {store} contains saved files of {others} but none of {node}. Nothing was changed. If this \
          machine is {node}, mount the folder with its saved files at {store}. Otherwise give this machine's name: \
@@ -127,8 +126,8 @@ pub enum ImportError {
 
 /// Restores this node's newest complete set of saved files from the folder `store`.
 ///
-/// Only a new system needs these files. A system is not new if it has already seen the lease under
-/// which the files were saved, or a newer lease. In that case the function does nothing.
+/// Only a newly installed system needs these files. The function does nothing if this system has
+/// already seen the lease under which the files were saved, or a later lease.
 ///
 /// If `key_file` is given, the files must be encrypted and authenticated with that key.
 pub async fn import(
@@ -191,12 +190,12 @@ pub async fn import(
     Import { host, export, index: &index, key, by: Bare(()) }.all().await
 }
 
-/// Checks whether this system has already seen the lease that exported the files, or a newer lease.
-/// If it has, the system is not new. `fence` is the content of the fencing token file. If that file
-/// is missing or damaged, the function searches the journals instead.
+/// Checks whether this system has already seen the lease under which the files were exported, or a
+/// newer lease. If so, this is not a newly installed system. `fence` is the content of the fencing
+/// token file. If that file is missing or damaged, the function searches the journals instead.
 ///
-/// An interrupted import may have restored the open journal of the exporting lease, but not yet the
-/// fencing token file. So if the token file is missing, the function ignores this open journal.
+/// If the token file is missing, the function ignores an open journal of the export's lease. An
+/// interrupted import may have restored this journal, but not yet the token file.
 async fn seen_since(
     host: &Host,
     export: &Export,
@@ -309,7 +308,8 @@ impl Import<'_> {
         let root = Record::path(&self.host.layout);
         let json = serde_json::to_vec(&record)
             .map_err(|error| HostError::Malformed { what: root.to_string(), why: error.to_string() })?;
-        // Give the record of the system's replacement the same owner as the agent's state folder.
+        // The file records that the system was replaced. Give it the same owner as the agent's
+        // state folder.
         let folders = self.index.trees.iter().filter_map(|exported| {
             let below = root.parent()?.strip_prefix(self.host.layout.at(exported.path.as_str())).ok()?;
             exported.tree.entry(&below.as_str().into())

@@ -1,13 +1,13 @@
 //! Checks the paths that must survive the replacement of the node's system, such as a mount with
-//! etcd's data. They must exist on the new system before any saved file is restored. Otherwise etcd
-//! would start a new cluster in the empty folder of a missing mount.
+//! etcd's data. These paths must exist on the new system before any saved file is restored. If the
+//! mount were missing, etcd would find an empty folder at the mount point and start a new cluster.
 
 use camino::Utf8Path;
 
 use crate::host::trees::{Kind, Survey};
 use crate::host::{Host, HostResult};
 
-/// A folder that exists in the root of every new file system (mke2fs).
+/// The folder that mke2fs creates in the root of every new file system.
 const OF_THE_FILE_SYSTEM: &str = "lost+found";
 
 /// Whether the path exists and, if it is a folder, is not empty.

@@ -1,10 +1,11 @@
-//! Protects an export (the files that a node saves before its system is replaced) with the key in
-//! `key-file`. The export contains the node's secrets, and other users may be able to read or
-//! change the file system on which the export is stored.
+//! Protects an export with the key in `key-file`. An export consists of the files that a node saves
+//! before its system is replaced. It contains the node's secrets, and other users may be able to
+//! read or change the file system on which it is stored.
 //!
 //! The export's index and its pack of file contents are encrypted with age. Encryption alone does
-//! not show who made a file, because anybody with the public key can encrypt. So the index starts
-//! with a keyed hash of itself, and it lists the hash of every saved file.
+//! not show who made a file, because anybody with the public key can encrypt. To authenticate the
+//! export, the index is preceded by its keyed hash, which only a holder of the secret key can
+//! compute. The index in turn lists the hash of every saved file.
 
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,8 +20,9 @@ use secrecy::ExposeSecret as _;
 use crate::host::{Host, HostError, HostResult, NewFile};
 use crate::trust::distrust;
 
-/// Reads the age key that protects a node's saved files. `path` is absolute. On a simulated node,
-/// it does not have the node's root folder as a prefix.
+/// Reads the age key that protects a node's saved files. `path` is the absolute path as the node
+/// itself sees it. On a simulated node, this function puts the node's root folder in front of
+/// `path`.
 pub(super) async fn read(host: &Host, path: &Utf8Path) -> HostResult<SecretKey> {
     let path = host.layout.at(path.as_str());
     let unusable =

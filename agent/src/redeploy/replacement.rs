@@ -96,10 +96,10 @@ impl Replacement {
         self.keeps.iter().any(|kept| path.starts_with(kept))
     }
 
-    /// Whether a path survives the replacement of the system. Paths in `keeps` survive. A path also
-    /// survives if it is on the mount where the agent saves the node's files, unless this mount is
-    /// the root file system. `path` is absolute and does not include the root folder of a simulated
-    /// node.
+    /// Whether `path` survives the replacement of the system. It survives if it or one of its
+    /// ancestor folders is listed in `keeps`. It also survives if it is on the same mount as the
+    /// node's saved files, unless that mount is the root file system. `path` is absolute, and is
+    /// not prefixed with the root folder of a simulated node.
     pub async fn outlives(&self, host: &Host, path: &Utf8Path) -> HostResult<bool> {
         if self.keeps(path) {
             return Ok(true);
@@ -184,17 +184,17 @@ impl Replacement {
     }
 }
 
-/// The mount of a path; `None` if the path does not exist.
+/// The mount that contains `path`; `None` if the path does not exist.
 async fn mount(host: &Host, path: Utf8PathBuf) -> HostResult<Option<Mount>> {
     Ok(host.trees.survey(Survey::at(path)).await?.mount)
 }
 
-/// Whether the source folder of `mount` is inside the source folder of `of`. The caller must check
-/// that both mounts belong to the same file system.
+/// Whether the source folder of the first mount (`mount`) is inside the source folder of the second
+/// (`of`). The caller must check that both mounts belong to the same file system.
 ///
-/// A common file system alone does not prove that both mounts survive the replacement of the node's
-/// system. A node in a container mounts many folders of its host's file system, and only some of
-/// these folders survive.
+/// Two mounts can belong to the same file system although only one of them survives the replacement
+/// of the node's system. For example, a node in a container mounts many folders of its host's file
+/// system, and only some of these folders survive.
 fn is_part(mount: &Mount, of: &Mount) -> bool {
     Utf8Path::new(&mount.root).starts_with(&of.root)
 }
@@ -203,8 +203,8 @@ fn is_part(mount: &Mount, of: &Mount) -> bool {
 mod tests {
     use super::*;
 
-    /// One volume holds the saved files and survives the replacement of the host's system. A mount
-    /// of a folder in this volume survives too.
+    /// The volume with the saved files survives the replacement of the host's system. If a folder
+    /// of this volume is mounted separately, that folder survives too.
     // Invariant: HOST-1
     #[test]
     fn mount_is_part_of_a_volume_only_if_its_root_is_the_volume_or_a_folder_in_it() {

@@ -1,5 +1,6 @@
-//! The store is the folder that survives when a node's system is replaced. This module handles the
-//! exports in the store. Each export is a subfolder named `<node>-<token>`.
+//! Handles exports. An export is a copy of a node's data that is made before the node's system is
+//! replaced. Exports are kept in the store, the folder that survives the replacement. Each export
+//! is a subfolder named `<node>-<token>`.
 
 use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_proto::name::{FencingToken, NodeName};
@@ -9,19 +10,20 @@ use super::{index, key};
 use crate::host::idle::Idle;
 use crate::host::{Host, HostResult};
 
-/// An export of a node's data in the store. It may be incomplete.
+/// A folder in the store that holds the exported data of one node. The export may be incomplete.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Export {
     /// The node whose system was exported.
     pub node: NodeName,
     /// The fencing token of the lease under which the data were exported.
     pub token: FencingToken,
-    /// The folder of the export.
+    /// The folder that contains the exported files.
     pub folder: Utf8PathBuf,
 }
 
 impl Export {
-    /// Identifies the export of files that `node` makes during the lease with this fencing token.
+    /// Describes one export in the folder `store`: the files that `node` saves during the lease
+    /// `token`.
     pub fn of(store: &Utf8Path, node: &NodeName, token: FencingToken) -> Self {
         Self { node: node.clone(), token, folder: store.join(format!("{node}-{token}")) }
     }

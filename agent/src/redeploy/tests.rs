@@ -213,7 +213,7 @@ async fn restore_renames_an_existing_entry_if_it_has_the_wrong_file_type() {
     }
 }
 
-/// A folder is persistent if the setting `keeps` lists it.
+/// A persistent folder is one that is listed in the `keeps` setting.
 // Invariant: HOST-4
 #[tokio::test]
 async fn restoring_fails_if_a_persistent_folder_has_lost_its_content() {
@@ -306,8 +306,9 @@ async fn import_without_saved_files_fails_only_on_a_newly_installed_system() {
     bench.export().await;
     let store = bench.replacement.store(&bench.host.layout);
     let other = "w2".parse().unwrap();
-    // A system with a fencing token file is not new, even if the token is 0. The reason is that an
-    // operator repairs a damaged file by writing the token 0.
+    // A system does not count as newly installed if it has the file that stores the fencing token.
+    // This is true even if the token is 0, because an operator repairs a damaged file by writing 0
+    // into it.
     for token in [7, 0] {
         bench.put("var/lib/liftlock/fence", &fence::encode(FencingToken(token)));
         let imported = import(&bench.host, &other, &store, None).await.unwrap();
@@ -317,8 +318,8 @@ async fn import_without_saved_files_fails_only_on_a_newly_installed_system() {
         );
     }
     bench.replace();
-    // On a new system, the same import fails. The store has no saved files of this node, which may
-    // mean that the wrong store is mounted.
+    // On a new system, the same import fails, because the store has saved files only of other
+    // nodes. This may mean that the wrong store is mounted.
     let refused = import(&bench.host, &other, &store, None).await;
     assert!(matches!(refused, Err(ImportError::OtherNodes { .. })), "{refused:?}");
 }

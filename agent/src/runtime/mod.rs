@@ -1,7 +1,8 @@
 //! The client for the container runtime. It uses CRI on the runtime's Unix socket.
 //!
-//! Kubernetes published CRI as v1alpha2, and since 1.23 as v1 with the same messages. Runtimes
-//! without v1 (containerd before 1.6) get the same messages under the older names.
+//! CRI has the versions v1alpha2 and, since Kubernetes 1.23, v1. Both versions have the same
+//! messages. If a runtime does not support v1 (containerd before 1.6), the client sends these
+//! messages to the v1alpha2 services.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -196,7 +197,8 @@ impl RealRuntime {
 }
 
 async fn connect(socket: Utf8PathBuf) -> Result<Channel, String> {
-    // The URL is required but not used. The connector opens the socket.
+    // tonic requires a URL, but does not connect to it. The connector below opens the Unix socket
+    // instead.
     let endpoint = Endpoint::from_static("http://localhost");
     let connector = tower::service_fn(move |_| {
         let socket = socket.clone();

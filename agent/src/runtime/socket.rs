@@ -52,7 +52,7 @@ pub(super) async fn find(
     })
 }
 
-/// Whether more than one of the runtime sockets that kubeadm checks exists on this node.
+/// Whether this node has more than one of the container runtime sockets that kubeadm looks for.
 pub(super) async fn are_several(layout: &Layout, files: &dyn Files) -> HostResult<bool> {
     let mut found = 0;
     for path in KNOWN {

@@ -132,8 +132,9 @@ fn start(version: &'static str) -> (NodeFolder, Stub, RealRuntime) {
     let listener = UnixListener::bind(&socket).unwrap();
     let stub = Stub::default();
     let asked = Arc::clone(&stub.asked);
-    // The generated gRPC services serve only paths in `runtime.v1`. Rewrite requests that use this
-    // stub's CRI version (`version`) to those paths. Rewrite all other requests to an unknown path.
+    // The generated gRPC services serve only paths in `runtime.v1`. If a request uses this stub's
+    // CRI version (`version`), change its path to `runtime.v1`. Give every other request a path
+    // that does not exist.
     let rename = move |mut request: http::Request<tonic::body::Body>| {
         let path = request.uri().path().to_owned();
         asked.lock().unwrap().push(path.clone());

@@ -157,9 +157,9 @@ pub(crate) fn succeeded(place: &Workplace, token: FencingToken) -> Result<(), Re
     }
 }
 
-/// Checks whether this control plane may invite a machine into the cluster. Returns the key to
-/// which the invitation must be encrypted. This key comes from the signed plan, or from
-/// `offered_key` if this node requires no signatures.
+/// Checks whether this control plane may invite a machine into the cluster. Returns the key with
+/// which the invitation must be encrypted. If this node requires signatures, the key comes from the
+/// signed plan. Otherwise it comes from `offered_key`.
 pub(crate) async fn invitation(
     place: &Workplace,
     joining: &NodeName,
@@ -204,9 +204,9 @@ async fn signed_lease(
     Ok(Last { token: lease.token, share, is_rollback, is_done: is_done && !is_rollback })
 }
 
-/// Parses `approval`, and returns the signatures and the part of the signed plan that applies to
-/// one node. Fails if this part is for a node other than `node`, is for another cluster, or is
-/// older than the last signed lease. The caller must check the signatures.
+/// Parses `approval`, and returns one node's part of the signed plan, with the signatures. Fails if
+/// that part is for a node other than `node`, or for another cluster. Also fails if it is older
+/// than the part for the last signed lease. The caller must check the signatures.
 async fn open(
     place: &Workplace,
     node: &NodeName,
@@ -245,8 +245,9 @@ async fn refuse_bare_reset(place: &Workplace, journals: &Journals, lease: &Heade
     let host = &place.host;
     if before.iter().any(|step| matches!(step, Step::EtcdQuorumGate { .. }))
         || !host.files.exists(&host.layout.manifests().join("etcd.yaml")).await?
-        // If the machine joined under this plan, the join may have failed and left an unhealthy
-        // etcd member. The machine must still be able to leave the cluster.
+        // Do not require the quorum check if the machine joined under this plan. The join may have
+        // failed and left an unhealthy etcd member, and the machine must still be able to leave the
+        // cluster.
         || journals.joined_under(&lease.plan)?
     {
         return Ok(());
@@ -254,8 +255,9 @@ async fn refuse_bare_reset(place: &Workplace, journals: &Journals, lease: &Heade
     Err(Refused::BareReset("a check of etcd's quorum"))
 }
 
-/// The hashes of the CA of this machine's cluster. They come from the agent's configuration, or
-/// else from the node's files, or else from [`PINNED_CA`]. Empty if the CA is unknown.
+/// Returns the hashes of the cluster CA that this machine knows. Looks in the agent's configuration
+/// first, then in the node's files, and last in [`PINNED_CA`]. The result is empty if the CA is
+/// unknown.
 async fn own_cluster(place: &Workplace) -> Result<Vec<String>, Refused> {
     let configured = &place.resources.signing.cluster_ca;
     let own = if configured.is_empty() { cluster_ca::own(&place.host).await? } else { configured.clone() };

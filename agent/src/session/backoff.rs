@@ -21,8 +21,8 @@ impl Backoff {
     }
 
     /// Resets the backoff if the last connection lasted at least as long as the current maximum
-    /// delay. After a shorter connection, the delays keep growing. Connections are short, for
-    /// example, if a second agent has the same certificate.
+    /// delay. After a shorter connection, the delays keep growing. One cause of short connections
+    /// is a second agent that uses the same certificate.
     pub(crate) fn was_connected(&mut self, lasted: Duration) {
         if lasted >= self.ceiling() {
             self.failures = 0;

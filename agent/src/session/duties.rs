@@ -55,7 +55,7 @@ pub struct Workplace {
     pub node: NodeName,
     /// The agent's own files.
     pub disk: Arc<dyn Disk>,
-    /// Finds the code that runs a step under a lease.
+    /// A function that returns the implementation of a step that needs a lease.
     pub steps: Arc<LeasedSteps>,
     /// Finds the code that runs a preparation.
     pub preparations: Arc<PreparationTable>,
@@ -157,13 +157,13 @@ pub(crate) enum Done {
     /// The session has nothing to do, because the task's result is already in the queue of messages
     /// for the coordinator.
     Told,
-    /// The session must reconnect. The lease expired before the coordinator renewed it. The
+    /// The lease expired before the coordinator renewed it. The session must reconnect, because the
     /// coordinator grants this lease again only after a new `Hello`.
     LeaseLapsed,
 }
 
-/// The error for a bug in the agent that stopped the engine. The journal is in the same state as
-/// after a crash, so the agent can continue the lease after a restart.
+/// The error that is returned if a bug in the agent has stopped the engine. The journal is in the
+/// same state as after a crash, so the agent can continue the lease after a restart.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the agent failed while it ran the steps of a lease ({0}). The agent exits now; after a restart it continues from \
@@ -248,7 +248,8 @@ impl Duties {
         let Some(held) = self.held.as_ref().filter(|held| !is_revoked(held)) else { return Vec::new() };
         match self.journals.records(&held.plan, held.token) {
             Ok((header, events)) => reports(&header, &events),
-            // A lease that has just arrived has no journal yet.
+            // An error can be normal here: if the lease has just arrived, its journal does not
+            // exist yet.
             Err(error) => {
                 tracing::debug!(%error, "cannot read the lease's journal, so the agent does not send its earlier step reports again");
                 Vec::new()
@@ -282,7 +283,7 @@ impl Duties {
     }
 
     /// Starts a new session with the coordinator. Facts that were requested in the previous session
-    /// do not answer any request in the new session. The agent also sends its step reports again,
+    /// no longer count as the answer to a request. The agent also sends its step reports again,
     /// because the coordinator may have missed them.
     pub(crate) fn of_another_session(&mut self) {
         self.inquiry.of_another_session();
@@ -290,10 +291,11 @@ impl Duties {
         self.outbox.repeat(self.step_reports());
     }
 
-    /// Reads the node's facts for the coordinator. If they are being read already, reads them again
-    /// afterwards, because the coordinator needs facts that are read after its request. If the
-    /// journal could not be read, first tries to read it again, because an operator may have moved
-    /// the damaged file away.
+    /// Reads the node's facts for the coordinator. The coordinator needs facts that are newer than
+    /// its request. So if a read is already running, another read follows it.
+    ///
+    /// If the journal was unreadable, this function first tries to read the journal again, because
+    /// an operator may have moved the damaged file away.
     pub(crate) fn read_facts(&mut self, asked: v1::FactsRequest) {
         // Read the journals again only if no lease runs, because a running lease writes to its
         // journal.
@@ -661,8 +663,8 @@ async fn carry_out(fence: &Mutex<Fence>, journals: &Journals, mut header: Header
     }
 }
 
-/// Creates the result of a lease whose end is not recorded in a journal. `failure` says why the
-/// lease failed. It is `None` if the lease had nothing to do.
+/// Creates the result of a lease that ended without a record of its end in a journal. `failure`
+/// says why the lease failed, or is `None` if there was nothing to do.
 fn not_run(failure: Option<String>) -> End {
     End { failure, lease_ms: 0, spent: Spent::default(), blocked: false }
 }

@@ -43,9 +43,9 @@ impl Inquiry {
         }
     }
 
-    /// Starts a new session with the coordinator. The agent may still be collecting facts for a
-    /// request of the previous session. These facts must not count as an answer in the new session,
-    /// because a restarted coordinator may use the same request numbers again.
+    /// Call this when a new session with the coordinator starts. The agent may still be collecting
+    /// facts for a request of the previous session. These facts must not count as an answer in the
+    /// new session, because a restarted coordinator may use the same request numbers again.
     pub(crate) fn of_another_session(&mut self) {
         if let Some((number, _)) = &mut self.under_way {
             *number = 0;
@@ -83,8 +83,9 @@ async fn read(host: Host, resources: Resources, asked: FactsRequest) -> NodeFact
     facts
 }
 
-/// Writes the output of a command to the log. It uses the debug level, because the output matters
-/// only if the command fails. The string is the log message, and says what the command does.
+/// Writes the output of a command to the log at the debug level, because the output matters only if
+/// the command fails. The `&str` field says what the command does, and is used as the message of
+/// each log entry.
 pub(crate) struct ToLog(pub(crate) &'static str);
 
 impl Lines for ToLog {

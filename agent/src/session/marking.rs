@@ -28,8 +28,8 @@ pub(crate) struct Order {
     pub(crate) pause: Duration,
 }
 
-/// The coordinator's requests to taint Nodes: the request that the agent is carrying out, and the
-/// request that waits.
+/// The coordinator's requests to taint Nodes. The agent carries out one request at a time, and at
+/// most one more request waits.
 #[derive(Default)]
 pub(crate) struct Marking {
     under_way: Option<(u64, Task<HostResult<Marked>>)>,

@@ -46,9 +46,9 @@ impl Outbox {
         self.more.notify_one();
     }
 
-    /// Queues step reports again, in case the coordinator has missed them. They go before all
-    /// waiting messages. `reports` are all reports of the current lease, oldest first. A report
-    /// that is still in the queue is not added a second time.
+    /// Puts the step reports into the queue again, in case the coordinator has missed them. They
+    /// are placed in front of all waiting messages. `reports` contains all reports of the current
+    /// lease, oldest first. A report that is still in the queue is not added a second time.
     pub(crate) fn repeat(&self, reports: Vec<StepReport>) {
         let key = |report: &StepReport| (report.fencing_token, report.index, report.attempt, report.state);
         let mut waiting = self.lock();

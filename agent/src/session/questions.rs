@@ -122,8 +122,8 @@ fn outcome(reply: Result<ReplyKind, NoReply>) -> Outcome {
     }
 }
 
-/// Whether this kind of question may be answered only while no lease runs. This applies if
-/// answering changes something on this node or in the cluster.
+/// Whether this kind of question may be answered only while no lease is running. True if the agent
+/// must change this node or the cluster in order to answer.
 fn needs_idleness(kind: &Kind) -> bool {
     matches!(
         kind,
@@ -221,7 +221,7 @@ async fn output(host: &Host, node: &NodeName, wanted: &v1::ReadOutput) -> Result
     })
 }
 
-/// Describes the workloads of the cluster if the description fits into one message.
+/// Describes the workloads of the cluster. Fails if the description does not fit into one message.
 async fn workloads(host: &Host) -> Result<v1::WorkloadDescription, NoReply> {
     let description = host.kube.workloads().await?;
     let bytes = description.encoded_len();

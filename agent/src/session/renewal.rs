@@ -1,4 +1,5 @@
-//! Keeps the agent's certificate valid. A certificate lasts a day, and each renewal has a new key.
+//! Keeps the agent's certificate valid. A certificate is valid for one day, and the agent uses a
+//! new key for each renewal.
 
 use std::time::Duration;
 
@@ -49,10 +50,10 @@ impl Agent {
         }
     }
 
-    /// Asks for a new certificate if the present one has expired, for example because this node or
-    /// the coordinator was off for days. Also asks if the coordinator refused the last TLS
-    /// connection: if this machine's clock is wrong, the certificate may have expired although it
-    /// looks valid here.
+    /// Requests a new certificate if the present one has expired, for example because this node or
+    /// the coordinator was off for days. Also requests one if the coordinator refused the last TLS
+    /// connection. In that case, the certificate may have expired and only look valid because this
+    /// machine's clock is wrong.
     pub(super) async fn replace_expired_certificate(&mut self) {
         if self.place.host.clock.unix_ms() < self.enrolled.ends_at_ms
             && !self.last_failure.contains(TLS_ALERT)

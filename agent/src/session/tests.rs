@@ -373,7 +373,7 @@ impl Bench {
         (stream, hello)
     }
 
-    /// Blocks the step in the next lease until the returned guard is dropped.
+    /// Keeps the fake step of the next lease from finishing until the returned guard is dropped.
     async fn hold(&self) -> OwnedMutexGuard<()> {
         Arc::clone(&self.node.hold).lock_owned().await
     }
@@ -423,9 +423,8 @@ async fn leased() -> (Bench, Running, Stream, OwnedMutexGuard<()>) {
 async fn restarted() -> (Bench, Running, Stream, v1::Hello, OwnedMutexGuard<()>) {
     let (mut bench, agent, _stream, held) = leased().await;
     agent.stop().await;
-    // The engine of the stopped agent still exists, because the test's process did not end. So the
-    // new agent gets a new test node. The old engine keeps the old test node, on which its step
-    // stays blocked.
+    // The stopped agent's engine still exists, because it runs in the test's process. That engine
+    // still uses the old `Node`, where its step stays blocked. So give the new agent a new `Node`.
     bench.node = Node::default();
     let agent = bench.start().await;
     let (stream, hello) = bench.connected().await;
@@ -452,7 +451,7 @@ async fn new_request_to_taint_nodes_replaces_the_queued_request() {
 }
 
 #[tokio::test]
-async fn agent_reports_the_end_of_a_lease_until_the_coordinator_records_it() {
+async fn agent_keeps_reporting_the_end_of_a_lease_until_the_coordinator_records_it() {
     let mut bench = Bench::new();
     let agent = bench.start().await;
     let (mut first, hello) = bench.connected().await;
@@ -551,7 +550,7 @@ async fn expired_lease_allows_no_changes_until_it_is_granted_again() {
 }
 
 #[tokio::test]
-async fn revoked_lease_stops_its_steps_and_closes_its_journal() {
+async fn agent_stops_the_steps_of_a_revoked_lease_and_closes_the_journal() {
     let (mut bench, agent, mut stream, held) = leased().await;
     stream.revoke_lease("an operator revoked it").await;
     drop(held);
@@ -664,8 +663,9 @@ async fn lease_with_a_lower_fencing_token_is_refused_with_a_reason() {
 #[tokio::test]
 async fn rollback_without_a_journal_succeeds_only_on_an_unchanged_node() {
     let (_bench, agent, mut stream) = connected().await;
-    // The node has kubeadm v1.19.7. If the plan installs v1.20.2, the node therefore counts as
-    // unchanged. If the plan installs v1.19.7, the plan may already have changed the node.
+    // The node has kubeadm v1.19.7. If the plan installs v1.20.2, the installed version proves that
+    // the plan has not changed the node. If the plan installs v1.19.7, the installed version may be
+    // the result of the plan.
     for (token, to, is_unchanged) in [(7, "v1.20.2", true), (8, "v1.19.7", false)] {
         let steps = vec![Step::InstallKubeadm { version: to.parse().unwrap() }.into()];
         let purpose = v1::Purpose::RollBack.into();

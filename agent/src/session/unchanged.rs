@@ -1,9 +1,10 @@
 //! Checks that a plan has changed nothing on this node. If this is certain, a rollback has nothing
 //! to undo and needs no journal.
 //!
-//! If the disk was full when a lease arrived, the agent could not write the journal, so it started
-//! no step. But a missing journal proves nothing, because it may be lost. So the agent also looks
-//! for what an upgrade leaves on the node: first a backup, then the new kubeadm and kubelet.
+//! For example, if the disk was full when a lease arrived, the agent could not write the journal,
+//! so it started no step. But a missing journal alone proves nothing, because the journal may have
+//! been lost. So the agent also looks for traces of an upgrade on the node: first for a backup,
+//! then for the new kubeadm and kubelet.
 
 use liftlock_proto::step::Step;
 
@@ -99,14 +100,15 @@ mod tests {
         }
     }
 
-    /// If the disk was too full for the agent to write a journal, the lease has changed nothing on
-    /// the node.
+    /// A journal can be missing because the disk was too full to write it. In that case the lease
+    /// has changed nothing on the node.
     #[test]
     fn node_counts_as_unchanged_if_it_has_no_journal_and_no_other_sign_of_an_upgrade() {
         assert!(Node::new().is_unchanged());
     }
 
-    /// A backup, a new kubeadm or a new kubelet shows that the plan has changed the node.
+    /// A backup shows that the plan has changed the node. So does a new version of kubeadm or of
+    /// the kubelet.
     // Invariant: BACK-2
     #[test]
     fn node_with_a_backup_counts_as_changed_even_without_a_journal() {
@@ -128,9 +130,9 @@ mod tests {
         }
     }
 
-    /// A node with a journal counts as changed. A node without a journal counts as changed too if
-    /// its lease installs neither kubeadm nor the kubelet, because the agent then cannot prove that
-    /// the node is unchanged.
+    /// A node with a journal counts as changed. Without a journal, the agent can prove that the
+    /// node is unchanged only if the lease installs kubeadm or the kubelet. With any other lease,
+    /// the node counts as changed too.
     // Invariant: BACK-2
     #[test]
     fn node_with_a_journal_counts_as_changed() {

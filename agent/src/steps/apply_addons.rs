@@ -40,8 +40,8 @@ const DEFINED: Duration = Duration::from_mins(1);
 
 #[async_trait]
 impl StepRunner for ApplyAddons {
-    /// The step is done if two conditions hold. The cluster has a complete record of the objects
-    /// that this plan applied, and all these objects still exist.
+    /// The step is done if the cluster has a complete record of the objects that this plan applied,
+    /// and if all these objects still exist.
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         let read = patiently(cx, || Record::read(cx.host.objects.as_ref())).await?;
         let Some(record) = read.filter(|record| record.plan == cx.plan.as_str()) else {
@@ -87,9 +87,9 @@ impl StepRunner for ApplyAddons {
         write(cx, &record).await
     }
 
-    /// Restores the objects as they were before this step, and deletes the objects that did not
-    /// exist then. The earlier objects are stored in the node's backup instead of the journal, for
-    /// two reasons: they may be large, and a retry under another lease can read the backup too.
+    /// Restores the objects to their state before this step, and deletes the objects that did not
+    /// exist then. That state is stored in the node's backup instead of the journal, for two
+    /// reasons: the objects may be large, and a retry under another lease can read the backup too.
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         let backup = Backup::original(cx).await?;
         let Some(earlier) = Earlier::read(cx, &backup).await? else { return Ok(()) };

@@ -169,7 +169,7 @@ async fn manifests(cx: &Context, kubeadm: KubernetesVersion) -> HostResult<Vec<d
         );
         return Ok(Vec::new());
     }
-    // kubeadm asks the API server only once, so wait here until it answers.
+    // Wait until the API server answers, because kubeadm does not retry its request.
     patiently(cx, || cx.host.kube.kubeadm_config_version()).await?;
     diff::find(&cx.host, running).await
 }
@@ -191,8 +191,8 @@ impl StepRunner for BackUpNode {
     async fn run(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
         let folder = chosen_folder(cx, pre)?;
         folder.create(cx).await?;
-        // Write the runtime's socket to the Node first, because the next calls run kubeadm, which
-        // may need it.
+        // First record the path of the container runtime's socket in the Node object. The next
+        // calls run kubeadm, which may need this path.
         kubelet::name_runtime(cx).await?;
         // Run these in parallel: the disk, the API and the package manager do not depend on each
         // other.

@@ -66,8 +66,8 @@ pub(super) async fn upgrade(
     Ok(Mark { version, seen: [].into() }.write(cx).await?)
 }
 
-/// Waits until the API has everything that `kubeadm upgrade` requires: control planes that are Ready,
-/// and the mirror pods of this node.
+/// Waits until `kubeadm upgrade` can run: all control planes must be Ready, and the mirror pods of
+/// this node must exist.
 pub(super) async fn wait_until_kubeadm_can_run(cx: &Context, backup: &Backup) -> HostResult<()> {
     kubelet::wait_until_ready(cx, None).await?;
     wait_until_all_are_ready(cx).await?;
@@ -120,7 +120,8 @@ pub(super) async fn put_back(cx: &Context, backup: &Backup) -> Result<(), StepFa
 /// kubeconfigs are restored before the manifests, because the manifests start the programs that
 /// read these files. The manifest of etcd is restored before the manifest of the API server.
 pub(super) async fn put_back_files(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
-    // Search the backup from `/`, because certificates may be outside of /etc/kubernetes.
+    // Take all files in the backup, not only those in /etc/kubernetes, because certificates may be
+    // in another folder.
     let (manifests, rest): (Vec<_>, Vec<_>) = backup
         .files("/")
         .filter(|(path, _)| !KUBELET_FILES.contains(&path.as_str()))

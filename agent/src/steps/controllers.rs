@@ -59,34 +59,37 @@ async fn led_within(cx: &Context, limit: Duration) -> HostResult<()> {
     cx.timed(TimeSpent::Wait, try_join_all(leaders)).await.map(drop)
 }
 
-/// If a drain evicts only pods in `kube-system`, it waits for the new kube-proxy pods only in
-/// clusters of at most this many nodes. This applies to most drains of control planes. Other drains
-/// use the higher limit [`FEW_NODES`]. The wait matters less for pods in `kube-system`: the
-/// important ones have a second replica, and DNS clients retry.
+/// The maximum number of nodes in a cluster where a drain waits for the new kube-proxy pods. This
+/// limit applies if the drain evicts only pods in `kube-system`, as most drains of control planes
+/// do. Other drains use the higher limit [`FEW_NODES`]. The wait matters less for pods in
+/// `kube-system`: the important ones have a second replica, and DNS clients retry.
 const FEW_NODES_WITHOUT_APPS: u32 = 3;
 
 /// How long the new kube-proxy of one node may take to start. A 1.20 kubelet may delay the start by
 /// a minute, because it deletes the old pod only at its next garbage collection of sandboxes.
 const KUBE_PROXY: Duration = Duration::from_mins(1);
 
-/// In a small cluster, a drain waits for the new kube-proxy pods. Returns the maximum cluster size
-/// for this wait, in nodes, and the wait's timeout. `going` lists the pods that the drain evicts.
+/// Returns two limits for a drain's wait for the new kube-proxy pods. The first is a number of
+/// nodes: in a larger cluster, the drain does not wait. The second is the timeout of the wait.
+/// `going` lists the pods that the drain evicts.
 fn patience(going: &[PodState]) -> (u32, Duration) {
     let apps = going.iter().any(|pod| pod.namespace != "kube-system");
     let few = if apps { FEW_NODES } else { FEW_NODES_WITHOUT_APPS };
     (few, KUBE_PROXY * (few + 1))
 }
 
-/// Waits until Services can send traffic to the pods that replace evicted ones: the controllers
-/// have leaders, and every node runs the new kube-proxy. If the cluster uses another program
-/// instead of kube-proxy, waits until that program has reconnected to the API server.
+/// Waits until Services can send traffic to the pods that replace evicted ones. This requires that
+/// the controllers have leaders and that every node runs the new kube-proxy. If the cluster uses
+/// another program instead of kube-proxy, the function waits until that program has reconnected to
+/// the API server.
 ///
 /// From 1.28 on, kubeadm replaces kube-proxy when it upgrades the last control plane. Earlier
 /// releases replace it on the first control plane. A node without a running kube-proxy keeps
 /// sending traffic to pods that no longer exist.
 ///
-/// Only a control plane has the permissions for this check. A worker does not need the check,
-/// because the gate `kube-proxy-rolling` delays its upgrade until the new kube-proxy pods run.
+/// Only a control plane has the permissions to check kube-proxy. A worker does not need this check,
+/// because the gate `kube-proxy-rolling` delays the worker's upgrade until the new kube-proxy pods
+/// run.
 pub(super) async fn wait_until_services_follow(cx: &Context, going: &[PodState]) -> Result<(), StepFailure> {
     wait_until_led(cx).await?;
     if static_pods::are_here(cx).await? {

@@ -25,12 +25,13 @@ const OPENS_WITHIN: Duration = Duration::from_mins(5);
 const ASK_EVERY: Duration = Duration::from_secs(3);
 
 impl EtcdQuorumGate {
-    /// Returns `Ok` if the gate is open. The error is [`StepFailure::Refused`] if only an operator
-    /// can open the gate. After any other error the gate may open without help, for example when
-    /// the etcd member of the previous node has restarted.
+    /// Returns `Ok` if the gate is open. Returns [`StepFailure::Refused`] if only an operator can
+    /// open the gate. Any other error means that the gate may still open by itself, for example
+    /// once the previous node's etcd member has restarted.
     async fn look(&self, cx: &Context, backup: Option<&Backup>) -> Result<(), StepFailure> {
         if !static_pods::etcd_is_local(cx, backup).await? {
-            // kubeadm does not touch an external etcd, so no member stops.
+            // kubeadm does not touch an external etcd, so the upgrade does not stop any etcd
+            // member.
             return Ok(());
         }
         let (members, alarms) = (cx.host.etcd.members().await?, cx.host.etcd.alarms().await?);
@@ -204,7 +205,8 @@ pub(super) mod tests {
         EtcdQuorumGate { allow_api_outage: consent }.judge(members, alarms, "etcdctl --endpoints=URL")
     }
 
-    /// With one or two members, the gate opens only if the operator accepts an API outage.
+    /// If etcd has only one or two members, the gate opens only if the operator accepts an API
+    /// outage.
     // Invariant: ETCD-1
     #[test]
     fn quorum_gate_opens_if_etcd_can_lose_a_member() {

@@ -31,7 +31,8 @@ impl EtcdSnapshot {
         Ok(Some(proof.finish().is_ok_and(|proof| known == Some(proof))))
     }
 
-    /// Takes a snapshot and checks that it can be restored and has the same content as etcd.
+    /// Takes a snapshot of etcd. Then checks that the snapshot can be restored, and compares its
+    /// revision and its number of keys with the running etcd.
     async fn take(cx: &Context, folder: &Folder) -> Result<(), StepFailure> {
         // After a power cut the agent may run before etcd does.
         let before = patiently(cx, || cx.host.etcd.head()).await?;

@@ -26,8 +26,8 @@ impl Preparation for FetchPackages {
         self.has_room(cx).await?;
         if let Err(error) = cx.host.packages.download(self.version, cx).await {
             // The download may have failed because the disk is full, so check the free space again.
-            // The error of this check gives the exact sizes, whereas each package manager reports a
-            // full disk differently.
+            // If the check fails, return its error, which gives the exact sizes. The download's own
+            // error is less useful, because each package manager reports a full disk differently.
             self.has_room(cx).await?;
             return Err(error.into());
         }

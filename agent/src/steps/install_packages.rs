@@ -100,7 +100,8 @@ impl StepRunner for InstallPackages {
             if self.digests.is_empty() {
                 return Ok(packages.install(&cx.permit()?, &names, self.version, &held, cx).await?);
             }
-            // The package lists or the downloaded files may have changed since the preparation.
+            // Download again, because the package lists or the downloaded files may have changed
+            // since the node was prepared.
             packages.download(self.version, cx).await?;
             let missing = signed_packages::missing(&cx.host, &names, self.version).await?;
             signed_packages::check(&cx.host, &missing, self.version, &self.digests).await?;
@@ -132,16 +133,16 @@ impl InstallPackages {
         })
     }
 
-    /// Returns this step's packages, without those that the node did not have before the upgrade.
-    /// The step only upgrades packages, and adds none.
+    /// Returns those of this step's packages that were installed before the upgrade. The step only
+    /// upgrades packages, and adds none.
     fn present(&self, before: &PackageState) -> Vec<&'static str> {
         self.names.iter().copied().filter(|name| before.installed.contains_key(*name)).collect()
     }
 }
 
-/// Reinstalls the earlier packages during a rollback. Does so even if they look unchanged: an
-/// earlier agent process may have started a package manager that is about to change them. The
-/// installation waits until that package manager has released its lock.
+/// Reinstalls the previous versions of the packages during a rollback. Does so even if the packages
+/// look unchanged, because an earlier agent process may have started a package manager that is
+/// about to change them. The installation waits until that package manager has released its lock.
 pub(super) async fn put_back(cx: &Context, before: &PackageState, names: &[&str]) -> Result<(), StepFailure> {
     let (installed, held) = (before.installed_of(names), before.held_of(names));
     if let Some(version) = installed.iter().find_map(|(_, version)| kubernetes_version(version)) {

@@ -26,7 +26,7 @@ const LIMITS: Limits = Limits { time: Duration::from_mins(30), silence: Duration
 pub(super) const RETRY: StepPolicy = StepPolicy { attempts: 2, pause: Duration::from_secs(1) };
 
 /// The disk space in bytes that kubeadm needs in addition to its copy of etcd's data. This space
-/// holds the manifests, and the data that etcd writes while kubeadm copies.
+/// holds the manifests, and the data that etcd writes while kubeadm is making the copy.
 const MARGIN: u64 = 64 << 20;
 
 /// A kubeadm command and its systemd unit. Each command has its own unit, so a restarted agent
@@ -83,8 +83,8 @@ impl Command {
         self.end(cx).await.or_else(|error| if error.ended_badly() { Ok(()) } else { Err(error) })
     }
 
-    /// Runs the command, or waits for its end if it runs already. If the command exceeds a limit,
-    /// the error says what kubeadm was probably waiting for.
+    /// Runs the command. If the command is already running, waits until it ends. If the command
+    /// exceeds a limit, the error says what kubeadm was probably waiting for.
     pub(super) async fn run(&self, cx: &Context) -> Result<(), StepFailure> {
         match self.end(cx).await {
             Err(error @ HostError::CommandLimit { .. }) => {
@@ -98,8 +98,8 @@ impl Command {
     /// `sealed` are read-only for the command.
     async fn end(&self, cx: &Context) -> HostResult<()> {
         let bounds = Rules::load(&cx.host).await?.bounds(Program::Kubeadm, &cx.host.layout, LIMITS);
-        // If the command runs already, use its actual command line. That line may have more options
-        // than `self.argv`, such as `--patches`.
+        // If the command is already running, use its actual command line. That line may have more
+        // options than `self.argv`, such as `--patches`.
         let argv = cx.running(self.unit).await?.unwrap_or_else(|| self.argv.clone());
         let ended = cx.run(self.unit, &argv, &bounds).await;
         make_durable(cx).await?;

@@ -83,13 +83,13 @@ pub(super) async fn without_restored(
     Ok(Command { argv: without_addons(command.argv, version, restored.as_slice()), ..command })
 }
 
-/// Restores the add-ons that kubeadm has replaced since the backup. A rollback must do this,
-/// because kube-proxy must not be newer than an API server. Also, the earlier kubeadm refuses to
-/// run if the cluster has a newer `CoreDNS` than it would install.
+/// Restores the add-ons that kubeadm has replaced since the backup. A rollback needs this for two
+/// reasons. First, kube-proxy must not be newer than an API server. Second, the older kubeadm
+/// refuses to run if the cluster's `CoreDNS` is newer than the version that this kubeadm installs.
 pub(super) async fn put_back(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
-    // Before 1.32, `kubeadm upgrade apply` cannot skip the add-ons, so it overwrites both add-ons
-    // when it rolls the cluster back. The add-ons then use the earlier images again, but have lost
-    // the operator's settings.
+    // Before 1.32, `kubeadm upgrade apply` cannot skip the add-ons, so it overwrites kube-proxy and
+    // `CoreDNS` when it rolls the cluster back. These add-ons then use the earlier images again,
+    // but have lost the operator's settings.
     let written_again = Mark::read(cx).await?.is_some_and(|mark| {
         Some(mark.version) == backup.index.cluster_version && mark.version.minor < PHASES
     });
@@ -98,9 +98,9 @@ pub(super) async fn put_back(cx: &Context, backup: &Backup) -> Result<(), StepFa
         let before: Value = serde_json::from_slice(&json)?;
         let Some(now) = patiently(cx, || addon.read(&cx.host)).await? else { continue };
         let is_same = now.pointer("/spec/template") == before.pointer("/spec/template");
-        // Skip an add-on that kubeadm has not replaced. If the images are unchanged, kubeadm has
-        // not replaced the add-on, except in the case `written_again` above. Any other difference
-        // is then an operator's change, which must stay.
+        // Skip an add-on that kubeadm has not replaced. Unless `written_again` is true, unchanged
+        // images mean that kubeadm has not replaced it. Any other difference is then an operator's
+        // change, which must stay.
         if is_same || (!written_again && images(&now) == images(&before)) {
             continue;
         }
@@ -108,9 +108,9 @@ pub(super) async fn put_back(cx: &Context, backup: &Backup) -> Result<(), StepFa
             let (resource, name) = addon.config_map();
             replace(cx, &resource, &name, &read_yaml(&name, &yaml)?).await?;
         }
-        // Restore the `ConfigMap` first and the workload last. If the restore is interrupted in
-        // between, the workload still has the newer images. This shows that the restore must be
-        // repeated.
+        // Restore the `ConfigMap` first and the workload last. If the agent is interrupted between
+        // the two, the workload still has the newer images. The agent can then see from these
+        // images that it must repeat the restore.
         let (resource, name) = addon.workload();
         replace(cx, &resource, &name, &before).await?;
         cx.reporter.line(

@@ -181,8 +181,8 @@ impl StepRunner for KubeadmJoin {
     async fn run(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         let command = self.command(cx);
         if !command.is_there(cx).await? {
-            // Remove any old mark of success. It may be left from an earlier join, after which the
-            // machine was reset.
+            // Remove any old `Mark`, the record that `kubeadm join` has succeeded. Such a mark can
+            // remain if the machine joined earlier and was then reset.
             Mark::remove(cx).await?;
             if has_traces(cx, self.role).await? {
                 kubeadm_reset::reset(cx, self.role).await?;

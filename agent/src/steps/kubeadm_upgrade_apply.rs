@@ -60,8 +60,8 @@ impl StepRunner for KubeadmUpgradeApply {
         })
     }
 
-    /// Captures only the list of shortcuts (ways to speed up kubeadm) that the agent's
-    /// configuration allows. A rollback needs no captured files, because the node's backup contains
+    /// Captures only which shortcuts the agent's configuration allows. A shortcut is a way to speed
+    /// up kubeadm. No files are captured for a rollback, because the node's backup contains
     /// everything that kubeadm changes. A retry under another lease uses the same backup.
     async fn capture(&self, cx: &Context) -> Result<PreState, StepFailure> {
         shortcuts::capture(cx)
@@ -93,10 +93,12 @@ impl StepRunner for KubeadmUpgradeApply {
         )))
     }
 
-    /// Restores this node's static pods and the add-ons from the backup. If kubeadm-config already
-    /// has the new version, also runs the earlier kubeadm with `--force`, which rewrites
-    /// kubeadm-config and the kubelet's configuration. This method installs the earlier kubeadm
-    /// itself, because the rollback undoes the installation of the new kubeadm only later.
+    /// Restores this node's static pods and the add-ons from the backup.
+    ///
+    /// If kubeadm-config already has the new version, this method also runs the earlier version of
+    /// kubeadm with `--force`. That run rewrites kubeadm-config and the kubelet's configuration.
+    /// The method must install the earlier kubeadm itself, because the rollback has not yet undone
+    /// the step that installed the new kubeadm.
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         let backup = Backup::original(cx).await?;
         self.plain().settle(cx).await?;

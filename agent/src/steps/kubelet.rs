@@ -69,8 +69,9 @@ struct KeptNode {
 
 const KEPT_NODE: &str = "node.json";
 
-/// Copies the socket of the container runtime from this node's Node object into the backup, because
-/// kubeadm may remove the socket from the Node. Does nothing if the machine has not joined yet.
+/// Saves the path of the container runtime's socket in the backup. The path is read from this
+/// node's Node object, and is saved because kubeadm may remove it from that object. Does nothing if
+/// the machine has not joined yet.
 pub(super) async fn keep_node(cx: &Context, folder: &Folder) -> HostResult<Option<Entry>> {
     if !cx.host.files.exists(&cx.host.layout.kubelet_kubeconfig()).await? {
         return Ok(None);
@@ -86,11 +87,13 @@ pub(super) async fn keep_node(cx: &Context, folder: &Folder) -> HostResult<Optio
 /// The file in which kubeadm stores the container runtime's socket from 1.34 on.
 const INSTANCE_CONFIGURATION: &str = "/var/lib/kubelet/instance-config.yaml";
 
-/// Writes the path of the container runtime's socket to the Node object, unless the Node or
-/// instance-config.yaml already has it. The path gets lost if somebody deletes the Node and the
-/// kubelet creates a new Node. Without the path, kubeadm before 1.35 refuses to run, and later
-/// releases choose containerd if there are several runtimes. Does nothing if the machine has not
-/// joined, because it has no Node then.
+/// Writes the path of the container runtime's socket to the Node object, unless the path is already
+/// in the Node or in instance-config.yaml. Does nothing if the machine has not joined, because it
+/// has no Node then.
+///
+/// The path gets lost if somebody deletes the Node and the kubelet creates a new one. If the path
+/// is missing, kubeadm releases older than 1.35 refuse to run. Newer releases choose containerd if
+/// the node has several runtimes.
 pub(super) async fn name_runtime(cx: &Context) -> Result<(), StepFailure> {
     let (files, layout) = (&cx.host.files, &cx.host.layout);
     if !files.exists(&layout.kubelet_kubeconfig()).await?

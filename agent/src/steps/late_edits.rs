@@ -32,7 +32,8 @@ pub(super) async fn patches(cx: &Context, backup: &Backup) -> Result<Option<Utf8
     let mut edited = Vec::new();
     for path in REWRITTEN {
         let Some((_, entry)) = backup.files(path).find(|(copied, _)| copied == path) else { continue };
-        // Skip the file if an earlier run of kubeadm has already rewritten it, using its patches.
+        // Skip the file if an earlier run of kubeadm has already rewritten it. That run has applied
+        // the file's patches.
         if static_pods::is_replaced(cx, backup, path).await? {
             continue;
         }

@@ -2,10 +2,10 @@
 //! that time.
 //!
 //! For some steps, the state of the machine does not show whether the step has finished. For
-//! example, `kubeadm upgrade` still works on add-ons after the last container has changed, and
-//! leaves no trace when it ends. So such a step writes a mark after its command has succeeded. The
-//! step counts as done as long as the machine still has the recorded state. After a crash before
-//! the mark is written, the step runs again, which does no harm.
+//! example, after `kubeadm upgrade` has changed the last container, it goes on to update the
+//! add-ons, and it leaves no trace when it ends. So such a step writes a mark after its command has
+//! succeeded. The step counts as done as long as the machine still has the recorded state. If a
+//! crash happens before the mark is written, the step runs again, which does no harm.
 
 use std::collections::BTreeMap;
 
@@ -27,8 +27,8 @@ pub(super) struct Mark {
 }
 
 impl Mark {
-    /// Reads the mark that this step has written in this plan. A mark that cannot be parsed counts
-    /// as missing.
+    /// Reads the [`Mark`] that this step has written under this plan to record its progress. A mark
+    /// that cannot be parsed counts as missing.
     pub(super) async fn read(cx: &Context) -> HostResult<Option<Self>> {
         let json = cx.host.files.read(&path(cx)).await?;
         Ok(json.and_then(|json| serde_json::from_slice(&json).ok()))

@@ -26,8 +26,8 @@ const OUR_COPIES_OF_ETCD: u64 = 2;
 const REHEARSAL: u64 = 64 * MIB;
 /// The space for the manifests, certificates and `ConfigMap`s in a backup, in bytes.
 const BACKUP: u64 = 32 * MIB;
-/// The free space that etcd needs to grow, in bytes. For example, etcd preallocates its next
-/// write-ahead log file (64 MB).
+/// The free space to leave for the growth of etcd's data, in bytes. For example, etcd preallocates
+/// its next write-ahead log file (64 MB).
 const ETCD_GROWTH: u64 = 256 * MIB;
 /// The space for downloaded packages, in bytes. The compressed packages of kubelet, kubeadm and
 /// kubectl take about 60 MiB together.
@@ -63,7 +63,8 @@ impl MeasureSpace {
             PackageManager::Apt => {
                 needs.insert(0, Need { path: layout.at("/var/cache/apt/archives"), bytes: DOWNLOADS });
             }
-            // dnf downloads packages again when it installs them.
+            // dnf's cache needs space too, because dnf downloads the packages a second time when it
+            // installs them.
             PackageManager::Dnf => needs.push(Need { path: layout.at("/var/cache/dnf"), bytes: DOWNLOADS }),
             PackageManager::Zypper => {
                 needs.push(Need { path: layout.at("/var/cache/zypp"), bytes: DOWNLOADS });
@@ -96,8 +97,8 @@ pub(crate) async fn missing_space(host: &Host, role: Role) -> HostResult<Vec<Str
 }
 
 /// The disk space that is needed to download the packages before a lease. Empty if the packages
-/// come from a local folder. No advance check is needed in that case, because a full disk simply
-/// makes the copying fail.
+/// come from a local folder. In that case the space need not be checked in advance: if the disk is
+/// full, copying the packages simply fails.
 pub(super) async fn room_for_downloads(cx: &PrepareContext) -> HostResult<Vec<Need>> {
     let PackageSource { manager, directory, .. } = cx.host.packages.source().await?;
     let into = match (manager, directory) {
@@ -158,7 +159,8 @@ async fn too_full(host: &Host, needs: Vec<Need>) -> HostResult<Vec<String>> {
 #[async_trait]
 impl Preparation for MeasureSpace {
     async fn run(&self, cx: &PrepareContext) -> Result<(), StepFailure> {
-        // Load the rules only to report errors early. The lease loads them again.
+        // Load the protection rules here only to report their errors early. The agent loads them
+        // again during the lease.
         Rules::load(&cx.host).await?;
         require_space(cx, self.needs(&cx.host).await?, "", "; free some space").await?;
         if self.role.is_control_plane() {

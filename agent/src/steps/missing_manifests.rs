@@ -55,14 +55,15 @@ pub(super) async fn find(cx: &Context, backup: Option<&Backup>) -> HostResult<Ve
 }
 
 /// Waits until the kubelet has stopped the static pods whose manifests are missing or invalid. Does
-/// not wait if the kubelet does not run, because a kubelet reads the manifests when it starts.
+/// not wait if the kubelet is not running, because a kubelet reads the manifests when it starts.
 ///
-/// The kubelet stops such a pod even if its manifest returns a moment later. The old containers may
-/// run for another 30 s, and nothing shows that they will stop. Without this wait, kubeadm would
-/// start while the old API server still answers, and would fail when that server stops.
+/// The kubelet stops such a pod even if its manifest is restored a moment later. The old containers
+/// may run for another 30 s, and nothing shows that they will stop. Without this wait, kubeadm
+/// would start while the old API server still answers, and would fail when that server stops.
 ///
-/// Some pods are never stopped. For example, a kubelet that has not reached an API server since its
-/// start stops no pods. So after two minutes this returns `Ok`, and the manifests can be restored.
+/// Sometimes the kubelet never stops the pods, for example if it has not reached an API server
+/// since it started. So this function gives up after two minutes and returns `Ok`. The manifests
+/// can then be restored.
 pub(super) async fn wait_until_stopped(cx: &Context, missing: &[&str]) -> HostResult<()> {
     if missing.is_empty() {
         return Ok(());

@@ -30,7 +30,8 @@ async fn find(cx: &Context, components: &[&str]) -> HostResult<Vec<String>> {
             Ok(Some(mirror)) if running.iter().any(|container| container.pod_uid == mirror.static_uid) => {}
             Ok(Some(_)) => findings.push(format!("the mirror pod {name} is outdated")),
             Ok(None) => findings.push(format!("the mirror pod {name} is missing")),
-            // The API server answers 403 if a kubelet asks for a pod that does not exist.
+            // The error may mean that the pod is missing: if a kubelet asks for a pod that does not
+            // exist, the API server answers 403.
             Err(error) => findings.push(format!("the mirror pod {name} may be missing ({error})")),
         }
     }

@@ -65,8 +65,8 @@ pub(crate) use measure_space::missing_space;
 #[cfg(test)]
 mod tests;
 
-/// Returns the code for a step that runs under a lease. `None` for a step that needs no lease, such
-/// as a download.
+/// Returns the [`StepRunner`] that implements a step. Returns `None` for a step that needs no
+/// lease, such as a download.
 pub fn runner(step: &Step, resources: &Resources) -> Option<Box<dyn StepRunner>> {
     let runner: Box<dyn StepRunner> = match step.clone() {
         Step::RefreshPackages {}
@@ -141,8 +141,8 @@ pub fn runner(step: &Step, resources: &Resources) -> Option<Box<dyn StepRunner>>
     Some(runner)
 }
 
-/// Returns the code for a preparation: a step that needs no lease, such as a download. `None` for
-/// all other steps.
+/// Returns the implementation of `step` if the step is a preparation. A preparation is a step that
+/// needs no lease, such as a download. Returns `None` for all other steps.
 pub fn preparation(step: &Step) -> Option<Box<dyn Preparation>> {
     let preparation: Box<dyn Preparation> = match *step {
         Step::RefreshPackages {} => Box::new(refresh_packages::RefreshPackages),

@@ -2,14 +2,16 @@
 //! mirror pods.
 //!
 //! When kubeadm replaces the manifest of a static pod, the kubelet stops the old pod at once. But
-//! it checks only 10 to 15 s later whether it can start the new pod (`allowPodStart` in
-//! `pkg/kubelet/pod_workers.go`). It then also deletes the old mirror pod. If the agent deletes the
-//! mirror pod first, the kubelet checks immediately.
+//! the kubelet waits 10 to 15 s before it checks whether it can start the new pod (`allowPodStart`
+//! in `pkg/kubelet/pod_workers.go`). At that time it also deletes the old mirror pod. If the agent
+//! deletes the mirror pod first, the kubelet checks immediately.
 //!
-//! This is not possible for etcd and the API server, because the API server is down at that time.
+//! The agent cannot speed up etcd and the API server in this way, because the API server is down
+//! while either of them restarts.
 //!
-//! After the API server's restart, the agent first waits until the kubelet watches its pods again.
-//! Otherwise the kubelet would not notice the deletion, and would create the new mirror pod late.
+//! After the API server's restart, the agent deletes the mirror pods only when the kubelet watches
+//! its pods again. Otherwise the kubelet would not notice the deletion, and would create the new
+//! mirror pod late.
 //!
 //! If `delete-outdated-mirror-pods = false` is in the agent's configuration, the agent leaves the
 //! mirror pods to the kubelet.
@@ -21,7 +23,8 @@ use crate::engine::context::Context;
 use crate::engine::step::StepFailure;
 use crate::host::{HostResult, PodState};
 
-/// The components whose mirror pods are deleted, in the order in which kubeadm upgrades them.
+/// The components whose outdated mirror pods the agent deletes. They are listed in the order in
+/// which kubeadm upgrades them.
 const COMPONENTS: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
 
 /// How long the kubelet may need to clean up after the old container has stopped. The agent deletes
@@ -51,9 +54,9 @@ pub(super) async fn delete_each(cx: &Context) -> Result<(), StepFailure> {
             let text =
                 format!("deleting the mirror pod of the old {}, so that the new one starts", old.component);
             cx.reporter.line(cx.step, &text);
-            // With a grace period, the API server would first mark the pod as terminating. That
-            // update of the pod crashes kubelet 1.35 if the feature gate `NodeDeclaredFeatures` is
-            // enabled.
+            // Delete the pod without a grace period. Otherwise the API server would first mark the
+            // pod as terminating. This change to the pod crashes kubelet 1.35 if the feature gate
+            // `NodeDeclaredFeatures` is enabled.
             cx.host.kube.delete_pod(&cx.permit()?, &old.mirror, Some(Duration::ZERO)).await?;
         }
     }

@@ -63,7 +63,7 @@ pub(super) async fn report_each(cx: &Context) -> Result<(), StepFailure> {
     }
 }
 
-/// Whether all containers are running in the static pod that `mirror` represents. Containers of an
+/// Whether all containers of the static pod that `mirror` represents are running. Containers of an
 /// earlier static pod with the same name do not count.
 fn runs(mirror: &MirrorPod, running: &[RunningContainer]) -> bool {
     let is_running = |name: &String| {

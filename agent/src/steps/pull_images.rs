@@ -19,16 +19,16 @@ use crate::host::{HostResult, ImageStore, Limits};
 /// The images that every node needs. All other images are for the static pods of control planes.
 const ON_WORKERS: [&str; 3] = ["kube-proxy", "pause", "coredns"];
 
-/// The time limits for importing an archive. The runtime prints nothing while it unpacks the
-/// archive.
+/// The time limits for importing an archive. The limit on silence equals the overall limit, because
+/// the runtime prints nothing while it unpacks the archive.
 const IMPORT: Limits = Limits { time: Duration::from_mins(30), silence: Duration::from_mins(30) };
 
 /// containerd's default folder for images.
 const CONTAINERD: &str = "/var/lib/containerd";
 
-/// An imported image needs this many times the disk space of its archive. containerd keeps each
-/// layer both compressed and unpacked. For Kubernetes' images, an unpacked layer is three times as
-/// large as the compressed one.
+/// The disk space that an imported image needs, as a multiple of its archive's size. containerd
+/// keeps each layer both compressed and unpacked. For Kubernetes' images, an unpacked layer is
+/// three times as large as the compressed one.
 const UNPACKED: u64 = 4;
 
 /// The assumed size of an image if the node has no earlier version of it. The value is a little

@@ -1,10 +1,10 @@
-//! Replaces the host's whole system. The host must keep some of its files, so the agent first
-//! exports these to the store, a folder that survives the replacement. Then a command from the
-//! agent's configuration replaces the system. The new system restores the files and continues the
-//! lease.
+//! Replaces the host's whole system. First the agent exports the files that the host must keep. It
+//! saves them in the store, a folder that survives the replacement. Then a command from the agent's
+//! configuration replaces the system. The agent on the new system restores the files and continues
+//! the lease.
 //!
-//! The plan contains the command too, but only to show it to operators. The agent does not run the
-//! command from the plan. It only checks that both commands are the same.
+//! The plan contains the command too, but only to show it to operators. The agent never runs the
+//! plan's copy. It only checks that this copy equals the configured command.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -149,9 +149,10 @@ impl Redeploy {
         let boot = (BOOT.to_owned(), cx.host.boot_id().await?);
         let mut mark = Mark { version: self.version, seen: [lease, boot].into() };
         if !cx.is_running(UNIT).await? {
-            // If a `Mark` from the same lease exists, the agent was interrupted after it started
-            // the command that replaces the system. If the machine has rebooted since then and
-            // still has the mark, that command did not replace the system.
+            // If a `Mark` from this lease exists, the agent has already started the command that
+            // replaces the system, and was then interrupted. The mark does not exist on a new
+            // system. So if the machine has rebooted and the mark is still there, the command did
+            // not replace the system.
             let earlier =
                 Mark::read(cx).await?.filter(|earlier| earlier.seen.get(LEASE) == mark.seen.get(LEASE));
             match earlier {
@@ -174,9 +175,8 @@ impl Redeploy {
                         cx.step,
                         &format!("saved this host's files for the new system in {}", export.folder),
                     );
-                    // Write the marker file after the export, so that the export does not contain
-                    // it. The file records that the command was started, and it must not exist on
-                    // the new system.
+                    // The marker file records that the command was started. It must not exist on
+                    // the new system, so write it only after the export.
                     mark.write(cx).await?;
                 }
             }

@@ -30,8 +30,8 @@ impl RemoveEtcdMember {
     }
 
     /// Checks that the etcd member `leaver` may be removed. Fails if the member still answers,
-    /// because its node has then not left the cluster. Also fails if the other members have no
-    /// quorum, which they need to agree on the removal and to work afterwards.
+    /// because this shows that its node has not left the cluster. Also fails if the other members
+    /// have no quorum. They need a quorum to agree on the removal and to keep working afterwards.
     fn judge(&self, members: &[EtcdMember], leaver: &EtcdMember) -> Result<(), StepFailure> {
         if leaver.status.is_ok() {
             return Err(StepFailure::Refused(format!(

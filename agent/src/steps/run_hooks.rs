@@ -18,8 +18,8 @@ use crate::node_hooks::Hooks;
 /// The value in the [`Mark`] for a hook that has succeeded.
 const WELL: &str = "well";
 
-/// Calls the hooks of a plan. The machine does not show which hooks have succeeded, so the step
-/// records them in its [`Mark`]. A hook that was interrupted is called again.
+/// Calls the hooks of a plan. The step cannot tell from the machine's state which hooks have
+/// succeeded, so it records them in its [`Mark`]. A hook that was interrupted is called again.
 pub(super) struct RunHooks {
     pub(super) moment: NodeMoment,
     pub(super) hooks: Vec<NodeHook>,

@@ -1,8 +1,9 @@
-//! Records the state of the protected paths before the node's first change, and copies the small
-//! files in these paths.
+//! Records the state of the protected paths before the first change to the node. Also copies the
+//! small files in these paths.
 //!
-//! Undoing this step compares the paths with the recorded state, and restores them. Other steps
-//! restore the files of the control plane and of the kubelet from the backup.
+//! A rollback of this step compares the paths with the recorded state, and restores the files that
+//! the upgrade has changed. The files of the control plane and of the kubelet are restored by other
+//! steps, from the backup.
 
 use async_trait::async_trait;
 use std::time::Duration;

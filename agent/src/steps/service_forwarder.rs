@@ -53,9 +53,9 @@ pub(super) async fn has_reconnected(cx: &Context) -> HostResult<bool> {
     Ok(time_left(cx).await?.is_zero())
 }
 
-/// How long the program that forwards traffic to Services may still need to reconnect to the API
-/// server. This uses the start times of the containers, so an agent that was restarted waits only
-/// for the rest of the time.
+/// How much longer the cluster's replacement for kube-proxy may need to reconnect to the API
+/// server. The wait is measured from the latest start of this node's etcd or API server container.
+/// So a restarted agent waits only for the remaining time.
 async fn time_left(cx: &Context) -> HostResult<Duration> {
     let running = patiently(cx, || cx.host.runtime.running()).await?;
     let pods = API.map(|component| name_of(cx, component));

@@ -1,6 +1,5 @@
-//! Speeds up kubeadm's upgrade of a control plane. During most of the upgrade the kubelet only
-//! waits, and the agent can end some of these waits early. A way to end such a wait is called a
-//! shortcut.
+//! Speeds up kubeadm's upgrade of a control plane. The kubelet spends most of this upgrade waiting,
+//! and the agent can end some of these waits early. A way to end such a wait is called a shortcut.
 
 use std::pin::pin;
 

@@ -47,8 +47,8 @@ const ASK_EVERY: Duration = Duration::from_millis(250);
 pub(super) enum Earlier {
     /// The check passes even if a container with an earlier image is still stopping.
     MayLinger,
-    /// The check passes only if every old container has stopped, and the kubelet is not about to
-    /// stop a container that still runs.
+    /// The check passes only if every old container has stopped. It also fails if the kubelet will
+    /// soon restart one of the running static pods.
     Gone,
 }
 
@@ -187,8 +187,9 @@ pub(super) async fn kubeadm_backups(cx: &Context) -> HostResult<Vec<String>> {
     Ok(names)
 }
 
-/// Whether kubeadm has replaced the file at `path` since the backup was made. kubeadm moves a
-/// manifest that it replaces into its own backup folder, and back again if the upgrade fails.
+/// Whether kubeadm has replaced the file at `path` since `backup` was made. When kubeadm replaces a
+/// manifest, it moves the old file into a backup folder of its own. If the upgrade fails, kubeadm
+/// moves the file back.
 pub(super) async fn is_replaced(cx: &Context, backup: &Backup, path: &str) -> HostResult<bool> {
     let name = Utf8Path::new(path).file_name().unwrap_or_default();
     let mut folders = kubeadm_backups(cx).await?;
@@ -299,8 +300,8 @@ pub(super) fn same_image(tag: &str, named: &str) -> bool {
     tag == named || tag.strip_suffix(named).is_some_and(|registry| registry.ends_with('/'))
 }
 
-/// Waits until these static pods run with this version of Kubernetes, and as their manifests
-/// specify.
+/// Waits until the static pods in `expected` match their manifests and run the Kubernetes version
+/// `version`.
 pub(super) async fn wait_until_like_manifests(
     cx: &Context,
     expected: &[&str],

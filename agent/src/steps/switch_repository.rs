@@ -25,8 +25,8 @@ pub(super) struct SwitchRepository {
     pub(super) version: KubernetesVersion,
 }
 
-/// The state before this step: the node's package source files, and the Kubernetes version that was
-/// installed. After a rollback, the package sources must offer this version again.
+/// The state before this step: the files that define the node's package sources, and the Kubernetes
+/// version that was installed. After a rollback, the package sources must offer this version again.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Before {
@@ -85,8 +85,8 @@ impl StepRunner for SwitchRepository {
 /// switched already, or if one repository serves all minors. `purpose` says whether the lease
 /// upgrades the node or rolls it back, so that an error can name the right command.
 ///
-/// A rollback reinstalls the earlier packages before it undoes the step `switch-repository`. So the
-/// rollback also calls this function, right before it reinstalls the packages.
+/// A rollback calls this function right before it reinstalls the earlier packages. It cannot rely
+/// on undoing the step `switch-repository`, because that happens only after the reinstallation.
 pub(super) async fn lead_to(
     cx: &Context,
     version: KubernetesVersion,

@@ -38,16 +38,17 @@ impl UpgradeEtcd {
             && static_pods::unlike_manifests(cx, &["etcd"], None, Earlier::Gone).await?.is_empty())
     }
 
-    /// Sets etcd's tag in kubeadm-config. `None` restores the earlier tag.
+    /// Sets the tag of etcd's image in kubeadm-config. If `tag` is `None`, restores the operator's
+    /// own setting.
     async fn name(cx: &Context, tag: Option<&str>) -> HostResult<()> {
         patiently(cx, || async { cx.host.kube.pin_etcd(&cx.permit()?, tag).await }).await
     }
 
-    /// Checks two versions: kubeadm-config must have the planned Kubernetes version, and the
-    /// installed kubeadm must have the planned minor version.
+    /// Checks that kubeadm-config has the planned Kubernetes version, and that the installed
+    /// kubeadm has the planned minor version.
     ///
-    /// kubeadm generates the manifests from both versions. If one of them were wrong, kubeadm would
-    /// replace other static pods in addition to etcd.
+    /// The static pod manifests that kubeadm generates depend on both versions. If either version
+    /// were wrong, kubeadm would replace other static pods in addition to etcd.
     async fn require_same_version(&self, cx: &Context) -> Result<(), StepFailure> {
         let cluster = patiently(cx, || cx.host.kube.kubeadm_config_version()).await?;
         let kubeadm = cx.host.packages.binary_version("kubeadm").await?;
@@ -66,11 +67,11 @@ impl UpgradeEtcd {
 impl StepRunner for UpgradeEtcd {
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         let (runs, kube) = (self.runs(cx).await?, &cx.host.kube);
-        // Retry the API request only if etcd already runs the planned release. If etcd does not,
-        // the step is incomplete regardless of the API server's answer.
+        // Retry the API request only if etcd already runs the planned release. With any other
+        // release, the step is incomplete regardless of the API server's answer.
         let pin = if runs { patiently(cx, || kube.etcd_pin()).await } else { kube.etcd_pin().await };
-        // If the API server does not answer, assume that kubeadm-config still contains the
-        // temporary etcd tag.
+        // This step temporarily changes etcd's image tag in kubeadm-config. If the API server does
+        // not answer, assume that the tag has not been changed back yet.
         let replaced = pin.map_or(true, |pin| pin.replaced_by.is_some());
         Ok(match (runs, replaced) {
             (true, false) => Observed::Done,
@@ -82,8 +83,8 @@ impl StepRunner for UpgradeEtcd {
     /// Captures only which shortcuts the agent's configuration allows. A shortcut is a way to speed
     /// up kubeadm.
     ///
-    /// No files are captured, because a rollback finds the manifests in the node's backup, and the
-    /// earlier tag of etcd's image in kubeadm-config.
+    /// A rollback needs no captured files. It takes the manifests from the node's backup, and it
+    /// reads the earlier tag of etcd's image from kubeadm-config.
     async fn capture(&self, cx: &Context) -> Result<PreState, StepFailure> {
         shortcuts::capture(cx)
     }

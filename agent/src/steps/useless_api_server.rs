@@ -118,9 +118,9 @@ pub(super) async fn end_each_time(cx: &Context, backup: &Backup) -> Result<(), S
     }
 }
 
-/// Returns the latest time at which the kubelet asks the API server to delete the old etcd's mirror
-/// pod. The kubelet checks at intervals whether the old etcd has stopped, and sends the request as
-/// soon as a check shows that it has.
+/// Returns the time by which the kubelet will have asked the API server to delete the old etcd's
+/// mirror pod. The kubelet checks the old etcd at intervals. It sends the request as soon as it
+/// finds that this etcd has stopped.
 fn asked_by(etcd_replaced: Duration, etcd_gone: Duration) -> Duration {
     let (earliest, latest) = LOOKS_AGAIN;
     let from = if etcd_gone < etcd_replaced + earliest { etcd_replaced } else { etcd_gone };
@@ -156,8 +156,8 @@ impl Before {
         has_changed(cx, ETCD, self.etcd.as_deref()).await
     }
 
-    /// Finds this node's API server if it still runs but can no longer serve any client. Also
-    /// returns the reason.
+    /// If this node's API server still runs but can no longer serve any client, returns the reason
+    /// and the API server's container.
     async fn useless(&self, cx: &Context) -> HostResult<Option<(Useless, RunningContainer)>> {
         let etcd_replaced = self.etcd_is_replaced(cx).await?;
         let api_server_replaced = has_changed(cx, API_SERVER, self.api_server.as_deref()).await?;
@@ -204,7 +204,7 @@ mod tests {
 
     // Invariant: NODE-3
     #[test]
-    fn agent_may_stop_the_api_server_while_kubeadm_replaces_etcd_and_etcd_is_down() {
+    fn agent_may_stop_the_api_server_if_etcd_is_down_because_kubeadm_is_replacing_etcd() {
         let old = container("kube-apiserver", "kube-apiserver:v1.35.3");
         let etcd = container("etcd", "etcd:3.6.6-0");
         assert_eq!(found(true, None, &[old.clone(), etcd.clone()]), None);

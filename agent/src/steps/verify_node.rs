@@ -4,7 +4,8 @@
 //!
 //! - The static pods have restarted with the new kubelet.
 //! - kube-controller-manager and kube-scheduler have leaders.
-//! - If another program replaces kube-proxy, this program has reconnected to the API server.
+//! - If the cluster uses another program instead of kube-proxy, this program has reconnected to the
+//!   API server.
 //!
 //! The drain of the next node depends on these conditions. The control plane checks them because a
 //! worker has no permission to do so.

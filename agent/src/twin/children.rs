@@ -78,8 +78,8 @@ impl Op {
         })
     }
 
-    /// Carries out this action, and removes it from the front of the queue of the systemd unit
-    /// `unit`.
+    /// Removes this action from the front of `unit`'s queue, and carries it out. `unit` is the name
+    /// of a systemd unit.
     fn apply(&self, world: &mut World, node: &str, unit: &str) {
         if let Some(unit) = world.machine_mut(node).and_then(|machine| machine.units.get_mut(unit)) {
             unit.ops.pop_front();
@@ -233,8 +233,8 @@ impl NodeTwin {
     }
 }
 
-/// Ends a command with a failure. kubeadm restores the manifests that it has moved, unless it was
-/// killed.
+/// Makes a command fail. If the command is kubeadm and was not killed, it first restores the
+/// manifests that it has moved.
 pub(super) fn fail(world: &mut World, node: &str, name: &str, failure: Failure) {
     let Some(machine) = world.machine_mut(node) else { return };
     let Some(unit) = machine.units.get_mut(name) else { return };

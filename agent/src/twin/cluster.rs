@@ -88,7 +88,7 @@ pub struct Cluster {
     pub budgets: BTreeMap<String, Budget>,
     /// The names of etcd's members. They are the names of the control planes.
     pub etcd_members: Vec<String>,
-    /// The tag of etcd's image that kubeadm-config sets.
+    /// The etcd image tag that is set in kubeadm-config.
     pub etcd_pin: Pin,
     /// The replicas of `CoreDNS`.
     pub dns: Option<Replicas>,

@@ -8,7 +8,7 @@ pub enum Fault {
     /// The change fails once.
     Fails,
     /// The command that makes the change is killed. Files that the command has already moved are
-    /// not moved back. For a change that no command makes, this fault is the same as
+    /// not moved back. If the change is made without a command, this fault is the same as
     /// [`Self::Fails`].
     ChildDies,
     /// The agent's process ends. Its commands continue.
@@ -52,7 +52,8 @@ pub(super) struct Faults {
 #[derive(Debug, Clone)]
 struct Armed {
     node: String,
-    /// The fault happens at the `nth` change on the node from now on, counted from 1.
+    /// The number of the change at which the fault happens. The next change on the node has the
+    /// number 1.
     nth: usize,
     fault: Fault,
 }

@@ -110,7 +110,8 @@ pub(super) fn state(world: &World, node: &str, arguments: &[&str]) -> Result<Sta
     })
 }
 
-/// The name of the change that an action makes. `None` if it changes nothing.
+/// Returns a short description of what `action` changes, such as `child: stop the kubelet`. `None`
+/// if it changes nothing.
 pub(super) fn change(action: &Action) -> Option<String> {
     Some(match action {
         Action::Say(_)
@@ -336,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn simulated_kubeadm_leaves_a_subset_of_the_real_kubeadms_backup_files() {
+    fn simulated_kubeadm_leaves_only_backup_files_that_the_real_kubeadm_leaves_too() {
         const TMP: &str = "/etc/kubernetes/tmp";
         let twin = cluster();
         let apply = argv::kubeadm_upgrade_apply(TO, &[]);

@@ -14,7 +14,8 @@ use crate::host::Space;
 
 const SOURCES: &str = "/etc/apt/sources.list.d/kubernetes.list";
 
-/// How long after the start of an API server the controller-manager and the scheduler run again.
+/// After an API server restarts, the controller-manager and the scheduler need this long to work
+/// again.
 pub(super) const BACK_OFF: Duration = Duration::from_secs(30);
 
 /// A package on the machine.
@@ -110,8 +111,8 @@ pub struct Machine {
     pub packages: BTreeMap<String, Package>,
     /// The folder with packages and images, if the machine has no repository.
     pub offline: Option<Utf8PathBuf>,
-    /// The Kubernetes minor versions whose package lists the package manager has downloaded. This
-    /// matters only if each minor version has its own repository.
+    /// The Kubernetes minor versions for which the package manager has downloaded a package list.
+    /// This matters only if each minor version has its own repository.
     pub listed: BTreeSet<u16>,
     /// The running kubelet. `None` if it is stopped.
     pub kubelet: Option<Kubelet>,
@@ -219,8 +220,8 @@ impl Machine {
         self.resolve(path).ancestors().find_map(|above| self.mounts.get(above)).copied().unwrap_or(plenty)
     }
 
-    /// The components whose containers must restart, because the manifest or the kubelet's minor
-    /// version has changed.
+    /// The components whose containers must restart, because the component's manifest has changed
+    /// or the kubelet has a different minor version now.
     pub(super) fn out_of_date(&self) -> Vec<&'static str> {
         let differs = |component: &&str| {
             let running = self.containers.get(*component);

@@ -55,8 +55,8 @@ impl NodeTwin {
         }
     }
 
-    /// Returns the injected fault that happens instead of the change `what`, if any. If the agent
-    /// is already dead, always returns `AgentDies`.
+    /// Returns the injected fault, if any, that occurs when the agent tries to make the change
+    /// `what`. If the agent is already dead, always returns `AgentDies`.
     pub(super) fn strike(&self, what: &str) -> Option<Fault> {
         self.world(|world| {
             if world.machine(&self.name).is_some_and(|machine| machine.agent_is_dead) {

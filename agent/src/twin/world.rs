@@ -25,8 +25,9 @@ const STATIC_POD_DELAY: Duration = Duration::from_millis(800);
 /// The time that the kubelet needs to stop a static pod whose manifest is missing. The kubelet
 /// stops the pod even if the manifest has been restored in the meantime.
 const REMOVED_POD: Duration = Duration::from_secs(4);
-/// The delay before the kubelet starts a new etcd. The kubelet first tries to delete the old mirror
-/// pod. The API server cannot delete the pod without etcd, so the kubelet gives up after this time.
+/// The delay before the kubelet starts a new etcd pod. The kubelet first tries to delete the old
+/// mirror pod, but the API server cannot delete it while etcd is down. The kubelet gives up after
+/// this time.
 const MIRROR_POD: Duration = Duration::from_secs(34);
 /// The delay before the kubelet starts a new controller-manager or scheduler. At the kubelet's
 /// first check the old container still runs, so the new container starts only at the second check.
@@ -46,8 +47,8 @@ const REPORT_DELAY: Duration = Duration::from_secs(5);
 const UNKNOWN_CONTAINERS: Duration = Duration::from_secs(8);
 /// How long a pod needs to start.
 const POD_START: Duration = Duration::from_secs(2);
-/// The time of day when the simulated monotonic clock is 0: 2026-11-21T15:00:07Z, in milliseconds
-/// since the Unix epoch.
+/// The wall-clock time when the simulated monotonic clock is 0, in milliseconds since the Unix
+/// epoch (2026-11-21T15:00:07Z).
 const EPOCH_MS: u64 = 1_795_273_207_000;
 
 /// Something that happens in the simulated cluster at a scheduled time.
@@ -57,9 +58,9 @@ enum Event {
     LookAtManifests(String),
     /// The kubelet checks for containers that it does not know.
     LookAtContainers(String),
-    /// A static pod's container stops because the pod's manifest was missing. The last field is the
-    /// creation time of the container to stop. If a newer container has replaced it, the newer one
-    /// keeps running.
+    /// Stops a static pod's container, because the kubelet found that the pod's manifest was
+    /// missing. The last field identifies the container by its creation time. If a newer container
+    /// has replaced that container, the newer one keeps running.
     StopContainer(String, String, Duration),
     /// A static pod's container starts.
     StartContainer(String, String),
@@ -91,7 +92,8 @@ pub struct World {
     pub etcd_alarms: Vec<String>,
     /// The API does not answer before this time.
     pub api_is_away_until: Duration,
-    /// The time from which every node runs its new kube-proxy pod.
+    /// The time at which the rolling update of kube-proxy ends. From then on, every node runs its
+    /// new kube-proxy pod.
     pub kube_proxies_roll_until: Duration,
     /// Kubernetes versions in the package repositories, oldest first.
     pub offered: Vec<KubernetesVersion>,
@@ -114,8 +116,8 @@ pub struct World {
 pub struct Picture(BTreeMap<String, String>);
 
 impl Picture {
-    /// The differences between this state of a node and another one, one line for each file or
-    /// object.
+    /// Lists the differences between two states of a node, with one line for each file or object
+    /// that differs.
     pub fn differences(&self, other: &Self) -> Vec<String> {
         let things: BTreeSet<&String> = self.0.keys().chain(other.0.keys()).collect();
         let differs = things.into_iter().filter(|thing| self.0.get(*thing) != other.0.get(*thing));
@@ -213,7 +215,7 @@ impl World {
         self.now
     }
 
-    /// The time of day on a node, in milliseconds since the Unix epoch.
+    /// The current time on a node's wall clock, in milliseconds since the Unix epoch.
     pub fn unix_ms(&self, node: &str) -> u64 {
         self.unix_ms_at(node, self.now)
     }
@@ -247,7 +249,7 @@ impl World {
         result
     }
 
-    /// The names of all changes on a node so far.
+    /// The names of all changes that have been made to `node` so far.
     pub fn changes<'a>(&'a self, node: &'a str) -> impl Iterator<Item = &'a str> {
         self.faults.changes(node)
     }

@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn backup_is_read_as_it_was_written() {
+    fn reading_a_backup_returns_the_data_that_was_written() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("backup");
         files::write(&path, &backup().to_text().unwrap()).unwrap();

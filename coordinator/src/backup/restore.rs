@@ -5,7 +5,8 @@
 //! new store also contains the files of the backup's CA. The coordinator installs this CA at its
 //! next start ([`install_ca`]).
 //!
-//! A restore does not undo a rotation of the CA, because the agents already use the next CA.
+//! A restore does not undo a rotation of the CA, because the agents already use the new CA from
+//! that rotation.
 
 use std::path::{Path, PathBuf};
 
@@ -161,8 +162,8 @@ mod tests {
     }
 
     // Invariant: BACKUP-6
-    /// The test also checks that the restore moves the previous state to another folder and keeps
-    /// it there.
+    /// The test also checks that the previous state is not deleted: the restore moves it to another
+    /// folder.
     #[test]
     fn restore_overwrites_existing_state_only_with_the_replace_option() {
         let (old, new) = (coordinator(7), coordinator(3));
@@ -176,7 +177,7 @@ mod tests {
         let restored = restore(&backup, new.path(), true, &SystemClock).unwrap();
         assert_eq!(started(new.path()), (started(old.path()).0, 1_000_007));
 
-        // The earlier state can be put back by hand.
+        // An operator can undo the restore by moving the earlier store back.
         let (earlier, store) = (restored.earlier.unwrap(), new.path().join(STORE));
         swap(&earlier, &store);
         assert_eq!(started(new.path()), before);
@@ -204,7 +205,8 @@ mod tests {
         rotation::finish(&folder).unwrap();
         started(state.path());
         assert!(restored(&during, 3_000) == (new, None, false));
-        // Nothing in this backup shows that the present CA has replaced the backup's CA.
+        // This backup was made before the rotation started, so it does not show that the current CA
+        // is the successor of the backup's CA. The restore therefore goes back to the old CA.
         assert!(restored(&before, 4_000) == (old, None, true));
     }
 
@@ -243,7 +245,7 @@ mod tests {
 
     // Invariant: BACKUP-6
     #[test]
-    fn restore_of_unreadable_records_changes_nothing() {
+    fn restoring_a_backup_with_unreadable_records_changes_nothing() {
         let state = coordinator(7);
         let ca = read_ca(&state.path().join(CA)).unwrap().unwrap();
         let records = [("format".to_owned(), b"{\"version\":99}".to_vec())];

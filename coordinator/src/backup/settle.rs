@@ -13,8 +13,9 @@ use crate::identity::token::TokenRecord;
 use crate::store::records::{Change, Saved};
 use crate::store::{Store, StoreError};
 
-/// How many fencing tokens a restored coordinator skips, so that it uses no token twice. No
-/// coordinator grants that many leases between a backup and its restore.
+/// How many fencing tokens a restored coordinator skips, so that it uses no token twice. The number
+/// is larger than the number of leases that any coordinator grants between a backup and its
+/// restore.
 const SKIPPED_TOKENS: u64 = 1_000_000;
 
 /// If a backup contains an unfinished rollout, restoring the backup stops that rollout. This type
@@ -26,9 +27,9 @@ pub enum Stopped {
     /// The rollout was already halted, for example because a node had failed. The restore has also
     /// paused it.
     Halted(KubernetesVersion),
-    /// The rollout was rolling back nodes when the backup was made, so the restore has ended it.
-    /// These nodes may have been upgraded since the backup, and continuing the rollback would then
-    /// damage them.
+    /// The restore has ended the rollout, because the backup was made during a rollback. The nodes
+    /// that were being rolled back may have been upgraded since then. Continuing the rollback would
+    /// damage such nodes.
     Ended(KubernetesVersion),
 }
 
@@ -128,7 +129,7 @@ mod tests {
 
     // Invariant: LEASE-2
     #[test]
-    fn restored_coordinator_pauses_its_rollout_and_reuses_no_fencing_token() {
+    fn restore_pauses_the_rollout_and_raises_the_fencing_token() {
         let (stopped, saved) = settled(&with(NodeState::Prepared));
         assert_eq!(stopped, Some(Stopped::Paused(KubernetesVersion::new(1, 31, 2))));
         assert_eq!(saved.rollouts[&1].intent, Intent::Pause);
@@ -159,8 +160,8 @@ mod tests {
     #[test]
     fn restored_coordinator_does_not_continue_an_old_rollback() {
         let waits = NodeState::ToRollBack { lease: LEASE, progress: Progress::default() };
-        // The node may have been upgraded since the backup was made. So even if its rollback had
-        // failed, a retry must not roll the node back.
+        // The node may have been upgraded since the backup was made. So `liftlock retry` must not
+        // roll the node back, even if the backup says that the node's rollback has failed.
         for state in [waits, failed(Purpose::RollBack)] {
             let (stopped, saved) = settled(&with(state));
             assert_eq!(stopped, Some(Stopped::Ended(KubernetesVersion::new(1, 31, 2))));

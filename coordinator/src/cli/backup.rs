@@ -34,8 +34,8 @@ pub struct BackupArgs {
 
 pub(crate) async fn run(desk: &Desk, args: BackupArgs) -> Result<Exit, CliError> {
     let BackupArgs { file: path, encrypt_to, place } = args;
-    // The keys are not parsed by clap, because its error would print an invalid value. That value
-    // could be a private key.
+    // Parse the keys here instead of in clap. clap's error message would print the invalid value,
+    // which could be a private key.
     let encrypt_to: Result<Vec<Recipient>, _> = encrypt_to.iter().map(|key| key.parse()).collect();
     let encrypt_to = encrypt_to.map_err(|why| CliError::Usage(format!("cannot use --encrypt-to: {why}")))?;
     let to_stdout = path == Path::new("-");

@@ -23,7 +23,7 @@ pub enum CliError {
     /// The command line or the request is invalid.
     #[error("{0}")]
     Usage(String),
-    /// None of the searched folders contains an identity (key and certificate). Each text names a
+    /// None of the searched folders contains an identity (key and certificate). Each entry names a
     /// folder and says why it was skipped.
     #[error(
         "found no identity (key and certificate) in {}. On the coordinator's machine, run this command as \

@@ -24,8 +24,8 @@ pub enum Exit {
     Unreachable,
     /// The user's certificate has expired or does not permit this command.
     NotPermitted,
-    /// `liftlock diff` could not make its comparison. This command does not use [`Exit::Error`],
-    /// because its exit code 1 means that it found differences.
+    /// `liftlock diff` could not make its comparison. It cannot use [`Exit::Error`] for this,
+    /// because for `liftlock diff`, exit code 1 means that there are differences.
     NotCompared,
     /// The user pressed Ctrl-C while a subcommand followed a rollout or a log. The rollout
     /// continues.

@@ -31,8 +31,8 @@ pub(crate) async fn run(desk: &Desk, args: GatesArgs) -> Result<Exit, CliError> 
     let gates = desk.whereabouts.connect().await?.list_gates(request).await?.into_inner();
     let view = GatesView::from(gates);
     desk.show(&view, args.output)?;
-    // If the user named no version and the cluster already runs the newest available version, the
-    // command succeeds although there is nothing to upgrade.
+    // The command also succeeds if the user named no version and the cluster already runs the
+    // newest available version.
     let is_up_to_date = !has_version && view.nothing_to_do();
     Ok(if view.open() || is_up_to_date { Exit::Done } else { Exit::Refused })
 }

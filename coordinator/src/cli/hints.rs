@@ -15,8 +15,8 @@ use crate::cli::{Cli, output, wanted};
 use crate::view::wrap::wrapped;
 
 /// Subcommand names that users know from other tools, each with the hint that `liftlock` prints for
-/// it. If such a name matches exactly one subcommand of `liftlock` in meaning, it is an alias of
-/// that subcommand and is not listed here.
+/// it. A name that has exactly one equivalent in `liftlock` is not listed here. Such a name is an
+/// alias of the equivalent subcommand instead.
 const VAGUE: [(&str, &str); 5] = [
     ("stop", "`liftlock pause` stops the rollout until `liftlock resume`, and `liftlock abort` ends it"),
     (
@@ -51,7 +51,8 @@ pub fn parse() -> Cli {
 }
 
 /// Parses the command-line arguments. The first argument is the name by which the program was
-/// called. If that name marks a kubectl plug-in, the usage texts say `kubectl liftlock`.
+/// called. If that name starts with `kubectl-`, the program runs as a kubectl plug-in, and the
+/// usage texts say `kubectl liftlock`.
 fn parsed(arguments: &[OsString]) -> Result<Cli, Error> {
     let mut command = Cli::command();
     let called = arguments.first().and_then(|called| Path::new(called).file_name()?.to_str());
@@ -74,8 +75,8 @@ fn parsed(arguments: &[OsString]) -> Result<Cli, Error> {
     })
 }
 
-/// Prints the error and ends the program, as [`Error::exit`] does. clap breaks long lines only in
-/// help texts, so this function breaks the long lines of the error.
+/// Prints the error and ends the program, as [`Error::exit`] does. This function also wraps the
+/// long lines of the error, because clap wraps only help texts.
 fn end(error: &Error) -> ! {
     let Some(columns) = output::columns(stderr()).filter(|_| error.use_stderr()) else { error.exit() };
     let text = wrapped(&error.render().ansi().to_string(), columns);

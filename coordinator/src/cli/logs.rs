@@ -143,9 +143,9 @@ impl Following<'_> {
         let view = self.source.commands().await?;
         let first = self.read.is_none();
         let newest = view.commands.last().map(|command| command.name.clone());
-        // The agent may have failed to record the end of a command. But the commands of a lease
-        // never outlast the lease. So a missing end means "still running" only for a command that
-        // belongs to no lease.
+        // A command without a recorded end may still be running, or the agent may have failed to
+        // record its end. Count such a command as running only if it belongs to no lease. A command
+        // that belongs to a lease never outlasts that lease.
         let runs = |command: &CommandView| command.ended_at.is_none() && command.fencing_token.is_none();
         let is_at_work = view.fencing_token.is_some() || view.commands.last().is_some_and(runs);
         let more = is_at_work || self.is_unfinished().await?;

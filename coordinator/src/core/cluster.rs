@@ -44,7 +44,8 @@ pub struct ControlPlaneReport {
     pub etcd_members: u32,
     /// The number of etcd members that answered and are healthy.
     pub etcd_healthy_members: u32,
-    /// The pods of the Deployment `coredns`; `None` if the Deployment does not exist.
+    /// The numbers of desired and ready pods of the Deployment `coredns`; `None` if the Deployment
+    /// does not exist.
     pub dns: Fact<Option<Replicas>>,
     /// Other facts about the cluster.
     pub findings: ClusterFindings,
@@ -73,8 +74,8 @@ pub struct ClusterFindings {
     pub extra_arguments: Fact<Vec<ExtraArgument>>,
     /// The etcd release that kubeadm-config sets.
     pub etcd_pin: Fact<EtcdPin>,
-    /// The number of stored objects of each resource kind that a Kubernetes release removes
-    /// permanently, such as `podsecuritypolicies.policy`.
+    /// For each resource kind that a Kubernetes release removes permanently, such as
+    /// `podsecuritypolicies.policy`: the number of stored objects.
     pub stored: Fact<Vec<StoredKind>>,
     /// Whether the API server admits new pods; `None` if the agent does not check this.
     pub admission: Option<Fact<Admission>>,
@@ -83,11 +84,11 @@ pub struct ClusterFindings {
 /// Whether the API server admits new pods.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Admission {
-    /// Why the API server refuses the Job with which kubeadm checks the cluster; empty if it
+    /// The reason why the API server refuses kubeadm's health check Job. Empty if the API server
     /// accepts the Job.
     pub job_refused: String,
-    /// Whether kubeadm would create its health check Job, but no node could run this Job. The value
-    /// is false if every node is cordoned, because kubeadm then creates no Job.
+    /// True if no node could run the Job that kubeadm would create for its health check. False if
+    /// every node is cordoned, because kubeadm then creates no Job.
     pub job_without_node: bool,
     /// The admission webhooks whose pods all run on one node. A webhook is listed only if its
     /// outage would block every new pod, including the webhook's own pods.
@@ -193,7 +194,7 @@ pub struct StoredKind {
     pub objects: u32,
 }
 
-/// The numbers of wanted and ready pods of a workload.
+/// How many pods a workload asks for, and how many of them are ready.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Replicas {
     /// The number of pods that the workload asks for.
@@ -314,9 +315,9 @@ impl AgentReport {
         found.map(|one| one.message.as_str())
     }
 
-    /// Names the package repository that the node must add to get `version`. Returns
-    /// `the repository of v1.36` if the node's repositories offer no release of that minor.
-    /// Otherwise returns `a repository that offers v1.36.2`.
+    /// Describes, for a message, the package repository that the node must add to get `version`.
+    /// For v1.36.2, the text is `the repository of v1.36` if the node's repositories offer no v1.36
+    /// release at all. Otherwise it is `a repository that offers v1.36.2`.
     pub fn missing_repository(&self, version: KubernetesVersion) -> String {
         if self.offered.iter().any(|offered| offered.minor == version.minor) {
             format!("a repository that offers {version}")
@@ -339,12 +340,13 @@ pub struct NodeFindings {
     pub kubelet_api_server: Fact<String>,
     /// Certificates that expire within 30 days and that no upgrade renews.
     pub expiring: Fact<Vec<ExpiringCertificate>>,
-    /// The API server on this control plane. Workers do not report it.
+    /// Facts about the API server on this control plane. Workers do not report them.
     pub api_server: Fact<ApiServer>,
-    /// The add-ons stored on the node, by folder name: `v1.20.2`, `v1.20`. Empty on workers.
+    /// The add-ons that are stored on the node. Each key is the name of a folder, such as `v1.20.2`
+    /// or `v1.20`. Empty on workers.
     pub addons: Fact<BTreeMap<String, Addons>>,
-    /// Settings that an operator made in files that kubeadm overwrites; `None` if the agent does
-    /// not check this.
+    /// The settings that an operator has changed in the files that kubeadm overwrites. `None` if
+    /// the agent does not look for such changes.
     pub edits: Option<Fact<Vec<Edit>>>,
     /// The files and objects that kubeadm overwrites. Empty if the agent does not report them.
     pub rewritten: RewrittenFiles,
@@ -425,7 +427,7 @@ pub struct RequestedApi {
 /// The add-on manifests of one version on one control plane.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Addons {
-    /// The manifests are valid and would be applied.
+    /// The add-on manifests are valid, so an upgrade would apply them.
     Whole {
         /// The SHA-256 of the add-ons, in lower-case hexadecimal.
         digest: String,
@@ -437,7 +439,8 @@ pub enum Addons {
     },
 }
 
-/// The command that replaces a node's whole operating system, and whether it can be used now.
+/// The command that replaces a node's whole operating system. Also says whether the system can be
+/// replaced now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Redeploy {
     /// The command that replaces the operating system, from the agent's configuration.
@@ -461,7 +464,7 @@ pub struct Obstacle {
     pub message: String,
 }
 
-/// A manifest that was edited by hand.
+/// A static pod manifest that was edited by hand.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Drift {
     /// The manifest's file: `/etc/kubernetes/manifests/kube-apiserver.yaml`
@@ -510,7 +513,7 @@ impl NodeObject {
     }
 
     /// Whether the cordon is the only thing that keeps ordinary pods off this node: the node is
-    /// cordoned, Ready, and not tainted against such pods.
+    /// cordoned, is Ready, and has no taint that repels ordinary pods.
     pub fn is_only_cordoned(&self) -> bool {
         self.ready && self.unschedulable && !self.tainted
     }

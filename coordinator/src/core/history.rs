@@ -35,7 +35,7 @@ macro_rules! history_kinds {
         }
 
         impl HistoryKind {
-            /// The kind's name: `lease-granted`.
+            /// The name of this kind of record, such as `lease-granted`.
             pub fn name(self) -> &'static str {
                 match self {
                     $(Self::$kind => $name,)*

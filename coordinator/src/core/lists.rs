@@ -1,4 +1,4 @@
-//! Writes lists and numbers of items for messages, such as `w1, w2` and `3 nodes`.
+//! Formats lists (`w1, w2`) and counts (`3 nodes`) for use in messages.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

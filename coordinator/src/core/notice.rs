@@ -38,8 +38,8 @@ pub struct Situation {
     /// The time at which the rollout started, in milliseconds since the Unix epoch. No two rollouts
     /// start at the same time.
     pub started_at_ms: u64,
-    /// Whether this is the rollout to the first stop of its path. The start of a later stop causes
-    /// no notification.
+    /// Whether this is the first rollout of an upgrade path. No notification is sent when a later
+    /// rollout of the path starts.
     pub first_stop: bool,
     /// The state of the rollout.
     pub state: State,
@@ -48,7 +48,7 @@ pub struct Situation {
 /// The state of a rollout, as far as notifications depend on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum State {
-    /// The rollout makes progress, or an operator wants it to wait.
+    /// The rollout is making progress, or it is waiting because an operator wants it to.
     Runs,
     /// The rollout is blocked. A wait that an operator wants, such as a pause, does not count as
     /// blocked.
@@ -81,8 +81,8 @@ pub struct Known {
 }
 
 impl Known {
-    /// Creates the record for a new notification destination. The destination will not be notified
-    /// of earlier changes.
+    /// Creates the notification record for a new destination. The destination is notified only of
+    /// changes that happen from now on.
     pub fn from_now_on(situation: Option<&Situation>, patience_ms: u64, now_ms: u64) -> Self {
         let mut known = Self::default();
         if let Some(situation) = situation {

@@ -19,9 +19,9 @@ use liftlock_proto::version::KubernetesVersion;
 pub use self::tools::Tools;
 
 const MANIFESTS: &str = "/etc/kubernetes/manifests";
-/// The title of the first stage in a restore of etcd or of one member. This stage installs missing
-/// programs and stops no pod. It comes first because programs are harder to install after the
-/// control plane has stopped.
+/// The title of the first stage when all of etcd or one member is restored. This stage installs
+/// missing programs and does not stop any pod. It comes first because programs are harder to
+/// install after the control plane has stopped.
 const PREPARE: &str = "prepare etcd's tools";
 /// The manifests of the static pods that need etcd.
 const CLIENTS: [&str; 3] = ["kube-apiserver.yaml", "kube-controller-manager.yaml", "kube-scheduler.yaml"];
@@ -90,7 +90,7 @@ pub struct Snapshot {
     pub path: String,
     /// The etcd revision of the snapshot.
     pub revision: u64,
-    /// The time at which the snapshot was taken: `2026-11-21T15:00:07Z`
+    /// The time at which the snapshot was taken, such as `2026-11-21T15:00:07Z`.
     pub taken_at: String,
     /// Whether the cluster ran without kube-proxy when the snapshot was taken.
     pub without_kube_proxy: bool,
@@ -107,7 +107,7 @@ pub enum Instruction {
     Do(String),
 }
 
-/// The condition that ends the repetition of a command.
+/// A command is repeated until this condition is true.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Until {
     /// The command succeeds.
@@ -127,15 +127,15 @@ pub struct Stage {
     pub instructions: Vec<Instruction>,
 }
 
-/// What a restore loses.
+/// The writes that are lost if etcd is restored from a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Loss {
     /// Nothing was written after the snapshot.
     Nothing,
     /// The restore loses this number of revisions, which were written after the snapshot.
     Revisions(u64),
-    /// The running etcd has a lower revision than the snapshot. So the snapshot is not an earlier
-    /// state of the data that etcd has now.
+    /// The running etcd has a lower revision than the snapshot. So the snapshot cannot be an
+    /// earlier state of etcd's current data.
     AnotherHistory,
     /// etcd was already restored once after the snapshot was taken. That restore made etcd's
     /// revision number jump ahead, so the number of lost writes is unknown.
@@ -284,8 +284,8 @@ impl Situation {
         let mut start = tell(&initial_cluster.join(","));
         start.push(back("etcd.yaml"));
         stages.push(stage("start etcd", member, start));
-        // Run the health check against the new member. A check against another member would skip
-        // the new member until it has started.
+        // Run the health check on the new member. On any other member, the check would ignore the
+        // new member as long as it has not started.
         stages.push(wait_for_all(member));
         stages.push(rest(member));
         stages.retain(|stage| !stage.instructions.is_empty());
@@ -340,8 +340,8 @@ fn aside(member: &Member) -> Vec<Instruction> {
     ]
 }
 
-/// The commands that write the list of members into etcd's manifest, as kubeadm does on a node that
-/// joins. The manifest is still in the folder to which [`stop`] has moved it.
+/// The commands that write the list of members into etcd's manifest, as `kubeadm join` does. They
+/// edit the manifest in the folder to which [`stop`] has moved it.
 fn tell(initial_cluster: &str) -> Vec<Instruction> {
     let manifest = format!("{ASIDE}/etcd.yaml");
     let flags = format!(
@@ -558,7 +558,7 @@ mod tests {
     }
 
     #[test]
-    fn peer_list_of_a_replaced_etcd_member_includes_unhealthy_members() {
+    fn peer_list_includes_unhealthy_members_when_an_etcd_member_is_replaced() {
         let lines = replaced(&situation(5, &[2, 3, 4]), "cp1");
         let start = line(&lines, "sed --in-place");
         assert!(start.contains(",cp5=https://10.0.0.5:2380,cp1=https://10.0.0.1:2380"), "{start}");

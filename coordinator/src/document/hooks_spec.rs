@@ -1,4 +1,4 @@
-//! Hooks in a document. Each value is checked while it is parsed.
+//! The hooks in an `UpgradePlan` document. Each value is checked while it is parsed.
 
 use http::Uri;
 use http::uri::Scheme;

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::UpgradePlan;
 use crate::core::rollout::window::Day;
 
-/// The JSON schema (draft 2020-12) of documents.
+/// The JSON schema (draft 2020-12) of an `UpgradePlan` document.
 pub fn schema() -> Schema {
     let settings = SchemaSettings::draft2020_12().with(|settings| settings.inline_subschemas = true);
     settings.into_generator().into_root_schema_for::<UpgradePlan>()
@@ -35,8 +35,8 @@ fn in_words(schema: &Value) -> Option<String> {
         return Some(values);
     }
     let kind = match schema.get("type")? {
-        // A field accepts both strings and integers only if it is a number of workers or a
-        // percentage, such as `maxUnavailable`.
+        // The only fields that accept both strings and integers are those that take a number of
+        // workers or a percentage, such as `maxUnavailable`.
         Value::Array(kinds) if kinds.contains(&"string".into()) && kinds.contains(&"integer".into()) => {
             return Some("a whole number of at least 1, or a string from \"1%\" to \"100%\"".to_owned());
         }

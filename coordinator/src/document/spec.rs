@@ -87,9 +87,10 @@ impl Default for PolicySpec {
     }
 }
 
-// The four fields after `elsewhere` exist in `Policy` but not in `PolicySpec`. An `UpgradePlan`
-// document sets three of them in other sections: `workers`, `controlPlanes` and `hooks`. A document
-// cannot set the fourth, `replacement`, because replacing a machine is a one-time action.
+// The keyword `elsewhere` lists four fields that exist in `Policy` but not in `PolicySpec`. An
+// `UpgradePlan` document sets three of them in its sections `workers`, `controlPlanes` and `hooks`.
+// A document cannot set the fourth, `replacement`, because replacing a machine is a one-time
+// action.
 same_fields! {
     PolicySpec = Policy {
         drain_timeout_seconds, delete_unmanaged_pods, delete_empty_dir_data, ignore_preflight_errors: list,

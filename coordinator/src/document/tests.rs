@@ -440,7 +440,8 @@ fn conducts() -> impl Strategy<Value = Conduct> {
         to: to.try_into().unwrap(),
         time_zone: zone.to_owned().try_into().unwrap(),
     });
-    // Strings that YAML must quote: numbers, booleans, null and invisible characters.
+    // Include strings that need quotes in YAML: those that look like numbers, booleans or null, and
+    // those with invisible characters.
     let text = || prop_oneof!["[a-z]{1,8}", "\\PC{0,8}", "1|yes|true|null|~|1e3|\\.nan", any::<String>()];
     let matching = prop::collection::btree_map(text(), prop::collection::vec(text(), 1..3), 0..3);
     (prop::collection::vec(window, 0..3), prop::collection::vec(text(), 0..3), matching).prop_map(

@@ -207,8 +207,8 @@ impl Authority {
         self.next.is_some()
     }
 
-    /// The CA certificates that all clients must trust, in PEM format: the certificate of this CA,
-    /// followed during a rotation by the certificate of the next CA.
+    /// The CA certificates that all clients must trust, in PEM format. This CA's certificate comes
+    /// first. During a rotation, the next CA's certificate follows.
     pub fn trusted_pem(&self) -> String {
         [self.certificate_pem(), self.next.as_ref().map_or("", |next| next.certificate_pem())].concat()
     }
@@ -330,8 +330,8 @@ fn has_signed(key: &KeyPair, certificate: &X509Certificate<'_>) -> bool {
 
 fn make_ca(now: i64) -> Result<KeyAndCertificate, IdentityError> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-    // Give each CA a unique name. If a peer presents a certificate from another coordinator, the
-    // error then says that the CA is unknown.
+    // Give each CA a unique name, so that the error for a certificate from another coordinator says
+    // that the CA is unknown.
     let key_id = hex(&Sha256::digest(key.subject_public_key_info()));
     let name = format!("liftlock CA {}", key_id.get(..8).unwrap_or_default());
     let subject = Subject { kind: Role::Coordinator, name };
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn interrupted_creation_of_the_ca_is_completed() {
+    fn opening_the_ca_finishes_creating_it_after_an_interruption() {
         let folder = tempfile::tempdir().unwrap();
         files::write(&folder.path().join("ca.pem"), "half a certi").unwrap();
         Authority::open(folder.path(), &NOW).unwrap();

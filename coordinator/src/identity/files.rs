@@ -129,7 +129,8 @@ pub fn real_path(path: &Path) -> Result<PathBuf, FileError> {
     path.canonicalize().map_err(|source| FileError { path: path.to_owned(), what: "found", source })
 }
 
-/// The free space on the file system of a path, in bytes, without the reserve for root.
+/// The free space on the file system that contains `path`, in bytes. Excludes the space that is
+/// reserved for the root user.
 pub fn free_bytes(path: &Path) -> Result<u64, FileError> {
     let failed = |error: rustix::io::Errno| FileError {
         path: path.to_owned(),
@@ -167,8 +168,8 @@ pub fn write(path: &Path, content: &str) -> Result<(), FileError> {
 }
 
 /// Replaces a file atomically, with mode 0600. Use this function if a user has chosen the file's
-/// name. [`write`] is unsafe in that case: it writes `a.yaml` through the temporary file `a.new`,
-/// and would destroy a user's file with this name.
+/// name. [`write`] is unsafe in that case: to write `a.yaml`, it uses `a.new` as a temporary file,
+/// and would destroy any `a.new` that the user already has.
 pub fn write_named(path: &Path, content: &[u8]) -> Result<(), FileError> {
     replace(path, &hidden(path), content, |_| Ok(()))
 }
@@ -293,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn files_must_be_valid_utf8_or_utf16() {
+    fn text_file_can_be_read_only_if_it_is_valid_utf8_or_utf16() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("coordinator.toml");
         let utf16: Vec<u8> = "\u{feff}names = []\n".encode_utf16().flat_map(u16::to_le_bytes).collect();

@@ -47,9 +47,9 @@ pub fn finish(ca: &Path) -> Result<(), FileError> {
 pub fn set_next(ca: &Path, next: Option<&KeyAndCertificate>) -> Result<(), FileError> {
     let folder = next_folder(ca);
     let Some(next) = next else {
-        // Remove the next CA before the marker file that says that the rotation is finished. If the
-        // process crashes between the two removals, the marker file tells [`complete`] to finish
-        // the work.
+        // Remove the next CA first. Then remove the file that marks the rotation as finished. If
+        // the process crashes between the two removals, this file tells [`complete`] to finish the
+        // work.
         remove_ca(&folder)?;
         return files::remove(&finished_mark(ca));
     };
@@ -76,7 +76,7 @@ mod tests {
     use crate::clock::SystemClock;
 
     #[test]
-    fn rotation_is_completed_after_a_crash_left_the_ca_half_replaced() {
+    fn ca_rotation_is_completed_after_a_crash_in_the_middle_of_replacing_the_ca() {
         let folder = tempfile::tempdir().unwrap();
         let open = || Authority::open(folder.path(), &SystemClock).unwrap();
         let old = open().fingerprint().to_owned();

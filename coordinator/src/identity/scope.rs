@@ -35,7 +35,8 @@ named! {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Scope {
-    /// No scope was given. An operator has all rights, and a node's role is not known yet.
+    /// No scope was given. If the owner is an operator, the operator has all rights. If it is an
+    /// agent, the role of its node is not known yet.
     #[default]
     Unset,
     /// The owner is an operator who has only these rights.

@@ -50,7 +50,8 @@ pub struct ForeignCertificate {
 pub struct Peer {
     /// The owner of the certificate.
     pub subject: Subject,
-    /// The owner's rights, or the role of the owner's node.
+    /// The rights of the certificate's owner. If the owner is an agent, this is the role of its
+    /// node.
     pub scope: Scope,
     /// SHA-256 of the certified public key, in lower-case hexadecimal.
     pub key_sha256: String,
@@ -85,8 +86,9 @@ impl Subject {
         Self { kind: Role::Agent, name: node.to_string() }
     }
 
-    /// Reads the subject from a request for a token. A node's name must be valid in Kubernetes;
-    /// other names have 1 to 64 letters, digits and `._-@`.
+    /// Reads the subject from a request for a token. The name of a node must be valid in
+    /// Kubernetes. The name of an operator or a viewer must have 1 to 64 characters, each a letter,
+    /// a digit or one of `._-@`.
     pub fn requested(kind: v1::Subject, name: &str) -> Result<Self, String> {
         let kind = match kind {
             v1::Subject::Node => Role::Agent,
@@ -148,7 +150,8 @@ impl Peer {
         if self.subject.kind == Role::Operator { self.scope.rights() } else { BTreeSet::new() }
     }
 
-    /// Fails unless the owner has all these rights. The error says what to do.
+    /// Fails unless the certificate's owner has all the rights in `needed`. The error says what to
+    /// do.
     pub fn require(&self, needed: impl IntoIterator<Item = Right>) -> Result<(), String> {
         let own = self.rights();
         let missing: BTreeSet<Right> = needed.into_iter().filter(|right| !own.contains(right)).collect();

@@ -92,7 +92,7 @@ pub enum TokenRefused {
     Subject {
         /// The token's id.
         id: String,
-        /// The subject of the token.
+        /// The node or operator for which the token was created.
         wanted: Subject,
         /// The name of the node or operator that tried to use the token.
         given: String,

@@ -1,13 +1,13 @@
 //! Upgrades of agents. The package manager on the agent's node installs the new version. The
-//! coordinator only tells the agent to start the upgrade, and grants the node no lease until the
-//! new agent has connected.
+//! coordinator only tells the agent to start the upgrade. Until the new agent has connected, the
+//! node gets no lease.
 //!
-//! The coordinator stores the number of the new version before it tells the agent to upgrade. It
-//! upgrades no other agent until the new agent has connected. This rule also holds across a restart
-//! of the coordinator.
+//! The coordinator upgrades no other agent until the new agent has connected. This rule also holds
+//! across a restart of the coordinator, because the coordinator stores the new version number
+//! before it tells the agent to upgrade.
 //!
-//! After a restart during an upgrade, the coordinator may grant a lease to the agent's node. But
-//! the old agent does not start this lease while the package manager is running.
+//! If the coordinator restarts during an agent's upgrade, it may grant a lease to that agent's
+//! node. But the old agent does not start this lease while the package manager is running.
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::packages::is_version;
@@ -68,8 +68,8 @@ impl Keeper {
         self.set_next_agent(state, node, None, None, text)
     }
 
-    /// Stores the version to which the agent on this node is being upgraded, and describes this
-    /// change in the history.
+    /// Stores the version to which this node's agent is being upgraded. Also adds `text` to the
+    /// history.
     fn set_next_agent(
         &self,
         state: &mut State,

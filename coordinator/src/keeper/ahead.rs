@@ -36,8 +36,8 @@ impl Keeper {
 }
 
 impl State {
-    /// Returns the reason why the files on a waiting node would prevent its upgrade. `None` if they
-    /// would not prevent it.
+    /// Checks the files on a node that is waiting for its upgrade. If an unreadable or edited file
+    /// would block that upgrade, returns the reason. Otherwise returns `None`.
     fn trouble_ahead(&self, node: &NodeName) -> Option<Hold> {
         let rollout = self.rollout().filter(|rollout| !rollout.is_final())?;
         let (planned, _) = rollout.node(node).filter(|(_, state)| waits(state))?;

@@ -67,8 +67,8 @@ impl Keeper {
         let mut state = self.lock();
         let mut approved = state.to_sign(self.clock.unix_ms())?;
         if approved.signatures.is_empty() {
-            // Refuse `terms` if their timestamp is in the future. The timestamp comes from the
-            // first signer's clock, so this signer cannot detect that it is wrong.
+            // Refuse `terms` if their timestamp is in the future. The first signer cannot make this
+            // check, because the timestamp comes from that signer's own clock.
             if terms.is_from_the_future(self.clock.unix_ms()) {
                 return Err(KeeperError::NotNow(
                     "the signature is refused, because your machine's clock is ahead of the coordinator's: correct the \
@@ -156,8 +156,9 @@ impl State {
         true
     }
 
-    /// Says which signatures the node's agent would miss in an order with this purpose. `None` if it
-    /// would miss none.
+    /// Checks whether the plan has all signatures that the node's agent requires for an order with
+    /// this `purpose`. Returns a description of the missing signatures, or `None` if none are
+    /// missing.
     pub(super) fn missing_signatures(
         &self,
         node: &NodeName,

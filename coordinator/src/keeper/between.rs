@@ -23,8 +23,8 @@ use crate::core::rollout::hold::Hold;
 use crate::core::rollout::path_progress::Next;
 use crate::core::rollout::{NodeState, Rollout};
 
-/// The time that a control plane waits before it collects facts again while the next node is
-/// blocked, in milliseconds.
+/// While the next node is blocked, control planes collect facts repeatedly. This is the pause
+/// before each collection, in milliseconds.
 const LOOK_AGAIN_MS: u32 = 5000;
 
 /// The time that control planes may take to send new facts, in milliseconds. After that,
@@ -41,15 +41,15 @@ pub(super) struct Between {
     asked: Asked,
     /// The time at which the keeper requested the facts, in milliseconds on the steady clock.
     asked_at_ms: u64,
-    /// The workers that may get the next lease and were asked to report the state of their files.
-    /// Maps each worker to the number that identifies its request.
+    /// The workers that the keeper has asked about the state of their files, because they may get
+    /// the next lease. Maps each worker to the number of the request.
     workers: BTreeMap<NodeName, u64>,
 }
 
 /// The result of a check that can block the next node's lease. The check uses the answers of the
 /// control planes or of Prometheus.
 pub(super) enum Word {
-    /// The answer of an agent or of Prometheus is still missing.
+    /// An agent or Prometheus has not answered yet.
     Awaited,
     Closed(Hold),
     Open,
@@ -118,11 +118,11 @@ impl State {
         Word::Closed(hold)
     }
 
-    /// Returns whether the keeper still waits for a worker's report on the files that kubeadm
+    /// Returns whether the keeper is still waiting for a worker to report on the files that kubeadm
     /// overwrites. Requests a new report after each start or end of a lease.
     ///
-    /// The keeper only compares this report with the files that the rollout has recorded for the
-    /// worker. So it requests no report if the rollout has recorded no files.
+    /// The keeper needs this report only to compare it with the files that the rollout has recorded
+    /// for the worker. So it requests no report if the rollout has recorded no files.
     fn awaits_worker(&mut self, rollout: &Rollout, planned: &PlannedNode) -> bool {
         let node = &planned.name;
         if planned.role.is_control_plane() {
@@ -152,12 +152,12 @@ impl State {
         });
     }
 
-    /// Describes the files that kubeadm will overwrite on this node, in their state before the
-    /// node's next lease. Uses the agent's latest report, if that report is newer than the last
-    /// start or end of a lease.
+    /// Describes the files that kubeadm will overwrite on this node, as they are before the node's
+    /// next lease.
     ///
-    /// Otherwise, if the node has not had a lease yet, returns the description from the start of
-    /// the rollout. If the node has had a lease, that description may be outdated, so the result is
+    /// Uses the agent's latest report if it is newer than the last start or end of a lease. If
+    /// there is no such report, uses the description from the start of the rollout. That
+    /// description may be outdated once the node has had a lease, so in that case the result is
     /// empty.
     pub(super) fn files_before_lease(&self, node: &NodeName) -> RewrittenFiles {
         let Some(between) = &self.between else { return RewrittenFiles::new() };
@@ -201,7 +201,7 @@ impl State {
     }
 
     /// The connected control planes that have not answered the last request for new facts. `None`
-    /// if the rollout waits for no answer.
+    /// if the rollout is not waiting for an answer.
     pub(super) fn silent_control_planes(&self) -> Option<Vec<NodeName>> {
         let asked = &self.between.as_ref().filter(|between| between.after.is_some())?.asked;
         let answered = asked.nodes.iter().any(|name| self.facts_answer(name) >= asked.number);

@@ -21,9 +21,9 @@ use crate::identity::token::{TokenRecord, TokenRefused};
 use crate::store::records::{Change, Enrolled, Issued};
 use crate::view::time::{clock, moment};
 
-/// An agent can replace its certificate for this many seconds (30 days) after the certificate was
-/// issued, even if the certificate has expired. So an upgrade can continue without an operator
-/// after a node or the coordinator was switched off.
+/// How long a certificate can be replaced after it was issued, in seconds (30 days). During this
+/// time, an agent can replace even an expired certificate. This lets an upgrade continue without an
+/// operator after a node or the coordinator was switched off.
 const REPLACEABLE_FOR: i64 = 30 * 24 * 3600;
 
 /// How far in the future the validity of a new certificate may start, in seconds. If it would start
@@ -34,9 +34,9 @@ const LONGEST_WAIT: i64 = 60;
 /// The certificates that a client gets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Certified {
-    /// The subject's certificate, PEM.
+    /// The client's own certificate, in PEM format.
     pub certificate_pem: String,
-    /// The CAs that the client must trust, PEM.
+    /// The CA certificates that the client must trust, in PEM format.
     pub ca_pem: String,
     /// The time until the certificate becomes valid. It is zero unless the subject's earlier
     /// certificates were revoked a moment ago.
@@ -142,8 +142,9 @@ impl Keeper {
         let (key, scope) =
             (CheckedRequest::parse(csr_der)?, state.role(node).map(Scope::Node).unwrap_or_default());
         // Agents of older Liftlock versions get a long-lived certificate. The coordinator
-        // recognises these agents because only they keep their key when they renew a certificate.
-        // But an agent that has had a short-lived certificate never gets a long-lived one again.
+        // recognises such an agent by its key: an old agent reuses its key when it renews a
+        // certificate, and a newer agent does not. But an agent that has had a short-lived
+        // certificate never gets a long-lived one again.
         let is_old =
             |old: &Peer| old.key_sha256 == key.key_sha256 && old.not_after_s - old.not_before_s > AGENT_LIFE;
         let was_short = state.saved.enrolled.get(node).is_some_and(|enrolled| enrolled.certificate.is_some());
@@ -204,10 +205,10 @@ impl Keeper {
         Ok((certificate_pem, Issued { key_sha256: key.key_sha256.clone(), from_s, signed_by, was_member }))
     }
 
-    /// Fails if a client's certificate is revoked, or if a user's certificate has expired. This
-    /// check is necessary because TLS checks the expiry only when a connection starts. An agent's
-    /// expired certificate is accepted, because agents renew their certificates without opening a
-    /// new connection. Never waits for the disk.
+    /// Fails if a client's certificate is revoked, or if a user's certificate has expired. TLS
+    /// checks the expiry only when a connection starts, so this function must check it again. It
+    /// accepts an agent's expired certificate, because an agent keeps its old connection after it
+    /// renews the certificate. This function never waits for the disk.
     pub fn check_peer(&self, peer: &Peer) -> Result<()> {
         let revoked = self.revoked.read().unwrap_or_else(PoisonError::into_inner);
         let why = if revoked.get(&peer.subject).is_some_and(|revocation| revocation.covers(peer)) {

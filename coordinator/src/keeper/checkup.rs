@@ -197,7 +197,8 @@ fn check_certificate(name: &str, what: &str, path: &Path, now_s: i64, fix: &str)
     }
 }
 
-/// The configuration file as JSON without its secrets, or why it cannot be read.
+/// Returns the configuration file as JSON, without its secrets. If the file cannot be read, returns
+/// the error message.
 fn describe(config: &Path) -> String {
     match files::read(config) {
         Ok(text) => described(&config.display().to_string(), text.as_deref()),

@@ -66,9 +66,9 @@ impl Keeper {
             )));
         }
         if changed.is_empty() {
-            // The document changes nothing. A manual edit then succeeds. For a document that the
-            // coordinator watches, return an error instead, so that the document does not count as
-            // handled. The coordinator will check it again after the rollout has ended.
+            // The document changes nothing. If an operator has submitted it by hand, succeed. If
+            // the coordinator watches it, return an error, so that it does not count as handled.
+            // The coordinator will check the document again after the rollout has ended.
             if acted_on.is_none() {
                 return Ok(());
             }

@@ -17,7 +17,8 @@ use crate::core::etcdctl::CERTIFICATES;
 use crate::core::plan::refusal::Refusal;
 use crate::core::rollout::Rollout;
 
-/// The time that agents may take to report facts, including an update of their package lists.
+/// The time limit for agents to report facts. It includes the time in which they update their
+/// package lists.
 const LIMIT: Duration = Duration::from_mins(1);
 
 pub(super) struct Reported {
@@ -61,9 +62,9 @@ impl Keeper {
         let asked = self.lock().ask_for_facts(refresh_packages);
         self.wait_for_facts(&asked, LIMIT).await;
         let silent = self.lock().unanswered(&asked);
-        // If a lease has ended while this function waited for the answers, they may not reflect the
-        // last steps of that lease. So also wait for the facts that the keeper requested at the end
-        // of that lease.
+        // A lease may have ended while this function waited for the answers. The answers may then
+        // not reflect the last steps of that lease. So also wait for the facts that the keeper
+        // requested when that lease ended.
         if silent.is_empty() {
             self.facts_after_leases(LIMIT).await;
         }
@@ -91,8 +92,8 @@ impl Keeper {
         Refusal::joined(silent.iter().map(|node| (node, refusal(node))))
     }
 
-    /// Waits for the new facts that the keeper requested from agents when the last leases ended.
-    /// Stops waiting after `limit`.
+    /// When the last leases ended, the keeper requested new facts from agents. This function waits
+    /// for those facts, but no longer than `limit`.
     pub async fn facts_after_leases(&self, limit: Duration) {
         let asked = self.lock().after_leases.clone();
         self.wait_for_facts(&asked, limit).await;
@@ -102,8 +103,9 @@ impl Keeper {
         let mut changes = self.changes();
         let answers = async {
             while !self.lock().unanswered(asked).is_empty() {
-                // Wait for the agents one at a time. This task wakes up for every answer, and
-                // checking thousands of agents on every wake-up would be slow.
+                // Wait for the agents one at a time, so that each wake-up checks only one agent.
+                // This task wakes up for every answer, and checking thousands of agents each time
+                // would be slow.
                 for node in &asked.nodes {
                     while self.lock().is_to_answer(node, asked.number) {
                         if changes.changed().await.is_err() {
@@ -147,7 +149,8 @@ impl State {
         number
     }
 
-    /// The number of the last request for facts that an agent has answered. 0 if there is none.
+    /// The number that identifies the last facts request that this node's agent has answered. 0 if
+    /// the agent has answered none.
     pub(super) fn facts_answer(&self, node: &NodeName) -> u64 {
         self.facts.get(node).map_or(0, |reported| reported.answered)
     }
@@ -196,9 +199,9 @@ impl State {
         let enrolled = self.saved.enrolled.keys().cloned().collect();
         let mut report = ClusterReport { enrolled, ..ClusterReport::default() };
         if let Some(cluster) = self.cluster() {
-            // If the etcd member on a control plane is down, this control plane reports no members.
-            // So etcd counts as external only if all connected control planes report no members.
-            // Reports of disconnected agents do not count, because they can be outdated.
+            // A control plane reports no etcd members if etcd is external, but also if its own
+            // member is down. So etcd counts as external only if no connected control plane reports
+            // any member. Reports of disconnected agents are ignored, because they can be outdated.
             let members_known = |name: &NodeName, cluster: &v1::ClusterFacts| {
                 cluster.etcd_members > 0 && connected.contains(name)
             };

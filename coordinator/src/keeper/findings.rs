@@ -12,8 +12,9 @@ use crate::core::cluster::{
     Workload, unsaid,
 };
 
-/// Converts a message with a fact that an agent has collected. If the agent could not collect the
-/// fact, returns the reason instead. Every such message has a field `unread` for this reason.
+/// Converts a fact from an agent's gRPC message to the type of the core. If the agent could not
+/// collect the fact, returns the reason as an error. The message has this reason in its field
+/// `unread`.
 macro_rules! fact {
     ($message:expr, $found:ident => $read:expr) => {
         $message.as_ref().map_or_else(unsaid, |$found| unless(&$found.unread, $read))
@@ -46,7 +47,8 @@ pub(super) fn of_node(facts: &v1::NodeFacts) -> NodeFindings {
     }
 }
 
-/// Converts the message about a file that kubeadm overwrites. Returns the file with its path.
+/// Converts a gRPC message that describes a file which kubeadm overwrites. Returns the file's path
+/// and the converted description.
 pub(super) fn rewritten(message: &v1::RewrittenFile) -> (String, RewrittenFile) {
     let v1::RewrittenFile { path, sha256, lost } = message.clone();
     (path, RewrittenFile { sha256, lost: lost.into_iter().collect() })

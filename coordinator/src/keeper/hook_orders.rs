@@ -65,7 +65,7 @@ impl Keeper {
         self
     }
 
-    /// The hook call that must be made now, if there is one.
+    /// Returns the call of a hook that is due now, if there is one.
     pub fn wanted_hook(&self) -> Option<HookOrder> {
         let state = self.lock();
         let (rollout, present) = state.saved.newest().filter(|_| state.failure.is_none())?;
@@ -136,9 +136,9 @@ fn about(call: &Call, record: HistoryRecord) -> HistoryRecord {
 }
 
 impl State {
-    /// Schedules the hook call `call`, if there is one and no call is scheduled yet. If any call is
-    /// scheduled after that, returns a [`Hold`] that makes the next node wait for it. Otherwise
-    /// returns `None`.
+    /// Schedules `call`, unless it is `None` or another hook call is already scheduled. Returns a
+    /// [`Hold`] that makes the next node wait for the scheduled call, or `None` if no call is
+    /// scheduled.
     pub(super) fn held_by_hook(&mut self, call: Option<Call>) -> Option<Hold> {
         if self.hook.is_none() {
             self.hook = call;
@@ -146,8 +146,9 @@ impl State {
         self.hook.as_ref().map(|call| Hold::Hook(call.waiting()))
     }
 
-    /// Returns a refusal for each hook that does not exist. If the plan has no pools, also returns
-    /// refusals for hooks that run before or after a pool.
+    /// Checks the hooks in `conduct`. Returns a refusal for each hook whose name is not in the
+    /// coordinator's configuration, or whose URL is not allowed. If the plan has no pools, also
+    /// refuses hooks that would run before or after a pool.
     pub(super) fn hook_refusals(&self, path: &Path, conduct: &Conduct) -> Vec<Refusal> {
         let mut refusals = Vec::new();
         let of = |rule, message| Refusal { rule, message, acceptable: false };

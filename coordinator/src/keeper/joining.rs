@@ -68,9 +68,9 @@ impl State {
         })
     }
 
-    /// Chooses the control plane that creates the credentials for a joining machine. It must be
-    /// connected and must stay in the cluster. If several control planes qualify, the one with the
-    /// newest facts is chosen.
+    /// Chooses the control plane that creates the credentials for a joining machine. A control
+    /// plane qualifies if it is connected and will stay in the cluster. If several qualify, chooses
+    /// the one with the newest facts.
     fn doorkeeper(&self, joining: &NodeName) -> Option<NodeName> {
         let membership = Membership::of(&self.rollout()?.plan)?;
         let leaves = |node: &NodeName| membership.goes(node);

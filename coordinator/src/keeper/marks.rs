@@ -1,11 +1,11 @@
 //! Manages the taint of nodes that are not upgraded yet. Whenever the set of these nodes may have
-//! changed, the keeper sends one control plane an order to update the taint. The keeper repeats
-//! this order until a control plane confirms the update.
+//! changed, the keeper orders one control plane to update the taint. The keeper repeats this order
+//! until a control plane confirms the update, even after the end of the rollout. Each order says
+//! how long the agent must wait before the update. This time gets longer after each failure.
 //!
-//! The taint is only a preference for the scheduler, so it never delays a rollout for long: the
-//! next node waits for the first answer, but at most for [`PATIENCE_MS`]. The keeper repeats a
-//! failed order, also after the end of the rollout. Each order says how long the agent must wait
-//! before the update. This time gets longer after each failure.
+//! The taint is only a preference for the scheduler, so a rollout does not wait long for an update.
+//! The next node waits until the first answer to the order arrives, but at most for
+//! [`PATIENCE_MS`].
 
 use std::collections::BTreeSet;
 
@@ -131,8 +131,8 @@ impl State {
         }
     }
 
-    /// If an agent has disconnected without answering an order to update the taint, forgets that
-    /// order. The keeper can then send the order to another agent.
+    /// Forgets an unanswered order to update the taint if the agent that got the order has
+    /// disconnected. The keeper can then send the order to another agent.
     fn forget_lost_orders(&mut self) {
         let Self { marks, sessions, .. } = self;
         if let Some(marks) = marks {
@@ -140,8 +140,8 @@ impl State {
         }
     }
 
-    /// Handles an agent's answer to the order to update the taint. Answers to earlier orders are
-    /// ignored.
+    /// Handles an agent's answer after the keeper has told the agent to update the taint. Only the
+    /// answer to the latest order counts.
     pub(super) fn marked(&mut self, node: &NodeName, answer: &v1::NodesMarked) {
         let Some(marks) = &mut self.marks else { return };
         let Some(order) = marks.told.take_if(|order| order.id == answer.id && order.node == *node) else {
@@ -171,9 +171,9 @@ impl State {
         }
     }
 
-    /// Returns a message for operators if the last update of the taint has failed. Also returns a
-    /// message if nodes may still have the taint after the rollout, and no control plane is
-    /// connected to remove it.
+    /// Returns a message for operators about the taint that marks nodes as not upgraded. There is a
+    /// message in two cases. Either the last update of the taint has failed, or the rollout has
+    /// ended, nodes may still have the taint, and no control plane is connected to remove it.
     pub(super) fn trouble_with_marks(&self, now_ms: u64) -> Option<String> {
         let marks = self.marks.as_ref()?;
         if let Some((node, failure)) = &marks.trouble {

@@ -14,7 +14,7 @@ use crate::core::rollout::{NodeState, Timings};
 /// The durations of the leases and steps that have run since the coordinator started.
 #[derive(Debug, Clone)]
 pub struct Measured {
-    /// The durations of leases by the node's role.
+    /// The durations of leases, grouped by the node's role.
     pub leases: Durations,
     /// The durations of completed steps, grouped by the step's name.
     pub steps: Durations,

@@ -102,7 +102,8 @@ pub struct Keeper {
     measured: Measured,
 }
 
-/// The stored state, and the state that exists only while the coordinator runs.
+/// The keeper's state. It consists of the data in the store and of data that is kept only in
+/// memory.
 #[derive(Default)]
 struct State {
     saved: Saved,
@@ -126,7 +127,7 @@ struct State {
     alerts: Option<alerts::Alerts>,
     /// The reason why the upgrade of the next node does not start.
     held: Option<Hold>,
-    /// The waiting nodes that cannot be upgraded because of the files on them, each with the
+    /// The waiting nodes whose upgrade is blocked by a problem with their files, each with the
     /// reason. For example, an operator has changed a setting that the upgrade would overwrite.
     ahead: BTreeMap<NodeName, Hold>,
     /// The names of the hooks in the coordinator's configuration. `None` if hooks are not called.
@@ -479,8 +480,8 @@ impl State {
     fn tell(&mut self, clock: &dyn Clock) -> Option<(NodeName, Purpose)> {
         let (number, rollout) = self.saved.newest()?;
         let rollout = rollout.clone();
-        // Select only a hook that is due after a node, a pool or the plan. The `before-…` hooks are
-        // selected by `may_begin`, as soon as nothing else blocks the next node.
+        // Select only the `after-…` hooks here, which run after a node, a pool or the plan.
+        // `may_begin` selects the `before-…` hooks, as soon as nothing else blocks the next node.
         self.hook = rollout.hook_after();
         let (stranger, silent) = (self.holder_of_unknown_lease(), self.silent());
         self.follow_soak(&rollout, clock);
@@ -518,7 +519,7 @@ impl State {
     }
 }
 
-/// The messages of refusals as one line.
+/// Joins the messages of all refusals into one line.
 fn reasons(refusals: &[Refusal]) -> String {
     refusals.iter().map(|refusal| refusal.message.as_str()).collect::<Vec<_>>().join("; ")
 }

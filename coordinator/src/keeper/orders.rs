@@ -231,7 +231,8 @@ impl Keeper {
             .collect()
     }
 
-    /// Returns the present rollout as it would be right after this command. Changes nothing.
+    /// Returns the current rollout as it would be right after the operator's command `order`.
+    /// Changes nothing.
     pub fn preview(&self, order: &Order) -> Result<v1::Rollout> {
         let state = self.lock();
         let (number, rollout) = state.present()?;

@@ -41,8 +41,8 @@ pub(super) struct Look {
     /// The id of a request for new facts. Every agent must answer this request before the rollout
     /// to the next stop starts.
     asked: u64,
-    /// Since when and why the keeper has been unable to start the next rollout of the path. The
-    /// time is in milliseconds of the steady clock.
+    /// Set while the keeper cannot start the next rollout of the path. Contains the time at which
+    /// this problem began, in milliseconds of the steady clock, and the reason.
     against: Option<(u64, String)>,
 }
 
@@ -75,9 +75,9 @@ impl Keeper {
         }
     }
 
-    /// Starts the rollout to the next stop, and returns whether it has started. It starts only if
-    /// the present stop is complete and every agent has sent new facts. The plan made from these
-    /// facts must also equal the plan that the operator applied.
+    /// Starts the rollout to the next stop of the path. Returns whether the rollout has started. It
+    /// starts only if the current stop is complete and every agent has sent new facts. In addition,
+    /// the plan made from these facts must equal the plan that the operator applied.
     pub(super) fn go_on_from_the_stop(&self, state: &mut State) -> Result<bool> {
         let Some((number, reached, next)) = state.between_stops() else {
             state.look = None;

@@ -29,8 +29,8 @@ pub enum Followed {
     },
 }
 
-/// Formats the document's name for the history. In a history record, this name takes the place of
-/// an operator's name.
+/// Formats the document's name for the history. A history record shows this name where it would
+/// otherwise show the operator's name.
 impl fmt::Display for Followed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -41,9 +41,9 @@ impl fmt::Display for Followed {
 }
 
 impl Followed {
-    /// Returns a [`Change`] that records in the store that the coordinator has handled this
-    /// document. The document then cannot start another rollout until its hash changes. `document`
-    /// is the document's hash, and `rollout` is the number of its rollout.
+    /// Returns a [`Change`] for the store, which marks this document as handled. The document then
+    /// cannot start another rollout until its hash changes. `document` is the document's hash, and
+    /// `rollout` is the number of its rollout.
     pub(super) fn remember(&self, document: String, rollout: Option<u64>) -> Change {
         match self {
             Self::File { .. } => Change { acted_on: Some(ActedOn { document }), ..Change::default() },
@@ -67,9 +67,9 @@ impl State {
 }
 
 impl Keeper {
-    /// Returns the hash of the document's last handled version. A version is handled once it has
-    /// started a rollout, or has turned out to need no upgrade. The document starts no other
-    /// rollout until its hash changes.
+    /// Returns the hash of the document as it was when the keeper last acted on it. The keeper has
+    /// acted on a document if it has started a rollout for it, or has found that no upgrade is
+    /// needed. The document starts no further rollout until its hash changes.
     pub fn acted_on(&self, followed: &Followed) -> Option<String> {
         self.lock().acted_on(followed).map(str::to_owned)
     }
@@ -111,8 +111,8 @@ impl Keeper {
         Ok(self.commit(&mut state, followed.remember(document, None))?)
     }
 
-    /// Sets the messages for operators about the `UpgradePlan`s that the coordinator follows. New
-    /// messages are logged once.
+    /// Replaces the messages that tell operators about the watched `UpgradePlan`s. Logs only the
+    /// messages that were not in the previous list.
     pub fn report_plans(&self, said: Vec<String>) {
         let mut state = self.lock();
         if state.plans == said {

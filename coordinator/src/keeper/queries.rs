@@ -64,9 +64,9 @@ impl Keeper {
         if let Some(why) = under_way {
             for (gate, verdict, found) in &mut gates {
                 // The rollout itself can close a gate, for example because an etcd member restarts.
-                // So during a rollout, a closed gate is shown as unknown. It is shown as closed
-                // only if no node holds a lease and the gate is one of those that are checked again
-                // between nodes.
+                // So during a rollout, a closed gate is usually shown as unknown. It is shown as
+                // closed only if no node holds a lease and the gate is checked again before each
+                // node.
                 let may_be_own_work = is_node_at_work || gate.when == When::Before;
                 if gate.name == ROLLOUT_ACTIVE.name {
                     (*verdict, *found) = (Verdict::Refused, vec![why.clone()]);
@@ -92,9 +92,8 @@ impl Keeper {
         self.lock().report().raised_by_hand().map(ToString::to_string).collect()
     }
 
-    /// Returns the settings that operators have changed in files that kubeadm overwrites. Each
-    /// setting is mapped to the nodes that have it. All nodes that are upgraded in `path` are
-    /// included.
+    /// Returns the settings that operators have changed by hand and that kubeadm would overwrite.
+    /// Maps each setting to the nodes that have it. Covers every node that `path` upgrades.
     pub fn edits_on(&self, path: &Path) -> BTreeMap<Edit, Vec<NodeName>> {
         path.edits(&self.lock().report())
     }
@@ -264,8 +263,8 @@ impl State {
         rollout.expected_end_ms(&expected, progressed_at_ms).unwrap_or(0)
     }
 
-    /// Returns whether the agent on this node needs a new certificate, because an operator has
-    /// revoked the old one.
+    /// Whether this node's agent is disconnected and its certificate was revoked by an operator.
+    /// Such an agent needs a new certificate.
     pub(super) fn is_revoked(&self, node: &NodeName) -> bool {
         !self.sessions.contains_key(node) && self.dismissed(node)
     }

@@ -26,8 +26,8 @@ pub(super) type Unanswered = BTreeMap<u64, Waiting>;
 
 /// Who is waiting for an agent's answer to a question.
 pub(super) enum Waiting {
-    /// The answer goes to the caller of [`Keeper::ask`]: an operator, or the coordinator itself if
-    /// it needs the answer for an operator's request.
+    /// The answer goes to the caller of [`Keeper::ask`]. The caller is an operator, or the
+    /// coordinator itself while it handles an operator's request.
     Caller(oneshot::Sender<Outcome>),
     /// The answer goes to the operator who requested the upgrade of this agent. The upgrade
     /// continues even if the operator stops waiting.
@@ -63,8 +63,8 @@ impl Keeper {
         }
     }
 
-    /// Records an agent's answer in the history, in two cases: the agent has removed backups for an
-    /// operator, or the answer shows that an upgraded agent has its new version.
+    /// Records an agent's answer in the history, but only in two cases: the agent has removed
+    /// backups at an operator's request, or the agent was upgraded and now reports its new version.
     pub fn record_answer(&self, node: &NodeName, reply: &v1::Reply, operator: &str) -> Result<()> {
         if let Some(Kind::AgentPackage(package)) = &reply.kind {
             return self.agent_has_version(&mut self.lock(), node, &package.installed);

@@ -45,9 +45,9 @@ impl State {
         stored.or_else(|| self.sessions.get(node)?.certificate.as_ref()?.scope.node_role())
     }
 
-    /// Removes from `facts` what this node may not report. Only a known control plane may claim to
-    /// be a control plane, or report facts about the cluster. If another node does either, this
-    /// function removes the claim and the cluster facts, and adds an error to `facts`.
+    /// Removes the facts that this node is not allowed to report. Only a known control plane may
+    /// claim to be a control plane, or report facts about the cluster. If another node does either,
+    /// this function removes the claim and the cluster facts, and adds an error to `facts`.
     pub(super) fn within_role(&mut self, node: &NodeName, facts: v1::NodeFacts) -> v1::NodeFacts {
         self.unconfirmed.remove(node);
         if !(facts.control_plane || facts.cluster.is_some()) || self.is_control_plane(node) {
@@ -74,9 +74,9 @@ impl State {
         }
     }
 
-    /// The facts of a node that claims to be a control plane are filtered until a known control
-    /// plane confirms the claim. This function restores the unfiltered facts of each node whose
-    /// claim is now confirmed.
+    /// Restores the full facts of each node that is now confirmed to be a control plane. Until a
+    /// known control plane confirms a node's claim to be one, [`Self::within_role`] removes that
+    /// claim and the cluster facts from the node's report.
     pub(super) fn confirm_control_planes(&mut self) {
         let confirmed: Vec<NodeName> =
             self.unconfirmed.keys().filter(|node| self.is_control_plane(node)).cloned().collect();

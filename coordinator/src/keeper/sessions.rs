@@ -271,8 +271,8 @@ impl Keeper {
         Ok(self.commit(state, Change { fence, rollouts, history: vec![record], ..Change::default() })?)
     }
 
-    /// Handles the lease that a connecting agent has found in its journal. If this lease is the
-    /// node's present lease, [`Keeper::advance`] sends it to the agent again.
+    /// Handles the lease that a connecting agent has found in its journal. If this is the node's
+    /// current lease, [`Keeper::advance`] sends it to the agent again.
     fn take_up_held(&self, state: &mut State, node: &NodeName, held: v1::HeldLease) {
         let token = FencingToken(held.fencing_token);
         let result = match held.ended {
@@ -418,9 +418,9 @@ impl Keeper {
         let failure = (!end.failure.is_empty()).then(|| clipped(&end.failure));
         if let Some(lease) = state.lease_of(node).filter(|lease| lease.token == token) {
             let (timings, at_ms) = (timings(end.timings.as_ref()), self.clock.unix_ms());
-            // The lease ended at the time of its grant plus the duration that the agent reports. An
-            // agent that could not run the lease reports a duration of 0. In that case, use the
-            // current time as the end.
+            // Compute when the lease ended: add the duration that the agent reports to the time at
+            // which the lease was granted. An agent that could not run the lease reports a duration
+            // of 0. In that case, use the current time instead.
             let ended_ms = lease.granted_at_ms.saturating_add(timings.lease_ms);
             let age_ms = if timings.lease_ms == 0 { 0 } else { at_ms.saturating_sub(ended_ms) };
             let (kind, text) = match &failure {
@@ -470,8 +470,8 @@ impl State {
     /// Returns whether this node belongs to the present rollout and has not connected since this
     /// coordinator started. A node whose certificate was revoked does not count.
     pub(super) fn waits_to_hear(&self, node: &NodeName) -> bool {
-        // Call `planned` last, because it is slow: it searches thousands of nodes, and this
-        // function is called for each node.
+        // Call `planned` last, because it is slow: it searches thousands of nodes. Speed matters,
+        // because `waits_to_hear` is called for each node.
         !self.heard.contains(node) && !self.dismissed(node) && self.planned(node).is_some()
     }
 
@@ -648,7 +648,7 @@ impl State {
         self.planned(node)?.1.lease()
     }
 
-    /// Returns whether this is the node's present lease.
+    /// Returns whether the node currently holds the lease with this fencing token.
     pub(super) fn holds(&self, node: &NodeName, token: FencingToken) -> bool {
         self.lease_of(node).is_some_and(|lease| lease.token == token)
     }
@@ -707,7 +707,8 @@ pub(super) fn unless_unrecorded(node: &NodeName, result: Result<()>) -> Result<(
     }
 }
 
-/// An agent's text, shortened and without control characters except line breaks.
+/// Shortens a text from an agent, and replaces its control characters with spaces. Line breaks are
+/// kept.
 pub(super) fn clipped(text: &str) -> String {
     let mut kept: String =
         text.chars().map(|c| if c.is_control() && c != '\n' { ' ' } else { c }).take(TEXT_LIMIT).collect();

@@ -27,8 +27,8 @@ impl State {
         }
         self.soak = ended_at_ms.map(|ended_at_ms| Soak {
             ended_at_ms,
-            // Start from the system clock, so that any downtime of the coordinator counts towards
-            // the soak time.
+            // Take the first reading from the system clock, so that any downtime of the coordinator
+            // counts towards the soak time.
             seen: (clock.unix_ms().max(ended_at_ms), clock.steady_ms()),
         });
     }

@@ -268,7 +268,7 @@ pub(crate) fn facts(node: &str, version: &str) -> v1::NodeFacts {
     }
 }
 
-/// A cluster with three members of etcd that passes every gate.
+/// The facts of a cluster that passes every gate. The cluster has three etcd members.
 pub(crate) fn sound_cluster() -> v1::ClusterFacts {
     v1::ClusterFacts {
         etcd_members: 3,
@@ -412,7 +412,7 @@ fn preview_shows_the_effect_of_a_command_and_changes_nothing() {
 }
 
 #[test]
-fn nodes_prepare_together_and_are_upgraded_one_after_the_other() {
+fn prepared_nodes_are_upgraded_one_after_the_other() {
     let (coordinator, mut agents) = running();
     for (index, agent) in agents.iter_mut().enumerate() {
         let grants = agent.grants();
@@ -535,7 +535,8 @@ fn history_shows_when_an_event_happened_not_when_it_was_reported() {
     let (coordinator, agents) = prepared(Coordinator::with_clock(&Watch::at("2026-11-28T12:00:00Z")));
     let granted_ms = coordinator.clock.unix_ms();
     let last_ms = || coordinator.keeper.history(None).last().unwrap().1.at_ms;
-    // The coordinator was unavailable for five minutes. The node's clock is wrong.
+    // Simulate that the coordinator is unavailable for five minutes. The times in the report below
+    // come from the node's clock, which is wrong.
     coordinator.clock.pass(300_000);
     let Said::StepReport(report) = drain(1, 1, v1::StepState::Started) else { unreachable!() };
     let report = v1::StepReport { at_ms: 10_000, sent_at_ms: 250_000, ..report };
@@ -548,7 +549,7 @@ fn history_shows_when_an_event_happened_not_when_it_was_reported() {
 }
 
 #[test]
-fn paused_rollout_shows_which_node_still_finishes_its_lease() {
+fn paused_rollout_shows_which_node_is_still_finishing_its_work() {
     let (coordinator, agents) = running();
     coordinator.order(&Order::Pause);
     assert_eq!(coordinator.reason(), "Liftlock first finishes its work on cp1");
@@ -643,7 +644,7 @@ async fn planning_uses_facts_collected_after_the_last_lease_ended() {
 }
 
 #[test]
-fn refusal_after_a_coordinator_restart_says_when_missing_agents_should_reconnect() {
+fn plan_refusal_says_when_agents_are_expected_back_after_a_coordinator_restart() {
     let coordinator = Coordinator::new();
     coordinator.enrolled("w1");
     let _agents = ["cp1", "cp2", "cp3"].map(|node| coordinator.connect(node));
@@ -759,7 +760,7 @@ fn step_report_for_a_finished_lease_is_refused() {
 }
 
 #[test]
-fn lease_end_that_is_reported_twice_is_stored_once() {
+fn end_of_a_lease_is_stored_only_once_if_it_is_reported_twice() {
     let (coordinator, mut agents) = running();
     drop(agents[0].received());
     for _ in 0..2 {
@@ -897,7 +898,8 @@ fn unknown_fencing_token_is_recorded_only_once() {
     agents.insert(0, coordinator.connect_with("cp1", 40, None).unwrap());
     agents.push(coordinator.connect_with("w1", 41, None).unwrap());
     assert_eq!(coordinator.count("fence-raised"), 2);
-    // The unknown fencing tokens must not make any node of the new plan count as started.
+    // The rollout must still be preparing: an unknown fencing token does not mean that a node has
+    // started work on the new plan.
     assert_eq!(coordinator.rollout().phase(), v1::RolloutPhase::Preparing);
     prepare_all(&coordinator, &agents);
     assert_eq!(agents[0].grants()[0].fencing_token, 42);
@@ -1063,7 +1065,7 @@ fn peer(certificate_pem: &str) -> Peer {
 }
 
 // Invariant: ACCESS-3
-/// The store must not contain the secret of a join token.
+/// Also checks that the store does not contain the secret of the join token.
 #[test]
 fn used_join_token_is_still_refused_after_a_restart() {
     let coordinator = Coordinator::new();
@@ -1105,7 +1107,7 @@ fn login_with_an_agents_token_fails_and_leaves_the_token_valid() {
 }
 
 #[test]
-fn tokens_of_many_nodes_are_created_together_or_not_at_all() {
+fn batch_of_join_tokens_is_created_completely_or_not_at_all() {
     let coordinator = Coordinator::new();
     let nodes: Vec<NodeName> = (0..=5000).map(|number| format!("w{number}").parse().unwrap()).collect();
     let create = |nodes: &[NodeName]| coordinator.keeper.create_tokens(nodes, &Scope::Unset, 86_400, "alice");
@@ -1123,7 +1125,7 @@ fn tokens_of_many_nodes_are_created_together_or_not_at_all() {
 }
 
 #[test]
-fn token_has_a_limited_lifetime_of_at_most_seven_days() {
+fn join_token_expires_after_at_most_seven_days() {
     let coordinator = Coordinator::new();
     let create = |ttl_seconds| {
         coordinator.keeper.create_token(
@@ -1280,7 +1282,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
     // Invariant: LEASE-1
     #[test]
-    fn each_new_lease_has_a_higher_fencing_token_and_never_overlaps_another_lease(fates in fates()) {
+    fn leases_are_granted_one_at_a_time_with_increasing_fencing_tokens(fates in fates()) {
         let mut world = World::new();
         for fate in fates {
             world.suffer(fate);
@@ -1324,7 +1326,7 @@ impl Coordinator {
         let node = "cp1".parse().unwrap();
         let question = v1::Asked { kind: Some(v1::asked::Kind::ListBackups(v1::ListBackups {})) };
         let asked = self.keeper.ask(&node, question, Duration::from_mins(1));
-        // `join` polls the question first, so that it is sent before `meanwhile` runs.
+        // `join!` polls `asked` first, so the question is sent before `meanwhile` runs.
         tokio::join!(asked, async { meanwhile() }).0
     }
 }
@@ -1428,8 +1430,9 @@ async fn question_numbers_are_never_used_again_even_after_a_restart() {
         answer.await.unwrap();
     }
     assert!(numbers.is_sorted_by(|a, b| a < b), "{numbers:?}");
-    // The coordinator numbers its questions to agents. After a restart, the first number is the
-    // current time in milliseconds. So this time must be higher than all earlier numbers.
+    // The coordinator numbers its questions to agents. After a restart, it starts counting at the
+    // current time in milliseconds. This time must be higher than all earlier numbers, so that no
+    // number is used twice.
     assert!(coordinator.clock.unix_ms() > numbers[2]);
 }
 
@@ -1499,9 +1502,9 @@ fn old_facts_do_not_count_as_the_answer_to_a_new_request() {
 }
 
 // Invariant: HOLD-1
-/// The rollout waits while a control plane does not answer the request for new facts.
+/// The rollout waits until every control plane has answered the request for new facts.
 #[test]
-fn status_names_a_control_plane_that_has_not_sent_the_requested_facts_within_a_minute() {
+fn status_names_a_control_plane_whose_facts_are_still_missing_after_a_minute() {
     let (coordinator, mut agents) = gated();
     // The test's clock advances by a second whenever it is read, so 60 checks take at least a
     // minute.

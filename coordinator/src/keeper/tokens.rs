@@ -115,13 +115,15 @@ impl Keeper {
         self.lock().saved.tokens.clone().into_iter().collect()
     }
 
-    /// Revokes a join token. If the token was used, also revokes all present certificates of the
-    /// token's subject. If this subject is a node, also ends the node's session and lease. If it is
-    /// another operator, also revokes the unused tokens that this operator has created. Returns a
-    /// message about the lease or about the unused tokens, if there are any.
+    /// Revokes a join token. If the token was used, also revokes all certificates that the token's
+    /// subject has now. In that case the function does more, depending on the subject. For a node,
+    /// it ends the node's session and lease. For an operator other than the caller, it revokes the
+    /// unused tokens that this other operator has created. Returns a message about the lease or
+    /// about unused tokens, if there are any.
     ///
-    /// If the node may hold a lease, the function fails unless `fenced` is true. With `fenced`, the
-    /// operator confirms that the machine is switched off or isolated from the cluster.
+    /// If the subject is a node that may hold a lease, the function fails unless `fenced` is true.
+    /// With `fenced`, the caller confirms that the machine is switched off or isolated from the
+    /// cluster.
     pub fn revoke_token(&self, id: &str, fenced: bool, operator: &str) -> Result<Option<String>> {
         let mut state = self.lock();
         let token = state.saved.tokens.get(id).cloned().ok_or_else(|| {
@@ -141,9 +143,8 @@ impl Keeper {
             text.push_str("; the operator confirmed that the machine is off or isolated");
         }
         let record = about(&token, self.record(HistoryKind::TokenRevoked, text));
-        // If this token was used, also revoke the other used tokens of the same node or user.
-        // Otherwise a client could use one of them, until it expires, to get a new certificate for
-        // the same key.
+        // If this token was used, also revoke the other used tokens of the same node or user. Until
+        // it expires, a used token lets a client get a new certificate for the same key.
         let ends = |(other_id, other): &(&String, &TokenRecord)| {
             *other_id == id || (used && other.subject == subject && other.used_for.is_some())
         };
@@ -180,8 +181,11 @@ impl Keeper {
     }
 
     /// Revokes the unused tokens that `user` has created, so that the user cannot log in again with
-    /// one of them. Users who revoke their own certificates keep these tokens for their next login.
-    /// Returns a message that names the revoked tokens, and the user's tokens that are still valid.
+    /// one of them. Exception: if users revoke their own certificates, these tokens stay valid for
+    /// their next login.
+    ///
+    /// Returns a message that lists the revoked tokens. It also lists the tokens with which `user`
+    /// can still log in.
     fn revoke_spare_tokens(
         &self,
         state: &State,

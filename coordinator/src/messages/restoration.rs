@@ -7,7 +7,8 @@ use liftlock_proto::v1;
 use crate::core::restoration::{Member, Running, RunningMember, Situation, Tools};
 
 impl Situation {
-    /// Adds the etcd member of a control plane, as the agent of this control plane describes it.
+    /// Adds the etcd member of the control plane `node`. `etcd` is the description that the node's
+    /// agent has sent.
     pub fn add(&mut self, node: NodeName, etcd: v1::EtcdDescription) {
         // Use default values if an older agent does not report etcd's client URL or the folder of
         // the certificates.
@@ -31,7 +32,8 @@ impl Situation {
             name: member.name,
             peer_urls: member.peer_urls,
         });
-        // Each member lists all members. The member with the highest revision has the newest list.
+        // Each etcd member reports a list of all members. The member with the highest revision has
+        // the newest list.
         if self.running.as_ref().is_none_or(|running| running.revision <= revision) {
             self.running = Some(Running { revision, members: members.collect() });
         }

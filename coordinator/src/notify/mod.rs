@@ -41,8 +41,8 @@ use settings::Destination;
 /// long, or a failed notification may be due again.
 const LOOK_AGAIN: Duration = Duration::from_secs(30);
 
-/// The pause after each check of the rollout. It limits the number of checks during an upgrade,
-/// when the rollout changes many times a second.
+/// The pause after each check of the rollout. During an upgrade the rollout changes many times a
+/// second, and this pause limits how often it is checked.
 const PAUSE: Duration = Duration::from_secs(2);
 
 /// Sends notifications to the destinations in the coordinator's configuration.

@@ -38,8 +38,8 @@ struct Waiting {
 }
 
 impl Outbox {
-    /// Adds a notification for each new event, if the destination `to` is configured to get such
-    /// events. `seen` is the newest rollout.
+    /// Adds a notification for each new event that the destination `to` has subscribed to. `seen`
+    /// is the newest rollout.
     pub(super) fn look(&mut self, seen: Option<&Seen>, to: &Destination, coordinator: &str, now_ms: u64) {
         let situation = seen.map(Seen::situation);
         let Some(known) = &mut self.known else {

@@ -14,7 +14,7 @@ use super::webhook::{Format, Place, Webhook};
 use crate::core::notice::Topic;
 use crate::https::address;
 
-/// The default time that a rollout must be blocked before there is a notification, in minutes.
+/// The default number of minutes that a rollout must be blocked before a notification is sent.
 const BLOCKED_MINUTES: u64 = 15;
 
 named! {
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn error_names_the_invalid_destination_and_its_wrong_setting() {
+    fn error_says_which_destination_and_setting_are_invalid() {
         for (text, parts) in [
             (format!("{SLACK}{SLACK}"), ["\"chat\"", "another destination has this name"]),
             (SLACK.replace("'chat'", "'Chat'"), ["\"Chat\"", "lower-case"]),

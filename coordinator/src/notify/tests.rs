@@ -57,7 +57,7 @@ fn body(request: &str) -> serde_json::Value {
 }
 
 #[tokio::test]
-async fn webhook_gets_each_signed_json_notification_only_once_even_after_a_restart() {
+async fn webhook_notification_is_not_sent_again_after_a_restart() {
     let folder = tempfile::tempdir().unwrap();
     let secret = folder.path().join("secret");
     files::write(&secret, "\u{feff}s3cret\r\n").unwrap();

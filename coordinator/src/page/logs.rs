@@ -31,8 +31,8 @@ pub(super) async fn read(keeper: &Keeper, node: &NodeName, step: &str) -> Result
         return Err(unexpected(node));
     };
     let mut view = LogsView::new(node, commands, !step.is_empty());
-    // Read more output than the page shows, so that the page can detect an output that is too long
-    // to show from its start.
+    // Read more output than the page shows, so that the page can detect when it must cut off the
+    // start of the output.
     outputs::read(&mut view, 2 * SHOWN, |wanted| output_of(keeper, node, wanted)).await?;
     Ok(view)
 }

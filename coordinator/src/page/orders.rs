@@ -22,8 +22,9 @@ use crate::view::paint::Paint;
 use crate::view::preview::{Preview, question};
 use crate::view::rollout::RolloutView;
 
-/// Parses the name of an order, which is an operator's command such as `pause`. Only `retry` uses
-/// `node`. `None` if there is no such order, or if `node` is not a valid name.
+/// Parses the name of an order. An order is an operator's command, such as `pause`. `node` is used
+/// only for `retry`. Returns `None` if there is no such order, or if `retry` gets an invalid node
+/// name.
 fn read(name: &str, node: &str) -> Option<Order> {
     match name {
         "pause" => Some(Order::Pause),
@@ -82,7 +83,7 @@ fn preview(order: &Order, after: v1::Rollout) -> Result<(String, String), Keeper
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Target {
-    /// The node to retry; empty for other orders.
+    /// The node to retry. Empty if the operator is to confirm an action other than `retry`.
     node: String,
 }
 

@@ -50,7 +50,7 @@ fn form_with(code: &str, refusal: Option<&str>) -> Html<String> {
     Html(frame::public("Sign in to Liftlock", &content))
 }
 
-/// Exchanges a code for a session.
+/// Signs a user in: checks the one-time sign-in code, and starts a session.
 pub(super) async fn sign_in(
     State(site): State<Arc<Site>>,
     headers: HeaderMap,
@@ -93,9 +93,9 @@ pub(super) fn cookie(headers: &HeaderMap) -> Option<&str> {
     pairs.find_map(|pair| pair.strip_prefix(SESSION)?.strip_prefix('='))
 }
 
-/// Makes the session cookie, which is valid for `seconds`. Browsers send the cookie only to this
-/// site, and only with requests from this site. If the browser got the cookie over HTTPS, it never
-/// sends the cookie without encryption.
+/// Makes the session cookie, which is valid for `seconds`. Browsers send it only to this site, and
+/// never with cross-site requests (`SameSite=Strict`). If the browser got the cookie over HTTPS, it
+/// sends the cookie only over HTTPS (`Secure`).
 fn session_cookie(headers: &HeaderMap, secret: &str, seconds: u64) -> String {
     let uses_https = headers.get(ORIGIN).is_some_and(|origin| origin.as_bytes().starts_with(b"https://"));
     let secure = if uses_https { "; Secure" } else { "" };

@@ -19,7 +19,7 @@ use crate::view::logs::LogsView;
 
 const OWN: &str = "http://127.0.0.1:7444";
 
-/// A browser, and the page that it looks at.
+/// A simulated browser, and the site to which it sends its requests.
 struct Browser {
     site: Arc<Site>,
     cookie: String,
@@ -276,7 +276,8 @@ fn texts_from_other_machines_are_escaped_in_html() {
     }
 }
 
-/// An upgrade in this phase. A halted upgrade has one node, w1, whose drain has failed.
+/// Creates an upgrade in the given phase. If the phase is `Halted`, the upgrade has one node, w1,
+/// whose drain has failed.
 fn upgrade(phase: v1::RolloutPhase) -> Upgrade {
     let failed = v1::RolloutNode {
         name: "w1".to_owned(),
@@ -338,8 +339,8 @@ fn events_on_the_page_include_the_start_of_the_upgrade() {
     assert_has(&page(v1::RolloutPhase::Halted), &["started an upgrade: v1.30.4 to v1.31.2"]);
 }
 
-/// A report shows the time at which it was made. It says that the upgrade is stuck, but not for how
-/// long.
+/// A report shows the time at which it was made. If the upgrade is stuck, the report says so, but
+/// does not say for how long.
 #[test]
 fn report_omits_how_long_the_upgrade_has_been_stuck() {
     let plan = plan(vec![planned("w1", NodeRole::Worker, Vec::new())]).into();

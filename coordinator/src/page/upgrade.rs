@@ -42,7 +42,7 @@ pub(crate) struct Upgrade {
     pub(crate) now: Timestamp,
 }
 
-/// Where an upgrade is shown.
+/// The medium that shows an upgrade: the web page or a report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Medium {
     /// The web page, which has links to other pages.
@@ -179,8 +179,8 @@ impl Upgrade {
     }
 
     /// Explains why the upgrade makes no progress. If the upgrade waits until a known time, the
-    /// page also shows how long the wait still lasts. A report shows only the time at which the
-    /// wait ends.
+    /// text for the web page includes that time and the remaining duration. The text for a report
+    /// omits the duration.
     fn why<'a>(&'a self, standstill: &'a Standstill, medium: Medium) -> &'a str {
         let reason = self.rollout.reason.as_deref().filter(|_| self.rollout.held_until.is_some());
         let reason = reason.filter(|reason| !medium.is_page() && standstill.why.starts_with(reason));

@@ -50,8 +50,8 @@ struct Failed {
     hash: String,
     /// The refusals that the gates returned just before the failed attempt, based on the facts that
     /// the coordinator had at that time. Before each retry, the coordinator evaluates the gates
-    /// again. If the refusals have changed, so has the cluster, and the coordinator retries without
-    /// waiting.
+    /// again. Different refusals mean that the cluster has changed. The coordinator then retries
+    /// without waiting.
     known: Vec<Refusal>,
     why: NotBegun,
     at: Instant,

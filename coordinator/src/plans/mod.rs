@@ -42,7 +42,7 @@ pub struct Follower {
 }
 
 impl Follower {
-    /// Creates a follower that has not checked the folder yet.
+    /// Creates a [`Follower`] that watches `folder`. Does not check the folder yet.
     pub fn new(keeper: Arc<Keeper>, folder: PathBuf) -> Self {
         Self { keeper, folder, seen: None, attempts: Attempts::default() }
     }
@@ -56,8 +56,8 @@ impl Follower {
         }
     }
 
-    /// Checks the folder once, and starts the document's upgrade if possible. The error says why
-    /// the upgrade did not start.
+    /// Checks the watched folder once, and starts the upgrade that the document in it describes, if
+    /// possible. The error says why the upgrade did not start.
     async fn look(&mut self) -> Result<(), String> {
         let folder = self.folder.clone();
         let found = blocking(move || folder::documents(&folder)).await;

@@ -72,7 +72,7 @@ fn unsafe_files_in_the_plans_folder_are_refused() {
 }
 
 #[test]
-fn folder_must_have_exactly_one_document() {
+fn folder_of_plans_must_contain_exactly_one_document() {
     let only_one = |found: &[Found]| only_one(Path::new("/srv/plans"), found);
     assert_fails(only_one(&[]), &["/srv/plans has no document"]);
     let two = [found("a.yaml", PLAN), found("b.yaml", PLAN)];
@@ -108,8 +108,8 @@ async fn half_written_document_is_not_used() {
     assert_eq!(follower.look().await, Ok(()));
     let refused = follower.look().await.unwrap_err();
     assert!(refused.starts_with("plan.yaml is refused: no-control-plane: "), "{refused}");
-    // Nothing has changed since the refusal, so the coordinator repeats it without asking the
-    // agents for new facts.
+    // Nothing has changed since the coordinator refused the document. So the coordinator returns
+    // the same error again, without asking the agents for new facts.
     assert_eq!(follower.look().await, Err(refused));
     assert_eq!(keeper.acted_on(&Followed::File { name: "plan.yaml".to_owned() }), None);
 }

@@ -1,4 +1,5 @@
-//! Selects the one `UpgradePlan` document in the folder that the coordinator watches.
+//! Selects the `UpgradePlan` document from the coordinator's watched folder. The folder must
+//! contain exactly one document.
 
 use std::path::Path;
 

@@ -71,8 +71,8 @@ impl Service<http::Request<Body>> for AgentsServer {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        // Only `Session` accepts large messages. It checks the client's certificate before it reads
-        // any message.
+        // Only the `Session` call accepts large messages. This is safe because `Session` checks the
+        // client's certificate before it reads any message.
         let is_session = request.uri().path().ends_with("/Session");
         if is_session { self.session.call(request) } else { self.enrolment.call(request) }
     }
@@ -90,8 +90,8 @@ impl AgentService for Agents {
         request: Request<v1::EnrollRequest>,
     ) -> Result<Response<v1::EnrollResponse>, Status> {
         let certified = with_keeper(&self.keeper, move |keeper| keeper.enroll(request.get_ref())).await?;
-        // The client uses the certificate at once, and TLS would refuse it before it is valid. The
-        // time is longer than a second only if the clock was set back.
+        // Wait until the certificate is valid, because the client uses it at once and TLS would
+        // refuse it. Wait at most one second: `valid_in` is longer only if the clock was set back.
         sleep(certified.valid_in.min(Duration::from_secs(1))).await;
         Ok(Response::new(v1::EnrollResponse {
             certificate_pem: certified.certificate_pem,

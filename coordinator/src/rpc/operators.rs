@@ -346,7 +346,8 @@ impl OperatorService for Operators {
     ) -> Result<Response<v1::CreateTokenResponse>, Status> {
         let asked = request.get_ref();
         let scope = Scope::parse(&asked.scope).map_err(Status::invalid_argument)?;
-        // Operators can pass on only the rights that they have themselves.
+        // An operator can create a token for another operator only with rights that the creator
+        // also has.
         let passed_on = Some(scope.rights()).filter(|_| asked.subject() == v1::Subject::Operator);
         let operator =
             operator(&self.keeper, &request, passed_on.into_iter().flatten().chain([Right::Tokens]))?;
@@ -557,7 +558,8 @@ fn starts_work(asked: &Kind) -> bool {
 /// A client that watches a rollout, and the last state of the rollout that was sent to this client.
 struct Watched {
     /// The id of the plan whose rollout the client watches. `None` until the newest rollout is
-    /// known. On a path, the id changes whenever the next stop begins.
+    /// known. In an upgrade over several minor versions, the id changes whenever the next stop
+    /// begins.
     id: Option<PlanId>,
     last: Option<v1::Rollout>,
 }

@@ -24,7 +24,8 @@ const MAX_BYTES: usize = 8 * 1024 * 1024;
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub(super) struct Prometheus {
-    /// The URL without `/api/v1/alerts`: `https://prometheus.example:9090`. It may have a path.
+    /// The server's URL without `/api/v1/alerts`, such as `https://prometheus.example:9090`. The
+    /// URL may include a path prefix.
     url: String,
     /// The file with the bearer token. It is read for every request.
     bearer_token_file: Option<PathBuf>,

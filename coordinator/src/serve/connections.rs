@@ -40,8 +40,8 @@ const STRANGERS: usize = 256;
 /// enrolment needs one call.
 pub(super) const STRANGER_CALLS: u64 = 16;
 
-/// The interval between two searches for connections whose certificate was revoked. The coordinator
-/// also waits this long before it closes such a connection, so that the last answer can still reach
+/// How often the coordinator looks for connections whose certificate was revoked. The coordinator
+/// also waits this long before it closes such a connection, so that its last answer can still reach
 /// the client.
 const REVOKED_EVERY: Duration = Duration::from_secs(1);
 
@@ -328,8 +328,8 @@ mod tests {
         drop(silent);
     }
 
-    /// A silent connection is a connection whose client has not authenticated yet, for example with
-    /// a gRPC call.
+    /// A connection is silent until its client authenticates. A client can authenticate with a gRPC
+    /// call, for example.
     #[tokio::test]
     async fn oldest_silent_connection_is_closed_when_there_are_too_many() {
         let (listener, address) = listener().await;

@@ -41,15 +41,15 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 /// The number of bytes that are kept from the end of each output stream of a hook's command.
 const TAIL: usize = 2000;
 
-/// The number of lines from the end of a command's output that an error message shows.
+/// An error message shows this many of the last lines of a command's output.
 const LINES: usize = 10;
 
 /// The time to wait for more output after a command has ended. The wait needs a limit because a
 /// process that the command left behind can keep the output open.
 const LAST_WORDS: Duration = Duration::from_secs(1);
 
-/// The hooks that `UpgradePlan` documents may use. Also says which process runs the commands of
-/// these hooks.
+/// The hooks that `UpgradePlan` documents may use, and the setting that decides which process runs
+/// the hooks' commands.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Hooks {
     pub(super) targets: HookTargets,
@@ -103,8 +103,8 @@ pub(super) enum HookError {
     Unknown(String),
     #[error("{0}")]
     Distrusted(String),
-    /// An error from the service that runs hook commands as another user, or the reason why this
-    /// service did not answer.
+    /// The hook service, which runs hook commands as another user, returned an error or did not
+    /// answer. The text gives the reason.
     #[error("{0}")]
     Elsewhere(String),
     #[error("the URL of the hook is invalid: {0}")]

@@ -10,7 +10,7 @@ use super::settings::{ServeOptions, Settings};
 pub(crate) struct Installed {
     /// The URL at which agents reach the coordinator.
     pub(crate) url: String,
-    /// The folder with the operator certificate for the user root on this machine. The coordinator
+    /// The folder with the operator certificate that `root` uses on this machine. The coordinator
     /// creates this folder when it starts.
     pub(crate) operator: PathBuf,
 }

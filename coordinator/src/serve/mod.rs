@@ -355,7 +355,7 @@ fn services(
         .http2_keepalive_timeout(Some(KEEPALIVE))
         .layer(InterceptorLayer::new(greeter))
         .add_service(AgentsServer::new(Arc::clone(keeper)))
-        // Clients without a certificate are refused before a large message is read.
+        // Refuse a client without a certificate before reading its message, which may be large.
         .add_service(InterceptedService::new(
             operators.max_decoding_message_size(operators::MAX_MESSAGE),
             any_role.clone(),

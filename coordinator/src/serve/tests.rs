@@ -196,7 +196,8 @@ async fn plan_for_5000_nodes_can_be_made_and_applied() {
     let told = client.get(v1::GetRequest::default()).await.unwrap().into_inner();
     assert_eq!(told.nodes.len(), NODES);
     // Messages from agents have a lower size limit than messages from operators. Check that a
-    // control plane's facts fit into this limit, with 256 KiB added for the labels of the nodes.
+    // control plane's facts, plus 256 KiB for the labels of the nodes, take less than half of the
+    // agents' limit.
     let report = facts(0, &cluster()).encoded_len() + 256 * 1024;
     assert!(report < agents::MAX_MESSAGE / 2);
 

@@ -67,10 +67,10 @@ struct Sled {
 /// A handle to sled's data file, which sled keeps locked. This value is dropped after the sled
 /// database, and its `drop` waits until sled has released the lock.
 ///
-/// The wait is necessary because sled's lock can outlive the store: a thread of sled reports a
-/// finished write before it releases the file. Until the lock is released, the same process could
-/// not open the store again. No other process can take sled's lock in the meantime, because
-/// [`LOCK`] is still locked.
+/// The wait is necessary because sled can still hold the lock after the database was dropped: one
+/// of sled's threads first reports that a write has finished, and only then releases the file.
+/// Without the wait, this process might fail to open the store again. No other process can take
+/// sled's lock during the wait, because [`LOCK`] is still locked.
 struct Data(File);
 
 impl Drop for Data {
@@ -259,7 +259,8 @@ pub(super) fn sync(folder: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
 
-/// Opens a file of the store, or creates it. Only its owner can read it.
+/// Opens one of the store's files, and creates it if it does not exist. A new file is readable only
+/// by its owner.
 pub(super) fn open_data(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
 }
@@ -405,7 +406,7 @@ mod tests {
 
     // Invariant: CRASH-6
     #[test]
-    fn store_that_lost_committed_changes_is_refused_at_every_start() {
+    fn opening_the_store_fails_every_time_if_committed_changes_were_lost() {
         let folder = filled(100);
         let path = folder.path().join("db");
         let clean = fs::File::open(&path).unwrap().metadata().unwrap().len();

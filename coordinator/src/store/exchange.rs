@@ -1,4 +1,4 @@
-//! Replaces the existing store with another one, in a single step.
+//! Atomically replaces the existing store with another one.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn replacing_a_missing_store_leaves_no_extra_folder() {
+    fn no_extra_folder_is_left_if_there_was_no_old_store_to_replace() {
         let folder = tempfile::tempdir().unwrap();
         let store = folder.path().join("store");
         let exchange = Exchange::begin(&store, folder.path().join("other")).unwrap();

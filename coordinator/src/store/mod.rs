@@ -3,7 +3,8 @@
 //! A store is a map from text keys to JSON values. It is loaded once at the start. Afterwards it is
 //! only written, one [`Batch`] after the other. [`records`] describes the keys and their values.
 //!
-//! Invariant: [`Store::commit`] returns only when the whole batch survives a power cut.
+//! Invariant: [`Store::commit`] returns only after the whole batch is durable, so that a power cut
+//! cannot lose it.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

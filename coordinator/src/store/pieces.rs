@@ -63,8 +63,8 @@ pub(super) fn piece_key(key: &str, number: usize) -> Vec<u8> {
     if number == 0 { key.into() } else { format!("{key}{MARK}{number:05}").into() }
 }
 
-/// Returns the range of the keys of a record's pieces, starting with piece `number`. `number` must
-/// not be 0.
+/// A record is stored in pieces. Returns the key range that covers piece `number` and all later
+/// pieces. `number` must not be 0.
 pub(super) fn keys_from(key: &str, number: usize) -> Range<Vec<u8>> {
     piece_key(key, number)..format!("{key}\u{1}").into()
 }

@@ -96,9 +96,9 @@ impl Saved {
         Ok(())
     }
 
-    /// Returns the number of the oldest rollout to keep. Rollouts are kept from the newest
-    /// backwards, until their total number of nodes would exceed `nodes`. The newest rollout and
-    /// the other rollouts of its path are kept even if they exceed this limit.
+    /// Returns the number of the oldest rollout to keep. The store keeps as many of the newest
+    /// rollouts as fit into a total of `nodes` nodes. It always keeps the newest rollout and the
+    /// other rollouts of the same path, even if they exceed this limit.
     fn first_kept_rollout(&self, nodes: usize) -> u64 {
         let Some((newest, rollout)) = self.newest() else { return 0 };
         let path = newest.saturating_sub(u64::from(rollout.path.stop.saturating_sub(1)));

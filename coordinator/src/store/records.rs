@@ -44,7 +44,7 @@ use crate::identity::token::TokenRecord;
 /// - From format 3 on, old records can be missing, because the store prunes them.
 pub const FORMAT: u32 = 3;
 
-/// The number of a plan's nodes that are written in one batch.
+/// How many nodes of a plan are written in one batch.
 const NODES_A_BATCH: usize = 64;
 
 const FORMAT_KEY: &str = "format";
@@ -68,10 +68,11 @@ pub struct Saved {
     /// The sequence numbers of the history records that are warnings. This is a set because pruning
     /// removes thousands of records at once, and must find each number fast.
     warnings: BTreeSet<u64>,
-    /// The fencing tokens of the granted leases whose history records were removed.
+    /// The fencing tokens of leases that were granted, but whose records have since been removed
+    /// from the history.
     pub(super) granted: Granted,
-    /// The limits for the old records that are kept when a new rollout starts. Only tests change
-    /// these limits.
+    /// Limits how many old records are kept when a new rollout starts. Only tests change these
+    /// limits.
     pub(super) kept: Kept,
     /// Join tokens by id.
     pub tokens: BTreeMap<String, TokenRecord>,
@@ -80,8 +81,9 @@ pub struct Saved {
     /// The revocations, by agent or user. Each one covers all certificates that this agent or user
     /// had at a certain time.
     pub revocations: BTreeMap<Subject, Revocation>,
-    /// The last `UpgradePlan` document that the coordinator has handled from the folder of
-    /// `liftlock serve --plans`. The document either started a rollout or needed no upgrade.
+    /// The last `UpgradePlan` document that the coordinator has handled, among those in the folder
+    /// that `liftlock serve --plans` watches. The document either started a rollout or needed no
+    /// upgrade.
     pub acted_on: Option<ActedOn>,
     /// The `UpgradePlan` objects that the coordinator has handled, by uid. Each of them has started
     /// a rollout or needed no upgrade.
@@ -327,16 +329,17 @@ pub struct Change {
     /// A new value for [`Saved::approved`]: new plans for operators to sign, or the same plans with
     /// changed signatures.
     pub approved: Option<Approved>,
-    /// An `UpgradePlan` document to record as handled, so that it starts no further rollout.
+    /// An `UpgradePlan` document that the commit marks as handled, so that the document starts no
+    /// further rollout.
     pub acted_on: Option<ActedOn>,
-    /// An `UpgradePlan` object to record as handled, so that it starts no further rollout. The
-    /// `String` is the object's uid.
+    /// An `UpgradePlan` object that the commit marks as handled, so that the object starts no
+    /// further rollout. The `String` is the object's uid.
     pub object: Option<(String, ActedOnObject)>,
 }
 
 impl Saved {
-    /// Stores a change durably, and then applies it to `self`. If this fails, the change is not
-    /// applied to `self`. But old records may already have been pruned.
+    /// Stores a change durably, and then applies it to `self`. If the change cannot be stored, it
+    /// is not applied, but old records may already have been pruned.
     pub fn commit(&mut self, store: &dyn Store, change: Change) -> Result<(), StoreError> {
         let is_new = |number: &u64| !self.rollouts.contains_key(number);
         let new: Vec<_> = change.rollouts.iter().filter(|(number, _)| is_new(number)).collect();
@@ -649,14 +652,14 @@ impl Entries {
     }
 }
 
-/// Returns the key prefix under which the planned nodes of a later stop are stored. `position`
-/// counts the later stops from 0.
+/// Returns the key prefix for the planned nodes of a stop that comes later in the path. `position`
+/// is the index of this stop among the later stops, starting at 0.
 fn onward_key(head: &str, position: usize) -> String {
     format!("{head}/onward/{position:02}")
 }
 
-/// Returns the prefix of the keys that store the progress of a rollout's hooks. Each key ends with
-/// the moment at which its hooks are called, such as `before-plan`.
+/// Returns the prefix of the keys that store the progress of a rollout's hooks. The rest of each
+/// key names the point in the rollout at which the hooks are called, such as `before-plan`.
 fn hooks_key(head: &str) -> String {
     format!("{head}/hook/")
 }

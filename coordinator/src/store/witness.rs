@@ -13,8 +13,8 @@ use sha2::{Digest, Sha256};
 
 use super::embedded::open_data;
 
-/// The two file offsets that hold the current and the previous commit count. The offsets are far
-/// apart, so that an interrupted write of one count cannot damage the other.
+/// The offsets in the file at which the current and the previous commit count are stored. The
+/// offsets are far apart, so that an interrupted write of one count cannot damage the other.
 const SLOTS: [u64; 2] = [0, 4096];
 const NUMBER: usize = 8;
 const CHECKSUM: usize = 8;

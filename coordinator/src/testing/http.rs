@@ -42,7 +42,7 @@ pub(crate) async fn https(mut answer: impl FnMut(&str) -> String + Send + 'stati
     tokio::spawn(async move {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
-            // Clients that do not trust the certificate end the handshake.
+            // The handshake fails if the client does not trust the certificate.
             if let Ok(stream) = acceptor.accept(stream).await {
                 let _ = exchange(stream, &mut answer).await;
             }

@@ -17,7 +17,7 @@ const SHOWN: usize = 40;
 /// The changes that the add-ons of one stop would make to the current cluster.
 #[derive(Debug, Serialize)]
 pub struct AddonsView {
-    /// The version of the stop.
+    /// The Kubernetes version that the cluster has after this stop of the upgrade path.
     pub to_version: String,
     /// The node that applies the add-ons.
     pub node: String,
@@ -65,8 +65,8 @@ impl From<v1::AddonChange> for AddonChangeView {
 }
 
 impl AddonsView {
-    /// A line with the number of objects for each kind of change, and a line for each object that
-    /// changes.
+    /// Renders the changes of the add-ons. The first line counts the objects for each kind of
+    /// change. Below it, each object that changes has its own line.
     pub fn table(&self, paint: Paint) -> String {
         let title = format!("Add-ons of {}, which {} will apply:", self.to_version, self.node);
         let title = paint.paint(Tone::Strong, &title);

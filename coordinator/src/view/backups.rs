@@ -19,7 +19,7 @@ pub struct BackupsView {
     pub node: String,
     /// One entry per backup, oldest first.
     pub backups: Vec<BackupView>,
-    /// The folders that kubeadm has left behind in the directory that also holds the backups.
+    /// kubeadm's leftover folders. They are in the same directory as the backups.
     pub kubeadm_leftovers: Vec<LeftoverView>,
     /// The total size of the folders that kubeadm has left behind.
     pub kubeadm_leftovers_bytes: u64,

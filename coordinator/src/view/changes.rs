@@ -133,9 +133,9 @@ fn reached(rollout: &RolloutView) -> bool {
     goes_on && !rollout.onward.is_empty()
 }
 
-/// Describes the rollout's new phase. If a failed node has halted the rollout, the text omits the
-/// reason, because the line about that node gives it. If the rollout halts after every node is
-/// upgraded, the text includes the reason.
+/// Describes the rollout's new phase. If the rollout has halted because a node failed, the text
+/// omits the reason, because the output already shows it in that node's line. If the rollout halts
+/// after all nodes have been upgraded, the text includes the reason.
 fn phase(now: &RolloutView) -> Change {
     let state = format!("the rollout is {}", now.phase.name().replace('-', " "));
     let text = match (now.phase, &now.reason) {

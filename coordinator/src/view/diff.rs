@@ -71,7 +71,7 @@ impl DiffView {
             let api = if node.role == "control-plane" { control_plane() } else { None };
             [difference(node, "kubelet", &node.kubelet_version), api]
         };
-        // Plans upgrade only nodes of the cluster, not machines that have not joined.
+        // Ignore machines that have not joined the cluster, because a plan does not upgrade them.
         let inside = nodes.iter().filter(|node| node.is_inside());
         Self { rollout: None, differences: inside.flat_map(of_node).flatten().collect() }
     }

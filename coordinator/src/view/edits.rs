@@ -22,7 +22,7 @@ pub struct EditView {
     /// The setting that an operator has changed, and what the upgrade does to this setting.
     #[serde(flatten)]
     pub edit: Edit,
-    /// The nodes that have the setting, in the order of their leases.
+    /// The nodes that have the setting, in the order in which they are upgraded.
     pub nodes: Vec<String>,
 }
 

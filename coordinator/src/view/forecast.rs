@@ -1,4 +1,5 @@
-//! Shows what the drains of a rollout will cause. Operators read this before they confirm the plan.
+//! Shows the expected effects of a rollout's drains. Operators read this forecast before they
+//! confirm the plan.
 
 use std::fmt::Write as _;
 
@@ -52,8 +53,7 @@ pub struct FindingView {
     pub kind: String,
     /// The node that is drained.
     pub node: String,
-    /// This drain happens during the upgrade to this version, which is one stop of the upgrade
-    /// path.
+    /// The target version of the stop during which the node is drained.
     pub to_version: String,
     /// The affected workload, such as `Deployment shop/cart`.
     pub workload: String,
@@ -61,8 +61,8 @@ pub struct FindingView {
     pub pods: u32,
     /// The disruption budgets that block the drain.
     pub budgets: Vec<BudgetView>,
-    /// What the rollout does about a blocked drain: `pause`, `skip` or `force`; omitted for other
-    /// kinds.
+    /// What the rollout does about a blocked drain: `pause`, `skip` or `force`. Omitted if the
+    /// problem is not a blocked drain.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub on_blocked: Option<OnBlocked>,
     /// What will happen, why, and what to do.
@@ -93,10 +93,10 @@ pub struct RoleDurationView {
     pub role: &'static str,
     /// The median duration of the leases, in seconds.
     pub lease_s: f64,
-    /// The number of leases.
+    /// The number of leases from which the median was computed.
     pub leases: u32,
-    /// The kind of work that was done under these leases, such as `join`; omitted if the nodes were
-    /// upgraded in place. docs/json.md explains each kind.
+    /// The kind of work that the measured leases were for, such as `join`; omitted if the nodes
+    /// were upgraded in place. docs/json.md explains each kind.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub part: Option<String>,
 }
@@ -177,7 +177,8 @@ impl RoleDurationView {
 }
 
 impl ForecastView {
-    /// The forecast for people: a line with the result, and a list of the findings.
+    /// Formats the forecast as human-readable text: a line with the result, and a list of the
+    /// findings.
     pub fn table(&self, paint: Paint) -> String {
         let halts = self.findings.iter().any(FindingView::halts);
         let (tone, verdict) = match &self.unknown {
@@ -223,7 +224,8 @@ impl ForecastView {
         text
     }
 
-    /// Summarizes the findings. Call this function only if no finding halts the rollout.
+    /// Summarizes the findings of the forecast. Call this function only if none of them would halt
+    /// the rollout.
     fn without_a_halt(&self) -> String {
         let at =
             |word: OnBlocked| self.findings.iter().filter(move |finding| finding.on_blocked == Some(word));

@@ -1,4 +1,4 @@
-//! The output of the commands that steps ran on a node.
+//! Shows the output of the commands that were run on a node during its steps.
 
 use std::fmt::Write as _;
 
@@ -116,8 +116,8 @@ impl CommandView {
     }
 }
 
-/// Shows the command's output, as far as it was fetched. If `output` is `None`, shows a summary of
-/// the command instead.
+/// Shows the part of the command's output that was fetched. If `output` is `None`, shows a summary
+/// of the command instead.
 impl View for CommandView {
     fn table(&self, paint: Paint) -> String {
         match &self.output {
@@ -191,8 +191,8 @@ mod tests {
         );
     }
 
-    /// A node without stored output may still have run steps, for example if its disk was full. So
-    /// the message refers to `liftlock history`.
+    /// A node may have run steps without storing their output, for example if its disk was full. So
+    /// the message suggests `liftlock history`.
     #[test]
     fn logs_command_suggests_liftlock_history_if_no_output_is_stored() {
         assert_eq!(

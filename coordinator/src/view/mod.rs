@@ -1,5 +1,5 @@
-//! Converts gRPC messages to output: fields for programs, and texts and tables for people. The
-//! command line, the web page, the notifications and the metrics use this module. It sends no
+//! Converts gRPC messages to output: machine-readable fields, and human-readable texts and tables.
+//! The command line, the web page, the notifications and the metrics use this module. It sends no
 //! requests itself.
 
 pub mod addons;

@@ -90,8 +90,8 @@ impl RolloutView {
         if node.failure.is_some() || !is_rolled_back {
             return node.failure.clone();
         }
-        // A rollback runs under a separate lease. Skip that lease, because the outcome of the lease
-        // before it shows whether the node's upgrade failed.
+        // A rollback runs under its own lease. Skip that lease. Only the outcome of the previous
+        // lease shows whether the node's upgrade failed.
         let rollback = node.fencing_token.filter(|_| node.phase != NodePhase::ToRollBack);
         let last_end = events.iter().rfind(|event| {
             event.node.as_ref() == Some(&node.name)

@@ -5,11 +5,12 @@ use liftlock_proto::v1::{OutputText, ReadOutput};
 use crate::view::logs::{CommandView, LogsView};
 
 /// Fetches the output of commands from the node's agent and stores it in `view`. Skips each command
-/// whose `output` is `None`. The callback `ask` sends a question to the agent. Only the final lines
-/// of each output are fetched, up to about `last` bytes. If `last` is 0, the whole output is
-/// fetched.
+/// whose `output` is `None`. The callback `ask` sends a question to the agent. Fetches only the end
+/// of each output, up to about `last` bytes. If `last` is 0, fetches the whole output.
 ///
-/// # Errors The first error of `ask`.
+/// # Errors
+///
+/// Returns the first error that `ask` returns.
 pub(crate) async fn read<E, F>(
     view: &mut LogsView,
     last: usize,

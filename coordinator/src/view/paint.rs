@@ -5,8 +5,9 @@ use clap::builder::styling::{AnsiColor, Style};
 
 use crate::view::wrap::NO_BREAK;
 
-/// All terminal escape sequences that this program prints itself. Any other sequence comes from
-/// another machine, so it is printed as harmless text.
+/// All terminal escape sequences that this program prints itself. Any other sequence in the output
+/// must have come from another machine. Such a sequence is escaped, so that it cannot control the
+/// terminal.
 pub const SEQUENCES: [&str; 6] =
     ["\u{1b}[0m", "\u{1b}[1m", "\u{1b}[2m", "\u{1b}[31m", "\u{1b}[32m", "\u{1b}[33m"];
 

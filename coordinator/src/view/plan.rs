@@ -383,7 +383,7 @@ impl PlanAnswerView {
         paint.paint(Tone::Strong, &format!("Stop {number} of {}: {what}", self.onward.len() + 1))
     }
 
-    /// Lists the nodes and the point of no return of each stop.
+    /// Describes each stop of the path, with the stop's nodes and its point of no return.
     fn each_stop(&self, paint: Paint) -> String {
         let Some(first) = &self.plan else { return String::new() };
         if self.onward.is_empty() {
@@ -461,7 +461,8 @@ impl PlanView {
         text
     }
 
-    /// The nodes and the point of no return, without the steps.
+    /// A summary of the plan. It shows the nodes and the point after which no rollback is possible,
+    /// but does not list the steps.
     pub fn summary(&self, paint: Paint) -> String {
         let mut text = self.heading(paint);
         for (position, node) in (1..).zip(&self.nodes) {
@@ -573,9 +574,9 @@ impl PlanView {
         match (&self.way_back, &self.point_of_no_return) {
             (way_back, Some(end)) => {
                 let line = format!("Point of no return: {} on {}.", end.step, end.node);
-                // With `Cause::ApiMinor`, individual nodes can still be rolled back after the point
-                // of no return. This is possible until the last node is upgraded. Other causes do
-                // not allow it.
+                // If the cause of the point of no return is `Cause::ApiMinor`, individual nodes can
+                // still be rolled back after that point, until the last node is upgraded. With any
+                // other cause, they cannot.
                 let until = match way_back {
                     PointOfNoReturn::At { cause: Cause::ApiMinor, .. } => {
                         " After the last node is upgraded, nothing can be rolled back."

@@ -96,8 +96,8 @@ impl Preview {
             use NodePhase::{Leased, Pending, Prepared, ToRetry};
             matches!(phase, Pending | Prepared | ToRetry | Leased)
         });
-        // No node is left to upgrade, except for workers that could not be drained. The preview
-        // therefore describes the rollback of these workers.
+        // If no node is left to upgrade, the only remaining work is to roll back the workers that
+        // could not be drained. Describe that rollback.
         if next.is_empty() {
             return self.rollback(paint);
         }
@@ -151,9 +151,9 @@ impl Preview {
     fn rollback(&self, paint: Paint) -> String {
         let mut waiting = self.in_phase(|phase| phase == NodePhase::ToRollBack);
         waiting.reverse();
-        // The control plane with `Part::End` is rolled back last, because it deletes the Node
-        // objects of other machines. It can do that only after those machines have left the
-        // cluster.
+        // One control plane, marked with `Part::End`, deletes the Node objects of other machines.
+        // It can delete them only after those machines have left the cluster, so it is rolled back
+        // last.
         waiting.sort_by_key(|node| node.part() == Part::End);
         let back = [self.in_phase(|phase| phase == NodePhase::Leased), waiting].concat();
         let (from, to) = (self.plan.to_version, self.plan.from_version);

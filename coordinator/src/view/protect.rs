@@ -63,8 +63,8 @@ pub struct SealView {
 pub struct ProtectionVerdictView {
     /// The node's name.
     pub node: String,
-    /// The recorded (sealed) state of the protected paths. The agent compared their current state
-    /// with this record.
+    /// The seal: the recorded state of the protected paths. The agent compared the current state of
+    /// the paths with the seal.
     pub seal: Option<SealView>,
     /// The number of compared paths.
     pub paths: u32,

@@ -604,7 +604,8 @@ impl RolloutView {
         table
     }
 
-    /// Describes the rollout for people. Times of active leases are counted up to `now`.
+    /// Describes the rollout as human-readable text. The duration of an active lease is measured
+    /// from its start to `now`.
     pub(super) fn text(&self, now: Timestamp, paint: Paint) -> String {
         let standstill = self.standstill(now);
         let first = standstill.as_ref().map(|standstill| standstill.line(now, paint) + "\n");

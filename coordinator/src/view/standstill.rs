@@ -127,9 +127,8 @@ impl RolloutView {
         }
         let mut nodes = self.nodes.iter();
         match self.phase {
-            // During the preparation, the rollout counts as waiting for a node only if this node is
-            // disconnected. Connected nodes do not wait for their turn: they all prepare at the
-            // same time.
+            // All connected nodes prepare at the same time. So during the preparation, the rollout
+            // counts as waiting for a node only if that node is disconnected.
             RolloutPhase::Preparing => nodes.find(|node| node.phase == NodePhase::Pending && !node.connected),
             RolloutPhase::Running => nodes.find(|node| {
                 matches!(node.phase, NodePhase::Pending | NodePhase::Prepared | NodePhase::ToRetry)
@@ -334,7 +333,7 @@ mod tests {
     /// The view shows a rollback as "on hold" only if the coordinator has set the field
     /// `waits_for`.
     #[test]
-    fn automatic_rollback_is_shown_as_waiting_only_if_the_coordinator_says_what_it_waits_for() {
+    fn automatic_rollback_is_shown_as_on_hold_only_if_the_coordinator_reports_a_cause() {
         let rollout = |waits_for: &str| v1::Rollout {
             phase: v1::RolloutPhase::RollingBack.into(),
             reason: "w2: step drain: a budget allows none".to_owned(),

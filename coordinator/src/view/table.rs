@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn narrow_table_wraps_sentences_and_leaves_out_optional_columns() {
+    fn table_fits_a_narrow_terminal_by_wrapping_text_and_omitting_optional_columns() {
         let mut table = Table::new(&["NO", "GATE", "CONDITION"]).spare(&["NO"]);
         let condition = "every Node of the cluster is Ready";
         table.row(vec![

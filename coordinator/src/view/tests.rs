@@ -240,8 +240,8 @@ fn halted_rollout_is_still_active_while_a_node_has_a_lease() {
     assert!(!RolloutView::from(halted).is_at_rest());
 }
 
-/// A node counts as unfinished until its lease ends. But if the rollout has halted and no node
-/// holds a lease, no node counts as unfinished.
+/// `is_unfinished` is true while a node waits for its lease or holds it. It is false for every node
+/// if the rollout has halted and no node holds a lease.
 #[test]
 fn node_counts_as_unfinished_until_its_lease_ends() {
     let running = RolloutView::from(running());
@@ -493,7 +493,7 @@ fn names_of_phases_in_json_stay_the_same_in_every_release() {
 }
 
 #[test]
-fn status_shows_when_the_rollout_should_end() {
+fn status_shows_the_expected_end_time_of_the_rollout() {
     let at = |expected_end_ms| status(v1::Rollout { expected_end_ms, ..running() }, Paint::OFF);
     let in_time = at(NOON + 45 * 60_000);
     assert!(in_time.contains(" by alice, expected end 2026-01-01T12:45:00Z, in 25 min\n"), "{in_time}");
@@ -547,7 +547,8 @@ fn rollout_table_fits_into_a_terminal_of_80_columns() {
     assert!(!table(Paint::OFF).concat().contains('…'), "without a terminal nothing is shortened");
 }
 
-/// An event of a lease of cp2, this many seconds after noon.
+/// Creates a history event for the lease `token` on cp2. `seconds` is the event's time, in seconds
+/// after noon.
 fn event(seconds: u64, token: u64, kind: &str, text: &str) -> v1::HistoryEvent {
     v1::HistoryEvent {
         at_ms: NOON + seconds * 1000,

@@ -12,7 +12,7 @@ use crate::view::paint::Paint;
 use crate::view::plan::PlanView;
 use crate::view::rollout::RolloutView;
 
-/// The output of `liftlock get`, which `liftlock plan -f` and `liftlock apply -f` accept.
+/// The output of `liftlock get`. It is valid input for `liftlock plan -f` and `liftlock apply -f`.
 #[derive(Debug, Serialize)]
 pub struct UpgradePlanView {
     /// The document that describes the rollout.

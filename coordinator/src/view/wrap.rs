@@ -1,4 +1,4 @@
-//! Wraps text at words, so that no terminal breaks it in the middle of a word.
+//! Wraps text between words, so that the terminal does not break a line in the middle of a word.
 
 use std::borrow::Cow;
 
@@ -56,7 +56,7 @@ mod tests {
     use crate::view::paint::{Paint, Tone};
 
     #[test]
-    fn long_lines_are_wrapped_at_words_and_short_lines_are_unchanged() {
+    fn only_long_lines_are_wrapped_at_word_boundaries() {
         let text = "w1 has no agent: install\n  kube-system: pods are not ready\n\nshort  line \n";
         let expected =
             "w1 has no agent:\n  install\n  kube-system: pods\n    are not ready\n\nshort  line \n";

@@ -20,7 +20,7 @@ use crate::plan::Purpose;
 use crate::step::Step;
 use crate::v1;
 
-/// The largest number of signatures for one path.
+/// The maximum number of signatures for one upgrade path.
 pub const MOST_SIGNATURES: usize = 64;
 
 /// Everything that one node may do under one signed plan.
@@ -79,7 +79,7 @@ pub enum Work {
 }
 
 impl Work {
-    /// Returns the kind of work for a rollback.
+    /// Returns the [`Work`] variant that describes a rollback.
     /// - `undoes_finished` is true if the node has completed all its steps, or if the rollback runs
     ///   [`Share::rollback_steps`].
     /// - `on_failure` is true if the plan rolls back the whole cluster after a failure.
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn signed_rollback_also_needs_the_upgrade_signatures_but_accepts_expired_ones() {
+    fn signed_rollback_also_needs_the_upgrade_signatures_which_may_have_expired() {
         let upgrade = [signed("alice", Purpose::Raise, 10), signed("bob", Purpose::Raise, 10)];
         let rollback = [signed("carol", Purpose::RollBack, 100)];
         let both = [upgrade.as_slice(), &rollback].concat();

@@ -10,8 +10,8 @@ use super::Hash;
 use crate::plan::Purpose;
 use crate::same_fields;
 
-/// The namespace of the signatures. A signature that the same key has made for Git or for a login
-/// has another namespace, and is not valid here.
+/// The SSH signature namespace for plans. A signature for Git or for a login has another namespace,
+/// so it is not valid here, even if it was made with the same key.
 pub const NAMESPACE: &str = "liftlock-plan";
 
 /// An operator's signature, not verified yet.

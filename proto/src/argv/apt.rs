@@ -15,8 +15,8 @@ pub struct Apt;
 
 impl PackageCommands for Apt {
     fn refresh(&self) -> Argv {
-        // `Error-Mode=any` does the same as the flag `--error-on=any`. apt before 2.1 would refuse
-        // that flag, but it ignores an unknown setting in `--option`.
+        // Use `Error-Mode=any` instead of the equivalent flag `--error-on=any`. Versions of apt
+        // before 2.1 refuse that flag, but they ignore an unknown setting in `--option`.
         argv(&["apt-get", "update", "--quiet", "--option=APT::Update::Error-Mode=any"])
     }
 
@@ -58,8 +58,9 @@ pub fn apt_hold(packages: &[&str]) -> Argv {
     [argv(&["apt-mark", "hold"]), argv(packages)].concat()
 }
 
-/// The options of every installation. They make apt keep the operator's configuration files. They
-/// also let apt change held packages, because the command names the exact version to install.
+/// The options that are passed to every installation. They make apt keep the operator's
+/// configuration files. They also let apt change held packages. That is intended, because the
+/// command names the exact version to install.
 fn apt_options() -> Argv {
     argv(&[
         "--yes",

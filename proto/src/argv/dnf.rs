@@ -40,8 +40,8 @@ impl RpmCommands for Dnf {
         argv(&["dnf", "--version"])
     }
 
-    /// Makes dnf read the repository files in `folder`. dnf needs no separate cache folder, so
-    /// `_cache` is not used: dnf names each cache after the address of its repository, and
+    /// Makes dnf read the repository files in `folder`. `_cache` is unused, because dnf needs no
+    /// separate cache folder. dnf names each cache after the address of its repository, so
     /// different repositories never share a cache.
     fn with_repositories(&self, mut argv: Argv, folder: &str, _cache: &str) -> Argv {
         argv.push(format!("--setopt=reposdir={folder}"));

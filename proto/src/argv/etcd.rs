@@ -23,9 +23,9 @@ pub fn ctr_image(image: &str) -> Argv {
     argv(&["ctr", "--namespace", "k8s.io", "images", "list", "--quiet", &format!("name=={image}")])
 }
 
-/// Runs one of etcd's tools from etcd's own image with containerd's `ctr`, which needs neither the
-/// kubelet nor the API server. The tool sees /etc/kubernetes and `data_dir` at their usual paths,
-/// and can write only to `data_dir`. Liftlock prints this command and does not run it.
+/// The command that runs one of etcd's tools in etcd's own image. It uses containerd's `ctr`, which
+/// needs neither the kubelet nor the API server. The tool sees /etc/kubernetes and `data_dir` at
+/// their usual paths, and can write only to `data_dir`. Liftlock only prints this command.
 pub fn in_etcds_image(image: &str, data_dir: &str, tool: Argv) -> Argv {
     let mount = |path: &str, access: &str| format!("type=bind,src={path},dst={path},options=rbind:{access}");
     let mut argv = argv(&["ctr", "--namespace", "k8s.io", "run", "--rm", "--net-host"]);
@@ -37,9 +37,9 @@ pub fn in_etcds_image(image: &str, data_dir: &str, tool: Argv) -> Argv {
     argv
 }
 
-/// Runs a command in the pod of the etcd member on `node`. The pod has etcd's tools, and the
-/// certificates are at the same paths as on the node. Liftlock prints this command and does not run
-/// it.
+/// Returns a `kubectl exec` command line that runs `command` in the etcd pod on `node`. The pod has
+/// etcd's tools, and the certificates are at the same paths as on the node. Liftlock only prints
+/// this command line, and never runs it.
 pub fn in_etcds_pod(node: &str, command: Argv) -> Argv {
     let mut argv = argv(&["kubectl", "--namespace=kube-system", "exec", &format!("etcd-{node}"), "--"]);
     argv.extend(command);

@@ -4,8 +4,8 @@ use super::{Argv, argv};
 use crate::plan::Role;
 use crate::version::KubernetesVersion;
 
-/// `kubeadm upgrade apply v1.36.2 --yes`: upgrades the first control plane. Ignores errors of the
-/// preflight checks in `ignored`.
+/// `kubeadm upgrade apply v1.36.2 --yes`: upgrades the first control plane. `ignored` lists the
+/// preflight checks whose errors kubeadm ignores.
 pub fn kubeadm_upgrade_apply(version: KubernetesVersion, ignored: &[String]) -> Argv {
     let apply = argv(&["kubeadm", "upgrade", "apply", &version.to_string(), "--yes"]);
     [apply, ignore_preflight_errors(ignored)].concat()
@@ -55,9 +55,9 @@ pub fn kubeadm_upgrade_apply_back(version: KubernetesVersion, ignored: &[String]
 }
 
 /// The kubeadm command that Liftlock uses after a restore of etcd. It updates kubeadm-config,
-/// kubelet-config and kube-proxy to the version that the nodes run. From 1.32 on, the command
-/// leaves the node's files and `CoreDNS` unchanged, so the operator's settings in them are kept. It
-/// ignores errors of the preflight checks in `ignored`.
+/// kubelet-config and kube-proxy to the version that the nodes run. From Kubernetes 1.32 on, the
+/// command changes neither the node's files nor `CoreDNS`, which therefore keep the operator's
+/// settings. The command ignores errors of the preflight checks that `ignored` names.
 pub fn kubeadm_upgrade_objects(version: KubernetesVersion, ignored: &[String]) -> Argv {
     let mut argv = kubeadm_upgrade_apply_force(version, ignored);
     if version.minor >= PHASES {
@@ -79,8 +79,8 @@ pub fn kubeadm_upgrade_static_pods() -> Argv {
 }
 
 /// `kubeadm join` with a configuration file. A file is used because secrets in arguments would
-/// appear in the list of processes. The command ignores errors of the preflight checks in
-/// `ignored`.
+/// appear in the list of processes. `ignored` lists the preflight checks whose errors kubeadm
+/// ignores.
 pub fn kubeadm_join(configuration: &str, ignored: &[String]) -> Argv {
     let join = argv(&["kubeadm", "join", &format!("--config={configuration}")]);
     [join, ignore_preflight_errors(ignored)].concat()

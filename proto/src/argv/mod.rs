@@ -72,7 +72,8 @@ pub trait PackageCommands: Send + Sync {
     /// Downloads packages of a version without installing them. A package manager without a
     /// download folder of its own stores them in `folder`.
     fn fetch(&self, packages: &[&str], version: KubernetesVersion, folder: &str) -> Argv;
-    /// Installs any build of `packages` at the given version.
+    /// Installs `packages` at the given Kubernetes version. Any package revision of this version is
+    /// accepted.
     fn install(&self, packages: &[&str], version: KubernetesVersion) -> Argv;
 }
 

@@ -24,8 +24,8 @@ pub trait RpmCommands: PackageCommands {
     /// Installs package files that were downloaded from a repository. Their dependencies come from
     /// the repositories.
     fn downloaded_files(&self, files: &[String]) -> Argv;
-    /// Makes a command respect the operator's list of excluded packages. The commands that install
-    /// the Kubernetes packages ignore this list.
+    /// Changes a command so that it respects the operator's list of excluded packages. Without this
+    /// change, the commands ignore the list, so that they can install the Kubernetes packages.
     fn with_excludes(&self, argv: Argv) -> Argv {
         argv
     }

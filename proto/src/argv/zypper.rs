@@ -11,8 +11,9 @@ pub struct Zypper;
 /// never exists.
 const NO_REPOSITORIES: &str = "--reposd-dir=/var/lib/liftlock/no-repositories";
 
-/// The start of every `zypper install`. It contains `--oldpackage`, because without this option
-/// zypper skips older packages and still reports success.
+/// The first arguments of every `zypper install` command. They include `--oldpackage`, because
+/// without this option zypper skips packages that are older than the installed ones and still
+/// reports success.
 fn install() -> Argv {
     argv(&["zypper", "--non-interactive", "--no-refresh", "install", "--no-recommends", "--oldpackage"])
 }

@@ -20,10 +20,10 @@ use tokio::time::{sleep, timeout};
 /// The path at which Prometheus looks for metrics.
 const PATH: &str = "/metrics";
 
-/// The format of [`Metrics`](super::Metrics).
+/// The HTTP content type with which [`Metrics`](super::Metrics) are served.
 const FORMAT: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// How many clients can be connected at the same time. More clients wait.
+/// How many clients can be connected at the same time. Any further clients must wait.
 const CLIENTS: usize = 16;
 
 /// How long a client may be connected. Each connection gets one answer.

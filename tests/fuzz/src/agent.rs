@@ -28,7 +28,8 @@ use liftlock_proto::version::KubernetesVersion;
 use prost::Message as _;
 use tokio::sync::{mpsc, watch};
 
-/// The hash of the cluster's CA in the configuration of an agent that requires signatures.
+/// The hash of the cluster's CA. The agent is configured with this hash for its checks of
+/// signatures.
 pub const CLUSTER_CA: &str = "sha256:0000000000000000000000000000000000000000000000000000000000000000";
 
 /// The maximum number of times that the agent is polled for one fuzz input. The simulated time
@@ -45,7 +46,9 @@ const POLLS_BETWEEN_MESSAGES: usize = 100;
 /// Returns `Some` if the agent reports that a lease ended successfully. If a signature is required,
 /// also returns `Some` for a lease that failed.
 ///
-/// # Panics If the agent starts a step without the required signature.
+/// # Panics
+///
+/// If the agent starts a step without the required signature.
 pub fn to_agent(bytes: &[u8]) -> Option<()> {
     static KEY: LazyLock<SecretKey> = LazyLock::new(SecretKey::generate);
     let (first, mut bytes) = bytes.split_first()?;

@@ -51,7 +51,7 @@ impl Narrator {
         self.line(&format!("\n{}", self.paint("1", text)));
     }
 
-    /// Prints a fault that the demo causes.
+    /// Prints a message about a fault that the demo injects.
     pub(super) fn alarm(&self, text: &str) {
         self.line(&format!("{}{}", " ".repeat(INDENT), self.paint("1;31", text)));
     }

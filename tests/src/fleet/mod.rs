@@ -52,7 +52,7 @@ const DEFINITION: &str = include_str!("../../../deploy/kubernetes/upgradeplans.y
 /// The roles that allow the coordinator to use `UpgradePlan` objects.
 const ROLE: &str = include_str!("../../../deploy/kubernetes/rbac.yaml");
 
-/// The user that has the roles in [`ROLE`].
+/// The service account that is bound to the roles in [`ROLE`].
 const PLANS_ACCOUNT: &str = "system:serviceaccount:kube-system:liftlock-plans";
 
 /// The Liftlock processes of a stand-in cluster: one coordinator, and one agent per node. All
@@ -79,7 +79,8 @@ pub const NOTE: &str = "/usr/local/sbin/note";
 /// image registry.
 pub const OFFLINE: &str = "/var/lib/offline";
 
-/// The port at which each agent serves metrics, at its node's address ([`Terms::metrics`]).
+/// The port for the agents' metrics. If [`Terms::metrics`] is set, each agent listens on this port
+/// at its node's address.
 pub const METRICS_PORT: u16 = 7445;
 
 /// Settings of a fleet that a test can change.
@@ -108,13 +109,13 @@ pub struct Terms {
     pub on_node: Option<&'static str>,
     /// The agents serve metrics.
     pub metrics: bool,
-    /// The agents run only plans that this many of [`keys::SIGNERS`] have signed. With 0 they accept
-    /// unsigned plans.
+    /// How many of the operators in [`keys::SIGNERS`] must sign a plan before the agents run it.
+    /// With 0, the agents accept unsigned plans.
     pub signatures: usize,
     /// If [`Self::redeploy`] is set too, each agent encrypts the data that it saves for the new
     /// system. The key is in the file [`EXPORT_KEY`], which the test must write on each node.
     pub export_key: bool,
-    /// The executable that the coordinator runs, for example from an earlier release. `None`
+    /// The executable to run as the coordinator, for example that of an earlier release. `None`
     /// selects the current version.
     pub coordinator: Option<&'static Utf8Path>,
     /// The executable that the agents run, for example from an earlier release. `None` selects the
@@ -389,8 +390,8 @@ impl Fleet {
     }
 
     /// The arguments that make `liftlock-agent` import its saved data after the node's system was
-    /// replaced. They name the node, the stand-in node's folders, and the folder [`STORE`], which
-    /// contains the saved data.
+    /// replaced. The arguments give the name and the folders of the stand-in node, and the folder
+    /// with the saved data ([`STORE`]).
     fn import_command(&self, node: &str) -> Result<Vec<String>> {
         let tree = &self.cluster.machine(node)?.tree;
         let key = self.terms.export_key.then(|| format!("--key-file={EXPORT_KEY}"));

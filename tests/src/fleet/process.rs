@@ -77,7 +77,8 @@ impl Process {
         Ok(kill(self.pid()?, signal)?)
     }
 
-    /// Kills only this process, and waits for its end.
+    /// Kills the process, but not the rest of its process group. Waits until the process has
+    /// exited.
     pub fn kill(mut self) -> Result<()> {
         self.signal(Signal::SIGKILL)?;
         self.child.wait()?;

@@ -51,7 +51,7 @@ impl OnTerminal {
         let (mut output, shown) = (File::from(master.try_clone()?), Arc::clone(&screen));
         let reader = thread::spawn(move || {
             let mut bytes = [0; 4096];
-            // Reading fails when the program has closed the terminal.
+            // The loop ends when the program closes the terminal, because `read` then fails.
             while let Ok(length @ 1..) = output.read(&mut bytes) {
                 locked(&shown).process(&bytes[..length]);
             }

@@ -68,9 +68,9 @@ pub enum Call {
 pub struct Recording {
     /// The recorded system calls.
     pub calls: Vec<Call>,
-    /// Whether appended bytes reach the disk in their order. This is true on XFS, and on ext4
-    /// unless it is mounted with data=writeback: both extend a file only after its bytes are on the
-    /// disk.
+    /// Whether appended bytes reach the disk in the order in which they were written. This is true
+    /// on XFS, and on ext4 unless it is mounted with data=writeback. Both file systems increase a
+    /// file's size only after the new bytes are on the disk.
     pub appended_in_order: bool,
 }
 
@@ -79,7 +79,7 @@ pub struct Recording {
 pub struct State {
     /// The number of system calls before the power cut.
     pub calls: usize,
-    /// The part of the unsynced data that has survived.
+    /// Which of the unsynced writes survived the power cut.
     pub mixture: Mixture,
     /// The data that the traced program had reported as durably stored before the power cut.
     pub acknowledged: Vec<String>,
@@ -94,7 +94,7 @@ type Entries = BTreeMap<PathBuf, Option<Vec<u8>>>;
 pub enum Mixture {
     /// No unsynced data survives.
     Nothing,
-    /// All unsynced data survives, as after a kill of the program.
+    /// All unsynced data survives, as it does if only the program is killed.
     Everything,
     /// All unsynced data survives, except a part of the last write.
     LastWriteTorn,
@@ -103,9 +103,9 @@ pub enum Mixture {
     NamesOnly,
     /// Unsynced file contents survive, but unsynced changes of file names do not.
     BytesOnly,
-    /// A random part of the unsynced data survives. Of the file contents, random blocks survive. Of
-    /// the changes to file names, those up to a random point in time survive. The value is the seed
-    /// for these choices.
+    /// A random part of the unsynced data survives. Each unsynced block of a file is kept or lost
+    /// at random. Changes to file names are kept up to a random point in time. The value is the
+    /// seed for these choices.
     Some(u64),
 }
 
@@ -119,8 +119,8 @@ const BLOCK: usize = 512;
 
 impl Recording {
     /// Returns the distinct states that a power cut can leave. The cut can come before or after any
-    /// system call. At each of these points, the function tries every non-random [`Mixture`]. It
-    /// also tries as many random mixtures as `mixtures` says. If there are more than `limit`
+    /// system call. At each of these points, the function tries every non-random [`Mixture`] and
+    /// some random ones. `mixtures` is the number of random ones. If there are more than `limit`
     /// states, the function returns an evenly spread sample.
     pub fn states(&self, mixtures: u64, limit: usize) -> Vec<State> {
         let mut states: Vec<State> = Vec::new();

@@ -20,8 +20,8 @@ use nix::unistd::Pid;
 
 use super::disk::{Call, Recording};
 
-/// The file in which the traced child process reports the data that it has stored durably. The file
-/// is next to the recorded folder `folder`.
+/// The file in which the traced child process reports which data it has stored durably. The file is
+/// next to `folder`, the folder whose changes are recorded.
 pub fn acknowledgements(folder: &Path) -> PathBuf {
     folder.with_extension("acknowledged")
 }
@@ -277,8 +277,8 @@ fn descriptor_link(thread: Pid, descriptor: u64) -> PathBuf {
 
 struct OpenFile {
     link: PathBuf,
-    /// The number that identifies the file in the recording. `None` for the file
-    /// [`acknowledgements`].
+    /// The number that identifies the file in the recording. `None` if this is the file in which
+    /// the traced process reports its durable writes (see [`acknowledgements`]).
     file: Option<u64>,
 }
 

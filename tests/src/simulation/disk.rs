@@ -27,9 +27,11 @@ pub(super) struct SimulatedDisk {
     node: String,
     laws: Laws,
     sabotage: Option<Sabotage>,
-    /// The node's machine; set only if the rollout replaces the machine's whole system. The fencing
-    /// token is then also written to a file on this machine. The agent saves that file for the new
-    /// system. If the file is missing, the agent concludes that the system was replaced.
+    /// The node's machine. It is set only if the rollout replaces the machine's whole system.
+    ///
+    /// In that case, the simulated disk also writes the fencing token to a file on this machine,
+    /// and the agent saves that file for the new system. If the file is missing from the machine,
+    /// the agent concludes that the system was replaced.
     machine: Option<Twin>,
     state: Arc<Mutex<State>>,
 }
@@ -56,8 +58,8 @@ impl SimulatedDisk {
         Self { node: node.to_owned(), laws: laws.clone(), sabotage, machine: None, state: Arc::default() }
     }
 
-    /// Attaches the disk to `machine`. This is for a rollout that replaces the machine's whole
-    /// system.
+    /// Makes the disk also write the fencing token to a file on `machine`. This is needed if the
+    /// rollout replaces the machine's whole system.
     pub(super) fn in_machine(self, machine: &Twin) -> Self {
         Self { machine: Some(machine.clone()), ..self }
     }

@@ -54,8 +54,8 @@ struct NodeLaws {
     /// The time at which each lease of the agent expires, as far as the agent knows.
     held_until: BTreeMap<u64, Duration>,
     /// The last plan for which the node was backed up. Later leases of the same plan reuse this
-    /// backup. So such a lease does not violate `Law::BackupFirst` if it repairs the node before
-    /// its own backup step is complete.
+    /// backup. So a later lease may repair the node before it has completed its own backup step,
+    /// without violating `Law::BackupFirst`.
     backed_up: Option<String>,
     /// True while the node imports the data that was saved before its system was replaced.
     imports: bool,
@@ -75,7 +75,7 @@ struct JournalSeen {
     ended: bool,
 }
 
-/// The start of the path of every backup.
+/// The prefix that the paths of all backups share.
 const BACKUPS: &str = "/etc/kubernetes/tmp/liftlock-";
 /// The prefix of the path of every export. An export is the set of files that an agent saves before
 /// the node's system is replaced. If a lease starts again, the agent removes its export and makes a
@@ -195,7 +195,7 @@ impl Laws {
         state.ledger.begin(nodes);
     }
 
-    /// Records the changes of the newest rollout in the store, and checks them.
+    /// Records and checks the changes that one commit to the store makes to the newest rollout.
     pub(super) fn written(&self, written: Written) {
         let mut state = self.lock();
         let now = state.now;
@@ -290,8 +290,8 @@ impl Laws {
         arrives
     }
 
-    /// Increments the number of times that this node's agent has waited. If a fault is scheduled
-    /// for this wait, the fault stops the agent or its machine.
+    /// Records that this node's agent is waiting, and counts these waits. If a fault is scheduled
+    /// for the wait with this number, the fault stops the agent or its machine.
     pub(super) fn awaits(&self, node: &str) {
         let mut state = self.lock();
         let awaits = &mut state.node(node).awaits;
@@ -338,9 +338,9 @@ impl State {
         self.tell(|| format!("fault: {misfortune:?}"));
     }
 
-    /// Triggers a planned fault that ends a node's agent or machine, if such a fault is due. The
-    /// callback `now` decides whether a fault is due. Each fault is triggered only once. Returns
-    /// whether a fault was triggered.
+    /// Triggers a planned fault that kills a node's agent or stops its machine, if such a fault is
+    /// due. The callback `now` decides whether a fault is due. Each fault is triggered only once.
+    /// Returns whether a fault was triggered.
     fn end_at(&mut self, node: &str, mut now: impl FnMut(&Moment) -> bool) -> bool {
         let position = self
             .misfortunes
@@ -443,8 +443,8 @@ impl State {
         let runs = |member: &str| {
             world.machine(member).is_some_and(|machine| machine.containers.contains_key("etcd"))
         };
-        // Skip the check of etcd's members after a power cut, because the power cut may have
-        // stopped a member. That would not be an error in the node's replacement.
+        // Do not check etcd's members after a power cut. The power cut may have stopped a member,
+        // and that does not mean that the node was replaced incorrectly.
         if !self.struck.contains_key("power-cut")
             && let Some(seen) = membership_is_broken(members, runs)
         {
@@ -502,7 +502,7 @@ impl NodeLaws {
 
 impl Watch for Laws {
     fn before(&self, world: &World, node: &str, change: &str) -> Option<Fault> {
-        // Skip the checks for downloads and for changes of Liftlock's taint. They disrupt nothing
+        // Do not check a download or a change of Liftlock's taint. These actions disrupt nothing
         // and need no lease.
         if change.starts_with("pull ") || change.starts_with("mark ") {
             return None;

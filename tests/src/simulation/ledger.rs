@@ -181,7 +181,8 @@ impl Ledger {
         self.ever_hooked.insert(about.to_owned());
     }
 
-    /// Records the changes of a commit to the store, and returns the invariants that they break.
+    /// Records the changes that one commit makes to the store. Returns the invariants that these
+    /// changes break.
     pub(super) fn written(&mut self, now: Duration, written: Written) -> Vec<Violation> {
         let done_before = self.done();
         let mut granted = Vec::new();

@@ -1,11 +1,11 @@
-//! Simulated rollouts with random faults. The coordinator's keeper and core and the agents'
-//! session, engine and steps are the released code. They run on a cluster that is simulated in
-//! memory ([`liftlock_agent::twin`]), in virtual time.
+//! Simulated rollouts with random faults. They run Liftlock's production code: `keeper` and `core`
+//! of the coordinator, and `session`, `engine` and `steps` of the agent. This code runs in virtual
+//! time, on a cluster that is simulated in memory ([`liftlock_agent::twin`]).
 //!
 //! Only what is outside of Liftlock is simulated: the machines, the agents' disk, the coordinator's
-//! store, the network, the clocks and the threads. The faults of a schedule follow from its seed. A
-//! schedule takes a few milliseconds, so very many of them can run, and the same seed always gives
-//! the same run, message by message.
+//! store, the network, the clocks and the threads. Each run follows a schedule of faults, which is
+//! generated from a seed. A run takes a few milliseconds, so very many schedules can be tested. The
+//! same seed always gives the same run, message by message.
 
 pub mod dice;
 mod disk;

@@ -53,7 +53,7 @@ impl Outside {
         }
     }
 
-    /// Ends every running hook, as happens when the coordinator ends.
+    /// Stops any running hook, to simulate the exit of the coordinator's process.
     pub(super) fn end(&mut self) {
         self.call = None;
         self.answers_at = None;
@@ -84,7 +84,7 @@ impl Outside {
         }
         let Some(terms) = self.around.hooks.as_ref().filter(|_| self.call.is_none()) else { return false };
         let Some(order) = keeper.wanted_hook() else { return false };
-        // If the store refuses the record of the call, the hook must not run.
+        // The hook must not run if the coordinator cannot record this call in its store.
         if keeper.hook_begins(&order).ok() != Some(true) {
             return false;
         }

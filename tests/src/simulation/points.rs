@@ -1,7 +1,7 @@
 //! Interrupts a simulated upgrade and a simulated rollback at every point where a crash could
-//! matter. Each run has one interruption. The points are: before every change of a node, at every
+//! matter. Each run has one interruption. The points are: before every change to a node, at every
 //! append to the node's journal, during each of the node's commands, before and after every commit
-//! of the coordinator, and every few seconds.
+//! to the coordinator's store, and every few seconds.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,16 +20,16 @@ use super::violation::{Law, Violation};
 /// agent's lease to expire.
 const AWAY: Duration = Duration::from_secs(45);
 
-/// The interval between the start times of the simulated outages. In the nth run, the outage starts
-/// after n times this interval.
+/// The interval between the outage start times that are tested. Each run tests one start time: in
+/// run n, the outage starts at n × `EVERY`.
 const EVERY: Duration = Duration::from_secs(3);
 
-/// Selects which of the changes to the worker `w1` fails, counted from 1. The failed step is not
-/// retried, so the failure causes a rollback of the cluster.
+/// The number of the change that fails on the worker `w1`. Changes are counted from 1. The failed
+/// step is not retried, so the failure causes a rollback of the cluster.
 const FAILS: u64 = 6;
 
-/// Returns one fault of each kind. The caller uses [`at_point`] to set when in the rollout each
-/// fault occurs.
+/// Returns one fault of each kind. The caller uses [`at_point`] to schedule each fault at a point
+/// in the rollout.
 fn faults() -> Vec<Misfortune> {
     let mut faults = Vec::new();
     for node in ["cp1", "cp2", "w1"].map(str::to_owned) {

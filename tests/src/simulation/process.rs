@@ -30,7 +30,7 @@ impl Tasks for Started {
 pub(super) struct Process {
     started: Started,
     tasks: Vec<Task>,
-    // The agent would stop if this sender were dropped.
+    // This sender is kept only because dropping it would stop the agent.
     _stop: watch::Sender<bool>,
 }
 
@@ -68,8 +68,8 @@ impl Task {
 }
 
 impl Process {
-    /// Starts an agent in the same way as the agent's `main`. `before` runs first: it simulates
-    /// another systemd unit that runs before the agent starts.
+    /// Starts an agent in the same way as the agent's `main`. The future `before` runs first. It
+    /// simulates another systemd unit that runs before the agent starts.
     pub(super) fn start(
         place: Workplace,
         started: Started,

@@ -112,8 +112,8 @@ struct Simulation<'a> {
     events: u64,
     /// The state of each node at the start.
     pictures: BTreeMap<String, Picture>,
-    /// The state of the nodes at the start of each stop of a path, except the first stop. The key
-    /// is the number of the stop's rollout.
+    /// For each stop of a path except the first: the state of the nodes when the upgrade to that
+    /// stop starts. The key is the number of the stop's rollout.
     at_stops: BTreeMap<u64, AtStop>,
     seen_commits: u64,
 }
@@ -146,7 +146,7 @@ struct Operator {
     refused: String,
     /// The time at which the simulated operator checks the rollout again.
     looks_at: Duration,
-    /// The outcome of the rollout when it first ended or halted.
+    /// The first outcome of the rollout, recorded when it ends or halts for the first time.
     rest: Option<Outcome>,
     retries: u32,
     rollbacks: u32,
@@ -348,7 +348,8 @@ impl<'a> Simulation<'a> {
         self.wire.tick(self.now);
     }
 
-    /// Polls all agents until each of them waits.
+    /// Polls each agent until it can make no more progress. Returns whether any agent made
+    /// progress.
     fn processes(&mut self) -> bool {
         let mut moved = false;
         let names: Vec<String> = self.nodes.keys().cloned().collect();
@@ -404,8 +405,9 @@ impl<'a> Simulation<'a> {
         self.laws.tell(|| format!("{name}: {what:?} has ended, and starts again after {away:?}"));
     }
 
-    /// Returns the static pod manifest that was moved last on the node `name`. Returns `None` if
-    /// all moves are durable, so that a power cut cannot undo them.
+    /// Returns the static pod manifest that was most recently written or moved on the node `name`,
+    /// if a power cut can still undo this change. Returns `None` if all changes to manifests are
+    /// durable.
     fn manifest_in_flight(&self, name: &str) -> Option<String> {
         let world = self.twin.world();
         let unsynced = world.machine(name)?.unsynced.iter();
@@ -532,8 +534,8 @@ impl<'a> Simulation<'a> {
         } else if let Some(lasts) = self.store.full()
             && self.coordinator_back.is_none()
         {
-            // The store is full. The coordinator continues without it until an operator frees disk
-            // space and restarts the coordinator.
+            // The store is full. The coordinator keeps running, but cannot store anything until an
+            // operator frees disk space and restarts it.
             self.coordinator_back = Some(self.now + lasts);
         }
     }
@@ -543,8 +545,8 @@ impl<'a> Simulation<'a> {
     fn outside(&mut self) -> bool {
         let Some(keeper) = &self.keeper else { return false };
         let moved = self.outside.go_on(keeper, self.now);
-        // Check whether a restart of the coordinator is needed. Its store may have become full when
-        // it tried to record the call of a hook.
+        // Check whether the coordinator needs a restart. The store may have become full when the
+        // coordinator tried to record a hook call.
         self.coordinator_lives_on();
         if moved {
             self.watch_grants();
@@ -590,8 +592,8 @@ impl<'a> Simulation<'a> {
                     }
                 }
             }
-            // The session has ended. The agent has closed the stream, or does not know yet that the
-            // session has ended.
+            // The session has already ended, so there is nothing to do. Either the agent has closed
+            // the stream, or it sent a message because it does not know about the end yet.
             (_, None) => {}
             (Some(said), Some(session)) => match keeper.hear(&name, session, said) {
                 Ok(true) => {}
@@ -604,8 +606,8 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    /// Handles new commits to the store, if there are any. If the second or a later stop of a path
-    /// begins, records the state of the nodes. Also simulates the deliberate bug
+    /// Does nothing unless the store has new commits. Records the state of the nodes at the start
+    /// of each stop of a path, except the first stop. Also simulates the deliberate bug
     /// `Sabotage::TwoLeases`, if that bug is selected.
     fn watch_grants(&mut self) {
         let commits = self.store.commits();
@@ -659,8 +661,8 @@ impl<'a> Simulation<'a> {
         self.wire.forge(&node.name, &Told::Grant(grant));
     }
 
-    /// The name of the node that is being replaced. `None` unless the deliberate bug
-    /// `Sabotage::OldFirst` is active.
+    /// While the deliberate bug `Sabotage::OldFirst` is active, returns the name of the node that
+    /// is being replaced. Otherwise returns `None`.
     fn old_first(&self) -> Option<&str> {
         let lasts = self.sabotage == Some(Sabotage::OldFirst) && self.now <= self.began + OLD_FIRST;
         match &self.schedule.wanted {
@@ -684,9 +686,9 @@ impl<'a> Simulation<'a> {
         true
     }
 
-    /// Returns whether an agent's message must be hidden from the coordinator. The deliberate bug
-    /// `Sabotage::OldFirst` forges a lease, and messages about that lease are hidden. If the
-    /// message asks to renew that lease, this function sends the renewal itself.
+    /// Returns whether an agent's message must be hidden from the coordinator. This is the case for
+    /// messages about the lease that the deliberate bug `Sabotage::OldFirst` has forged. If the
+    /// agent asks to renew that lease, this function answers in place of the coordinator.
     fn listens_to_no(&self, node: &str, said: Option<&Said>) -> bool {
         if self.old_first() != Some(node) {
             return false;
@@ -1001,8 +1003,8 @@ impl<'a> Simulation<'a> {
                 self.laws.broken(Law::EndIsTrue, seen);
             }
         }
-        // No node may still have Liftlock's taint. This check is skipped while the API is
-        // unavailable, because the agents can remove the taint only after the outage.
+        // Check that Liftlock's taint is gone from every node. This check is skipped during an API
+        // outage, because the agents can remove the taint only after the outage.
         let marked = self.still_marked();
         if !marked.is_empty() {
             let seen =

@@ -51,7 +51,7 @@ pub enum Misfortune {
     ChangeFails {
         /// The node's name.
         node: String,
-        /// Which of the changes on this node fails, counted from 1.
+        /// The fault makes the nth change on this node fail, counted from 1.
         nth: u64,
     },
     /// A fault kills one of the agent's running commands.
@@ -78,9 +78,10 @@ pub enum Misfortune {
         /// The time at which the connection breaks, measured from the start of the simulation.
         at: Duration,
     },
-    /// The coordinator ends and starts again.
+    /// The coordinator's process stops and is restarted.
     CoordinatorEnds {
-        /// The commit to the store before or after which the coordinator's process ends.
+        /// When the coordinator's process ends: before a commit to the store, after a commit, or at
+        /// a fixed time.
         at: Commit,
         /// The time until the coordinator starts again.
         away: Duration,
@@ -154,8 +155,8 @@ pub enum Arrives {
     Nothing,
     /// Only the first half of the appended journal record reaches the disk.
     Half,
-    /// The appended journal record reaches the disk completely, but the agent ends before it learns
-    /// that the write succeeded.
+    /// The appended journal record reaches the disk completely, but the agent's process dies before
+    /// it learns that the write succeeded.
     All,
 }
 
@@ -166,7 +167,8 @@ impl Arrives {
 /// The way in which a fault stops a node's agent or its machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
-    /// The agent ends. Its commands pause until the agent starts again.
+    /// The agent's process ends. The commands that it started make no progress until the agent
+    /// starts again.
     Agent,
     /// The agent ends. Its commands finish before the agent starts again.
     AgentOnly,
@@ -208,7 +210,7 @@ impl Way {
 /// The moment at which the simulation crashes the coordinator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Commit {
-    /// The coordinator ends before the nth commit to the store, counted from 1.
+    /// The coordinator crashes before the nth commit to the store, counted from 1.
     Before(u64),
     /// The coordinator crashes after the nth commit to the store, counted from 1. It does not learn
     /// that the commit succeeded.
@@ -291,9 +293,9 @@ impl Schedule {
             1 | 2 => OnFailure::RollBackCluster,
             _ => OnFailure::Halt,
         };
-        // Decide with a separate random sequence whether workers are upgraded in parallel. The main
-        // sequence is not affected, so a seed from an earlier run with one worker still produces
-        // the same schedule.
+        // Use a separate random sequence to decide whether workers are upgraded in parallel. This
+        // decision does not affect the main sequence, so a recorded seed whose schedule has only
+        // one worker still produces that schedule.
         let side_by_side = workers > 1 && Dice::apart(seed, 5).percent(60);
         let mut schedule = Self {
             seed,

@@ -1,5 +1,5 @@
 //! The coordinator's simulated store. Every commit is durable at once, as the trait `Store`
-//! requires. Commits fail when the store is full or the coordinator has ended.
+//! requires. Commits fail when the store is full or the coordinator has crashed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -33,7 +33,7 @@ struct State {
     newest: Option<String>,
     commits: u64,
     copies: BTreeMap<u64, Entries>,
-    /// The faults that occur at a commit.
+    /// The planned faults that are triggered by a commit.
     misfortunes: Vec<Misfortune>,
     /// The time for which the coordinator stays down. Set only if it has crashed at a commit.
     dead: Option<std::time::Duration>,

@@ -57,7 +57,7 @@ pub struct HookTerms {
     /// The number of calls that fail before a call succeeds. The calls are counted separately for
     /// each moment at which the hook runs, such as `before-node:w1`.
     pub fails: u32,
-    /// Whether the failing calls run until their time limit.
+    /// Whether the calls that fail do so by hanging until their time limit.
     pub hangs: bool,
 }
 
@@ -69,7 +69,8 @@ pub struct Alarm {
     pub from: Duration,
     /// The end of the period, as the time since the start of the simulation.
     pub until: Duration,
-    /// `true`: Prometheus does not answer. `false`: an alert fires.
+    /// What happens during the period. If true, Prometheus does not answer. If false, an alert
+    /// fires.
     pub away: bool,
 }
 
@@ -119,8 +120,8 @@ impl Surroundings {
         schedule
     }
 
-    /// Sets up the nodes and the cluster for these optional features, for example with add-on
-    /// manifests.
+    /// Prepares the simulated nodes and cluster for the optional features that are enabled. For
+    /// example, it puts add-on manifests on the control planes.
     pub(super) fn lay(&self, world: &mut World) {
         let nodes: Vec<(String, bool)> =
             world.cluster.nodes.iter().map(|(name, node)| (name.clone(), node.control_plane)).collect();

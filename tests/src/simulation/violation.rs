@@ -11,7 +11,7 @@ pub struct Violation {
     pub seen: String,
 }
 
-/// The invariants. Each comment says how the invariant is broken.
+/// The invariants. The comment on each variant describes a violation of that invariant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Law {
     /// Several nodes have a lease at the same time, and not all of them are workers that may be
@@ -22,7 +22,7 @@ pub enum Law {
     /// A worker gets a lease too early: its pool's canaries are not all upgraded yet, or their soak
     /// time is not over.
     CanaryFirst,
-    /// A worker gets a lease before every control plane is upgraded.
+    /// A worker gets a lease although some control plane is not upgraded yet.
     ControlPlanesFirst,
     /// The rollout must pause after a pool, but a worker of another pool gets a lease before an
     /// operator has resumed the rollout.
@@ -55,8 +55,8 @@ pub enum Law {
     TokensRise,
     /// The coordinator sends a lease that it has never stored.
     LeaseDurable,
-    /// A node is changed under an old lease after a newer lease has already changed a node. Workers
-    /// that may be upgraded in parallel are exempt.
+    /// A node is changed under an old lease after any node was changed under a newer lease. This is
+    /// allowed only if the two nodes are workers that may be upgraded in parallel.
     StaleLease,
     /// A node is changed under an expired lease.
     LapsedLease,
@@ -64,7 +64,7 @@ pub enum Law {
     IntentFirst,
     /// A node is changed before its backup exists.
     BackupFirst,
-    /// A backup is removed during a lease or before every node is upgraded.
+    /// A backup is removed while the node holds a lease, or while some node is not upgraded yet.
     BackupsStay,
     /// kubeadm starts while a static pod manifest is missing.
     ManifestsBack,

@@ -28,7 +28,7 @@ use super::lock;
 use super::sabotage::Sabotage;
 use super::schedule::Way;
 
-/// After this time without an answer, each side closes a connection.
+/// If a connection gets no answer for this long, both sides close it.
 const KEEP_ALIVE: Duration = Duration::from_secs(20);
 
 /// How long a node tries to connect if it gets no answer.
@@ -393,8 +393,8 @@ impl State {
     fn hand_down(&mut self, number: u64, told: Result<Told, Status>) {
         let Some(connection) = self.connections.get(&number) else { return };
         let node = connection.node.clone();
-        // An error stands for a lost connection, which the agent detects on its own. So an error is
-        // delivered even if the network is cut off.
+        // An error in `told` means that the connection is lost. A real agent would detect that
+        // without any message, so the simulation delivers the error even if the network is cut off.
         if told.is_ok()
             && let Some(until) = self.cut_off_until(&node, Way::Down)
         {
@@ -406,8 +406,8 @@ impl State {
         let gone = connection.tell.send(message).is_err();
         if ends || gone {
             if connection.session.is_some() || !connection.hung_up {
-                // The coordinator does not notice at once that the stream has ended. It finds out
-                // from the delivery that is sent below.
+                // The coordinator does not notice at once that the stream has ended. It learns this
+                // when `Delivery::Up(None)`, which is sent below, arrives.
                 if let Some(connection) = self.connections.get_mut(&number) {
                     connection.hung_up = true;
                 }

@@ -1,5 +1,6 @@
-//! What a simulated rollout does: a plain upgrade by one minor version, an upgrade of workers in
-//! pools with many settings, a path of two stops, or the replacement of a node by another machine.
+//! The kinds of simulated rollouts: a plain upgrade by one minor version, an upgrade that groups
+//! workers into pools and uses many settings, a path with two stops, and the replacement of a node
+//! by another machine.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use super::schedule::Schedule;
 pub(super) const FROM: KubernetesVersion = KubernetesVersion::new(1, 30, 4);
 /// The target of a rollout over one minor version.
 pub(super) const TO: KubernetesVersion = KubernetesVersion::new(1, 31, 2);
-/// The minor version after [`TO`].
+/// A release of the next minor version after [`TO`].
 const BEYOND: KubernetesVersion = KubernetesVersion::new(1, 32, 1);
 
 /// The machine that replaces a node. At first, this machine has not joined the cluster.
@@ -129,8 +130,8 @@ pub(super) fn ends_inside(unix_ms: u64) -> bool {
 }
 
 impl Wanted {
-    /// Chooses at random what the rollout does, and adapts the schedule's cluster to that choice.
-    /// `raise` is the schedule of a plain upgrade. For most seeds, the function returns `raise`
+    /// Takes `raise`, the schedule of a plain upgrade, and chooses at random what its rollout does.
+    /// Adapts the schedule's cluster to that choice. For most seeds, the schedule is returned
     /// unchanged.
     pub(super) fn draw(raise: Schedule) -> Schedule {
         let dice = &mut Dice::apart(raise.seed, 7);

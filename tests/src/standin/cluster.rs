@@ -222,13 +222,13 @@ impl Cluster {
         self.machines.values()
     }
 
-    /// Runs a workload; its pods carry the label `app`.
+    /// Runs a workload. Its pods get the label `app`, whose value is the workload's name.
     pub fn add_workload(&self, workload: Workload) {
         self.lock().controllers.add(workload);
     }
 
-    /// Adds a disruption budget for a workload in the namespace `default`: at least this many of
-    /// its pods must stay ready.
+    /// Adds a disruption budget for a workload in the namespace `default`. The budget requires at
+    /// least `min_available` ready pods.
     pub fn add_budget(&self, workload: &str, min_available: usize) {
         let budget = json!({
             "apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {},
@@ -516,7 +516,8 @@ fn free_subnet() -> Result<(TcpListener, [u8; 3])> {
     )
 }
 
-/// Creates a Node as its kubelet does, and the node's pod of the `DaemonSet` kube-proxy.
+/// Creates a Node object as a kubelet would. Also creates the kube-proxy pod that the `DaemonSet`
+/// would start on this node.
 pub(crate) fn put_node(objects: &Objects, facts: &NodeFacts, release: Release) {
     let mut node = json!({
         "apiVersion": "v1", "kind": "Node",

@@ -38,7 +38,7 @@ pub struct Runtime {
 }
 
 impl Runtime {
-    /// The runtime of a node, without containers.
+    /// Creates a node's container runtime, which has no containers yet.
     pub fn new(node: NodeTree) -> Self {
         Self {
             node,
@@ -58,7 +58,8 @@ impl Runtime {
         *self.containers.lock().unwrap_or_else(PoisonError::into_inner) = containers;
     }
 
-    /// Makes every pull fail if the image's name contains this text. `None` allows all pulls again.
+    /// Makes a pull fail if the image's name contains the text `part`. `None` allows all pulls
+    /// again.
     pub fn refuse_image(&self, part: Option<&str>) {
         *self.refused_image.lock().unwrap_or_else(PoisonError::into_inner) = part.map(str::to_owned);
     }

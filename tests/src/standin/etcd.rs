@@ -115,7 +115,8 @@ impl Ensemble {
         self.lock().alarms.clear();
     }
 
-    /// Flips one byte in every later snapshot, so that its checksum does not match.
+    /// If `corrupt` is true, flips one byte in every snapshot from now on, so that the snapshot's
+    /// checksum does not match.
     pub fn corrupt_snapshots(&self, corrupt: bool) {
         self.lock().corrupt_snapshots = corrupt;
     }
@@ -126,7 +127,7 @@ impl Ensemble {
         self.lock().corrupt_database = corrupt;
     }
 
-    /// Whether a majority of the members runs.
+    /// Whether more than half of the members are running.
     pub fn has_quorum(&self) -> bool {
         self.leader() != 0
     }
@@ -163,8 +164,8 @@ impl Ensemble {
             (state.corrupt_database, state.corrupt_snapshots)
         };
         if corrupt_database {
-            // Damage the database page that lists bbolt's buckets. Each page stores its own page
-            // number, so flip a byte of that number.
+            // Damage the database page that lists bbolt's buckets. To do so, flip a byte of the
+            // page number that the page stores in its header.
             flip(&mut bytes, 3 * PAGE);
         }
         let mut bytes = bolt::snapshot(bytes);

@@ -104,7 +104,7 @@ impl Fault {
         Ok(())
     }
 
-    /// The process that reached the fault.
+    /// The PID of the process that reached the point at which this fault is injected.
     pub fn process(&self) -> Result<nix::unistd::Pid> {
         let number = fs::read_to_string(&self.reached)
             .with_context(|| format!("no program reached the fault {}", self.armed))?;

@@ -54,14 +54,15 @@ pub struct Kubelet {
     noticed: Option<Noticed>,
     /// The minor version of the kubelet that has started the running static pods.
     minor: Option<u16>,
-    /// Schedules when the kubelet stops the containers of the previous kubelet. Set only after the
-    /// kubelet's minor version has changed. The first value is the number of times that the kubelet
-    /// had started when the stop was scheduled. The second is the time of the stop. If the kubelet
-    /// restarts, that number is outdated, and the stop is scheduled again.
+    /// The scheduled time at which the kubelet stops the containers that the previous kubelet
+    /// started. Set only after the kubelet's minor version has changed.
+    ///
+    /// The `u32` is the kubelet's start count at the moment of scheduling. A restart of the kubelet
+    /// changes the count, and a new time is then scheduled.
     looks_at: Option<(u32, Instant)>,
 }
 
-/// The state outside the Kubernetes API that a stand-in kubelet watches. If this state is
+/// The state that a stand-in kubelet watches in addition to the Kubernetes API. If this state is
 /// unchanged, the kubelet has nothing to do.
 #[derive(Debug, PartialEq, Eq)]
 struct Noticed {
@@ -189,8 +190,8 @@ impl Kubelet {
                 self.report(now);
             }
         }
-        // Run both `run_etcd` and `run_api`, even if the first one fails. An old API server must
-        // stop even if etcd cannot start because etcd's address is still in use.
+        // Call `run_api` even if `run_etcd` fails. `run_etcd` can fail because etcd's address is
+        // still in use, and an old API server must stop in that case too.
         let (etcd, api) = (self.run_etcd(), self.run_api());
         self.runtime.set_containers(self.containers());
         etcd.and(api)
@@ -214,15 +215,16 @@ impl Kubelet {
         self.tree.at("/etc/kubernetes/kubelet.conf").exists()
     }
 
-    /// The key under which the kubelet stores its own list of pods. While the kubelet runs, clients
-    /// can read this list through the Node subresource `proxy`.
+    /// The key under which the stand-in kubelet stores its own list of pods in the stand-in
+    /// cluster. While the kubelet runs, clients can read this list through `proxy`, a subresource
+    /// of the Node.
     fn own_answer(&self) -> Key {
         Key::new("nodes/proxy", "", &self.facts.name)
     }
 
-    /// Returns the minor version of the kubelet that started the running static pods. A kubelet of
-    /// another minor version treats each static pod as a new pod. That kubelet first reports its
-    /// Node's status, and stops the old containers shortly afterwards.
+    /// Returns the minor version of the kubelet that started the current static pods. After the
+    /// kubelet's minor version changes, the new kubelet treats each static pod as a new pod. It
+    /// first reports its Node's status, and stops the old containers shortly afterwards.
     fn minor(&mut self, now: Instant) -> u16 {
         let service = self.systemd.kubelet();
         let own = service.running.as_deref().and_then(version_of_package).map_or(0, |version| version.minor);
@@ -242,8 +244,8 @@ impl Kubelet {
         known
     }
 
-    /// Stores the kubelet's own list of pods. It contains the static pods that should run, each
-    /// with the uid that the kubelet computes from the manifest.
+    /// Stores the list of pods that the kubelet itself reports. The list contains the static pods
+    /// that should run, each with the uid that the kubelet computes from the pod's manifest.
     fn say_what_is_wanted(&self, wanted: &BTreeMap<&'static str, String>) {
         let service = self.systemd.kubelet();
         let Some(own) = service.running.as_deref().and_then(version_of_package) else { return };

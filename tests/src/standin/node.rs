@@ -50,8 +50,8 @@ pub const PERSISTENT: &str = "/mnt/persistent";
 /// The environment variable that names the root of the node on which a stand-in program acts.
 pub const ROOT_VARIABLE: &str = "LIFTLOCK_ROOT";
 
-/// A node's name, addresses and role. They are in a file beside the node's root, where the stand-in
-/// programs read them.
+/// A node's name, addresses and role. The stand-in programs read these values from a file next to
+/// the node's root folder.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct NodeFacts {
     /// The Kubernetes Node's name.
@@ -111,7 +111,7 @@ pub struct NodeTree {
 }
 
 impl NodeTree {
-    /// The node with this folder.
+    /// Returns the stand-in node whose files are in the folder `dir`.
     pub fn new(dir: impl Into<Utf8PathBuf>) -> Self {
         Self { dir: dir.into() }
     }
@@ -132,7 +132,7 @@ impl NodeTree {
         self.root().join(path.trim_start_matches('/'))
     }
 
-    /// The folder of the armed faults.
+    /// The folder with the faults that a test has set up for this node.
     pub fn faults(&self) -> Utf8PathBuf {
         self.dir.join("faults")
     }
@@ -233,7 +233,7 @@ impl NodeTree {
         lists.write_index(&self.at(LISTS))
     }
 
-    /// Installs the packages of Kubernetes and holds them.
+    /// Installs the Kubernetes packages and puts them on hold.
     pub(crate) fn install(&self, version: &str) -> Result<()> {
         let mut dpkg = Dpkg::default();
         for name in KUBERNETES_PACKAGES {
@@ -243,7 +243,7 @@ impl NodeTree {
         dpkg.write(self)
     }
 
-    /// Creates the files that `kubeadm init` or `kubeadm join` leaves.
+    /// Creates the files that a node has after `kubeadm init` or `kubeadm join`.
     pub(crate) fn join(&self, facts: &NodeFacts, newcomer: &Newcomer) -> Result<()> {
         newcomer.join().iter().try_for_each(|action| self.apply(facts, action))
     }
@@ -394,7 +394,7 @@ fn copy(from: &Utf8Path, to: &Utf8Path) -> Result<()> {
     Ok(())
 }
 
-/// A kubeconfig with embedded certificates, for a user in a group.
+/// Creates a kubeconfig with embedded certificates for the user `name`, who is a member of `group`.
 pub(crate) fn user_kubeconfig(
     server: Ipv4Addr,
     authority: &Authority,

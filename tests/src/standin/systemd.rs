@@ -88,7 +88,7 @@ pub struct UnitState {
     pub status: i32,
     /// The time at which the unit started, in microseconds since boot; 0 if it never started.
     pub started_us: u64,
-    /// The description for people.
+    /// The unit's human-readable description.
     pub description: String,
 }
 

@@ -51,8 +51,8 @@ impl Webhook {
     }
 
     /// Waits until the webhook has received `times` notifications, and returns them. Notifications
-    /// with the same id count as one. The coordinator may send a notification twice if the
-    /// coordinator is killed while the webhook answers.
+    /// with the same id count as one, because a coordinator that is killed during a request may
+    /// send the same notification again.
     pub async fn told(&self, times: usize) -> Result<Vec<Value>> {
         let mut told = self.told.clone();
         let heard = told.wait_for(|told| told.len() >= times).await?;

@@ -20,7 +20,7 @@ fn backup_of(fleet: &Fleet, node: &str) -> Utf8PathBuf {
     backups[0].clone()
 }
 
-/// Copies a backup. The copy's name says that it was made in January 2020, on the day `day`.
+/// Copies a backup, and names the copy as if it had been made on day `day` of January 2020.
 fn copy_of(backup: &Utf8Path, day: u32) -> Utf8PathBuf {
     let (name, _) = backup.file_name().unwrap().rsplit_once('-').unwrap();
     let copy = backup.with_file_name(format!("{name}-202001{day:02}T120000Z"));

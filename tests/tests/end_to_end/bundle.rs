@@ -25,7 +25,8 @@ fn append(file: &Utf8Path, text: &str) {
     fs::write(file, present + text).unwrap();
 }
 
-/// The lines of all private keys of the coordinator, its operator and the agents.
+/// Returns the lines of every private key that belongs to the coordinator, the operator or an
+/// agent.
 fn private_keys(fleet: &Fleet) -> Vec<String> {
     let agents = fleet.nodes().into_iter().map(|node| tree(fleet, &node).agent_state().join("identity"));
     let files = agents.chain([fleet.coordinator_state()]).flat_map(below);

@@ -59,7 +59,8 @@ async fn liftlock_diff_compares_a_document_with_the_running_upgrade_or_the_clust
 #[tokio::test]
 async fn document_printed_by_liftlock_get_produces_the_same_plans_as_the_original_document() {
     let fleet = Fleet::start(&two_stops(1, 2)).await.unwrap();
-    // Until the window opens, the nodes are prepared, but none is upgraded.
+    // While the maintenance window is closed, the rollout prepares the nodes but upgrades none of
+    // them.
     let document =
         document(&format!("    workersSkipStops: true\n{}metadata: {{name: autumn}}\n", window(2)));
     let planned = plans_of(&fleet, &document).await;

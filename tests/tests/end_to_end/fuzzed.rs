@@ -1,4 +1,4 @@
-//! Checks that each fuzz target accepts real files and messages, and reads them to the end. See
+//! Checks that each fuzz target accepts real files and messages, and processes them completely. See
 //! tests/fuzz/README.md.
 
 #[path = "../../fuzz/src/lib.rs"]

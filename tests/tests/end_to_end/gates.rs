@@ -64,7 +64,7 @@ async fn plan_is_refused_until_the_loss_of_a_manifest_edit_is_accepted() {
 // Invariant: HOLD-7
 /// The test edits the manifest after the rollout has started.
 #[tokio::test]
-async fn node_waits_if_its_upgrade_would_overwrite_a_manifest_edit() {
+async fn node_waits_if_its_upgrade_would_overwrite_a_manual_change_to_a_manifest() {
     let fleet = Fleet::start(&Shape::new(3, 2)).await.unwrap();
     let edit = |node: &str, from: &str, to: &str| {
         let manifest = tree(&fleet, node).manifest("kube-scheduler");

@@ -115,7 +115,7 @@ async fn next_node_waits_while_an_alert_fires() {
 
 // Invariant: HOLD-6
 #[tokio::test]
-async fn waiting_rollout_continues_after_liftlock_edit_sets_a_maintenance_window_that_is_open() {
+async fn editing_the_maintenance_window_so_that_it_is_open_lets_a_waiting_rollout_continue() {
     let fleet = small_fleet().await;
     // During the whole test, the first window stays closed and the second window stays open.
     let (shut, open) = (document(&window(2)), document(&window(-1)));

@@ -35,8 +35,8 @@ pub(crate) fn write_program(path: &Utf8Path, script: &str) {
     fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
 }
 
-/// Configures the coordinator's hook `note` to run `script`. Also allows `UpgradePlan` documents to
-/// use `urls` as hooks.
+/// Configures the coordinator's hook named `note`, so that it runs `script`. Also allows
+/// `UpgradePlan` documents to use `urls` as hooks.
 async fn configure_note(fleet: &mut Fleet, script: &str, urls: &[&str]) {
     let program = fleet.folder().join("note");
     write_program(&program, script);
@@ -52,7 +52,7 @@ async fn fleet_with_hooks() -> Fleet {
     Fleet::start_on(&Shape::new(1, 2), Terms { hooks: true, ..Terms::default() }).await.unwrap()
 }
 
-/// Gives every node this program for its hook `note`.
+/// Writes `script` to every node, as the program that the hook `note` runs.
 pub(super) fn write_on_nodes(fleet: &Fleet, script: &str) {
     for machine in fleet.cluster.machines() {
         write_program(&machine.tree.at(NOTE), script);

@@ -158,7 +158,7 @@ async fn deb_package_enables_the_agent_service_when_it_is_installed_but_not_when
 }
 
 #[tokio::test]
-async fn kubectl_finds_liftlock_and_completes_its_arguments() {
+async fn kubectl_plugin_runs_liftlock_and_offers_argument_completion() {
     let own = scratch::folder().unwrap();
     let own = Utf8Path::from_path(own.path()).unwrap();
     std::os::unix::fs::symlink(&Binaries::find().unwrap().liftlock, own.join("liftlock")).unwrap();

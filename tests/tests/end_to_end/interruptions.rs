@@ -154,9 +154,9 @@ async fn upgrade_succeeds_after_the_package_manager_is_killed_during_an_installa
 }
 
 // Invariant: CRASH-1
-/// The test kills the kubelet twice. The first time, kubeadm is waiting for the kubelet. The second
-/// time, Liftlock has already restarted the kubelet. systemd then starts a new kubelet process,
-/// which Liftlock does not know yet.
+/// The test kills the kubelet twice: first while kubeadm is waiting for the kubelet, and again
+/// after Liftlock has restarted the kubelet. After the second kill, systemd starts a new kubelet
+/// process that Liftlock has not seen yet.
 #[tokio::test]
 async fn upgrade_continues_after_the_kubelet_was_killed_twice() {
     let fleet = small_fleet().await;
@@ -170,7 +170,7 @@ async fn upgrade_continues_after_the_kubelet_was_killed_twice() {
     fleet.cluster.wait_for("kubeadm's second rename", LIMIT, replaced).await.unwrap();
     machine.systemd.kill_kubelet(&machine.tree).unwrap();
 
-    // The step `verify-node` waits until the kubelet reports.
+    // Hold back the kubelet's report, so that the step `verify-node` has to wait.
     let held = fleet.cluster.hold_report("cp1").unwrap();
     held.store(true, Ordering::Release);
     until(&fleet, "the node to be verified", |rollout| is_at(rollout, "cp1", "verify-node")).await;

@@ -30,8 +30,9 @@ async fn ends_without_marks(fleet: &Fleet, phase: RolloutPhase) {
 }
 
 /// Checks which nodes had Liftlock's taint each time a node was cordoned for its drain. At the
-/// first cordon, no node may have the taint. At each later cordon, exactly the nodes that are not
-/// upgraded yet must have it. `order` lists the nodes in the order of their upgrade.
+/// first cordon, the taint must be absent from all nodes. At each later cordon, it must be on every
+/// node that is not upgraded yet, and on no other node. `order` lists the nodes in the order of
+/// their upgrade.
 fn marks_fitted(fleet: &Fleet, order: &[&str]) {
     let mut nodes: BTreeMap<String, Value> = BTreeMap::new();
     for change in fleet.cluster.objects.changes_after(0) {

@@ -101,7 +101,7 @@ fn installed(program: &str) -> Option<Utf8PathBuf> {
 
 #[tokio::test]
 #[expect(clippy::print_stderr, reason = "a skipped test must say so")]
-async fn prometheus_reads_metrics_and_fires_the_alert_of_a_halted_rollout() {
+async fn prometheus_fires_an_alert_when_a_rollout_halts() {
     let Some(program) = installed("prometheus") else {
         eprintln!("skipped: there is no program prometheus on the PATH; Debian's package prometheus has it");
         return;

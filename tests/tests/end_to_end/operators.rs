@@ -37,7 +37,7 @@ async fn aborted_rollout_finishes_only_the_current_node() {
     assert_eq!(node(&rollout, "w1").phase(), NodePhase::Prepared);
     assert_eq!(fleet.cluster.kubelet_version("w1"), "v1.30.4");
     proofs::only_cordoned(&fleet, &[]).unwrap();
-    // The control plane is at the target already. The new plan upgrades the remaining nodes.
+    // The control plane already runs the target version. The new plan upgrades the remaining nodes.
     run(&fleet, &["apply", "v1.31.2", "--yes", "--accept", "api-outage"]).await;
     proofs::everything_runs(&fleet, TO).unwrap();
 }
@@ -71,7 +71,8 @@ async fn retry_after_a_failed_step_skips_completed_steps() {
 }
 
 // Invariant: LEASE-5
-/// `liftlock token revoke` refuses to revoke the certificate of such a node without `--fenced`.
+/// While a node holds a lease, `liftlock token revoke` refuses to revoke the node's certificate
+/// unless `--fenced` is given.
 #[tokio::test]
 async fn revoking_a_nodes_certificate_during_its_lease_requires_the_fenced_option() {
     let fleet = small_fleet().await;
@@ -143,7 +144,7 @@ async fn viewer_has_read_only_access_unlike_an_operator() {
 }
 
 #[tokio::test]
-async fn only_an_unaltered_plan_can_be_applied_and_only_once() {
+async fn apply_refuses_a_plan_that_was_altered_or_already_applied() {
     let fleet = small_fleet().await;
     let mut operator = fleet.operator().await.unwrap();
     let request = MakePlanRequest { to_version: TO.to_string(), policy: Some(policy()), conduct: None };

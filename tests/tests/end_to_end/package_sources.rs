@@ -106,8 +106,8 @@ async fn full_disk_halts_the_rollout_before_any_lease() {
     proofs::everything_runs(&fleet, FROM).unwrap();
     proofs::holds_are_back(&fleet).unwrap();
 
-    // Now there is room for packages, but not for images. The test makes the current images huge,
-    // and the agent estimates that the new images need four times as much space.
+    // Now there is room for packages, but not for images. The test makes the current images huge.
+    // The agent estimates that each new image needs four times the size of the current one.
     full.disarm().unwrap();
     w1.runtime.set_image_bytes(1 << 60);
     run(&fleet, &["retry", "w1"]).await;
@@ -126,10 +126,10 @@ async fn full_disk_halts_the_rollout_before_any_lease() {
     raised(&fleet, TO).await;
 }
 
-/// Prepares every node for an offline upgrade. A folder on the node gets the packages of the
-/// current and the target version, and the images of the target version. Afterwards the nodes
-/// cannot download packages or images. The function `called` returns the file name for a package's
-/// name and version.
+/// Prepares every node for an offline upgrade. Fills a folder on the node with the packages of the
+/// current and the target version, and with the images of the target version. Afterwards the nodes
+/// cannot download packages or images. The parameter `called` maps a package's name and version to
+/// its file name.
 pub(crate) fn put_offline(fleet: &Fleet, called: fn(&str, &str) -> String) {
     for machine in fleet.cluster.machines() {
         let folder = machine.tree.at(OFFLINE);
@@ -156,8 +156,8 @@ pub(crate) fn put_offline(fleet: &Fleet, called: fn(&str, &str) -> String) {
     fs::remove_dir_all(&fleet.cluster.machine("cp1").unwrap().facts.repository).unwrap();
 }
 
-/// Starts all agents, and checks that `liftlock nodes` reports `packages` as the source of
-/// packages.
+/// Starts all agents, and checks that the package source shown by `liftlock nodes` equals the
+/// argument `packages`.
 pub(crate) async fn start_agents(fleet: &mut Fleet, packages: &str) {
     let names = fleet.nodes();
     for name in &names {

@@ -55,8 +55,8 @@ async fn document_in_a_watched_folder_is_applied_again_only_if_it_changes() {
     fault.disarm().unwrap();
     ends(&fleet, RolloutPhase::Aborted).await;
 
-    // After its rollout was aborted, the coordinator must not apply the same document again:
-    // neither when it checks the folder later, nor after a restart.
+    // The document's rollout was aborted, so the coordinator must not apply the document again.
+    // This holds for later checks of the folder, and also after a restart.
     restart_coordinator(&mut fleet).await;
     let nodes = fleet.nodes();
     fleet.operator().await.unwrap().wait_for_facts(&nodes, LIMIT).await.unwrap();

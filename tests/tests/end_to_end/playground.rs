@@ -29,7 +29,7 @@ fn children(pid: u32) -> Vec<Utf8PathBuf> {
 }
 
 #[tokio::test]
-async fn demo_session_works_from_the_printed_commands_to_the_cleanup_on_sigterm() {
+async fn demo_prints_working_commands_and_cleans_up_on_sigterm() {
     let own = scratch::folder().unwrap();
     let own = Utf8Path::from_path(own.path()).unwrap();
     let (screen, temporary) = (own.join("screen"), own.join("tmp"));
@@ -56,9 +56,9 @@ async fn demo_session_works_from_the_printed_commands_to_the_cleanup_on_sigterm(
 
     let fails = text.lines().find(|line| line.starts_with("  touch ")).unwrap_or_else(|| panic!("{text}"));
     shell(&format!("{fails}\n{}", fails.replace("touch", "rm"))).await;
-    // Kill the coordinator before an agent, because the demo restarts agents only after the
-    // coordinator answers again. `count` is the expected number of processes. There are six agents
-    // with two processes each.
+    // Kill the coordinator first, and then an agent. The demo restarts agents only after the
+    // coordinator answers again, so the agent's restart shows that the coordinator is back. `count`
+    // is the expected number of processes: each of the six agents has two.
     for (program, count) in [("liftlock", 1), ("liftlock-agent", 12)] {
         let runs = |process: &Utf8PathBuf| {
             std::fs::read_to_string(process.join("comm")).is_ok_and(|name| name.trim() == program)

@@ -129,7 +129,7 @@ async fn kubeadm_join_continues_after_agent_and_coordinator_were_killed() {
 
 // Invariant: ETCD-5
 #[tokio::test]
-async fn join_that_is_retried_after_kubeadm_was_killed_leaves_no_duplicate_etcd_member() {
+async fn retrying_an_interrupted_kubeadm_join_leaves_no_duplicate_etcd_member() {
     let fleet = fleet(3, 1).await;
     let fault = Fault::arm(&tree(&fleet, "n1"), &Point::KubeadmJoining, &Action::Die).unwrap();
     replace(&fleet, "cp3", &[]).await;

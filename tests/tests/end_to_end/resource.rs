@@ -116,7 +116,8 @@ async fn upgradeplan_is_applied_once_and_its_conditions_show_the_progress() {
     restart_coordinator(&mut fleet).await;
     until_status(&fleet, "upgradeplan back is refused: downgrade: ", true).await;
     fault.disarm().unwrap();
-    // The only API server restarts during the upgrade, and the coordinator finds it again.
+    // The cluster has only one API server, which restarts during the upgrade. The coordinator then
+    // reconnects to it.
     let rollout = raised(&fleet, TO).await;
     assert_eq!(rollout.started_by, "upgradeplan:autumn");
     until(&fleet, "autumn", "Succeeded", "True", "Raised").await;

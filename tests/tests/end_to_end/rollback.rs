@@ -1,4 +1,4 @@
-//! Nodes that cannot be upgraded are rolled back.
+//! Tests rollbacks of single nodes and of the whole cluster.
 
 use liftlock_proto::v1::{NodePhase, OnFailure, Policy, RolloutPhase};
 use liftlock_proto::version::KubernetesVersion;
@@ -30,7 +30,7 @@ fn has_addons_of(fleet: &Fleet, version: KubernetesVersion) {
     }
 }
 
-/// After the rollback, `liftlock retry` upgrades the worker.
+/// Also checks that `liftlock retry` upgrades the worker after the rollback.
 #[tokio::test]
 async fn rollback_of_one_worker_does_not_affect_other_nodes() {
     let fleet = small_fleet().await;

@@ -133,7 +133,7 @@ async fn rollback_removes_new_nodes_and_uncordons_old_ones() {
     nothing_of_ours_is_left(&fleet);
     proofs::one_lease_at_a_time(&history(&fleet).await).unwrap();
 
-    // The same plan succeeds afterwards, without the pod that blocked it.
+    // Remove the pod that blocked the plan. The same plan then succeeds.
     fleet.cluster.remove_pod("debug");
     apply(&fleet, by(Strategy::Surge, None)).await;
     done(&fleet).await;

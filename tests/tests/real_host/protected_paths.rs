@@ -1,5 +1,5 @@
-//! Protected paths on a node's real files. The tests record the state of these paths, change them
-//! in every way, then verify and restore them.
+//! Tests protected paths with real files. The tests record the state of these paths, make every
+//! kind of change to them, and then verify and restore them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -153,13 +153,13 @@ fn everything(node: &NodeTree) {
     put(&node.at("/etc/default/shop/order"), b"1", 0o600);
 }
 
-/// Adds a rule that protects `/etc/default/shop`. This folder is not protected by default, because
-/// packages may write there.
+/// Adds a rule that protects `/etc/default/shop`, which is not on the default list. The package
+/// manager may write to this folder even when it is protected.
 fn seal_shop(node: &NodeTree) {
     put(&node.at("/etc/liftlock/protect.d/shop.conf"), b"/etc/default/shop\n", 0o644);
 }
 
-/// The upgrade has no write access to the files that this test edits in `/root`.
+/// This test edits files in `/root`, where the upgrade cannot write.
 #[tokio::test]
 async fn edit_of_a_protected_file_is_kept_if_it_is_unrelated_to_the_upgrade() {
     let node = Sealed::new(|tree| put(&tree.at("/root/notes"), b"before", 0o600)).await;
@@ -172,7 +172,7 @@ async fn edit_of_a_protected_file_is_kept_if_it_is_unrelated_to_the_upgrade() {
 }
 
 // Invariant: PROTECT-1
-/// The properties include links, sparse regions, attributes and timestamps.
+/// The restored properties of a file include its links, sparse regions, attributes and timestamps.
 #[tokio::test]
 async fn protected_files_are_restored_with_all_their_properties() {
     type Change = fn(&Sealed);

@@ -32,7 +32,7 @@ struct Bench {
 /// The number of times that each kind of fault occurs in the fake steps.
 #[derive(Default)]
 struct Behaviour {
-    /// The number of runs in which a fake step fails after the first of its two changes.
+    /// How many times a fake step fails halfway: after it has made the first of its two changes.
     fail: AtomicU32,
     /// The number of runs in which the child process of a fake step is killed halfway.
     killed: AtomicU32,
@@ -285,9 +285,9 @@ fn step_is_skipped_if_its_work_is_already_done() {
 // Invariant: CRASH-2
 #[test]
 fn lease_recovers_from_a_crash_during_any_journal_write() {
-    // Crash at each append to the journal in turn, counted from 0. Each step appends one record
-    // before it runs (even `at`), and one after it has made its two changes (odd `at`). The last
-    // append records the end of the lease.
+    // Crash once at each append to the journal. `at` is the number of the append, counted from 0.
+    // Each step appends one record before it runs (`at` is even), and one after it has made its two
+    // changes (`at` is odd). The last append records the end of the lease.
     for at in 0..=2 * STEPS.len() {
         for fault in FAULTS {
             let bench = Bench::new(Behaviour::default());
@@ -330,7 +330,7 @@ fn step_is_retried_as_often_as_its_policy_allows() {
 
 /// If the step's command is killed a second time, the engine pauses before the next attempt.
 #[test]
-fn killed_step_is_retried_at_once_the_first_time_and_after_a_pause_the_second_time() {
+fn engine_pauses_before_a_retry_only_after_the_step_is_killed_a_second_time() {
     for (killed, pauses) in [(1, 0), (2, 1)] {
         let bench = Bench::new(Behaviour { killed: all(killed), attempts: all(3), ..Behaviour::default() });
         let end = bench.ended(header(7));
@@ -387,7 +387,7 @@ fn second_lease_uses_the_node_state_that_the_first_lease_captured() {
     assert!(bench.ended(header(7)).failure.is_some());
     bench.journals().close(&header(7).plan, FencingToken(7)).unwrap();
     // The first lease left the node half changed. During the second lease, each fake step asserts
-    // that the state captured for it is still the node's original state.
+    // that its captured state is still the state from before the first lease.
     assert_eq!(bench.ended(header(8)).failure, None);
     assert_eq!(bench.effects(), 6);
 }

@@ -19,11 +19,11 @@ const THROUGH: OFlags = OFlags::PATH.union(OFlags::DIRECTORY).union(OFlags::NOFO
 /// Whether the kernel has reported that it does not support openat2.
 static WITHOUT_OPENAT2: AtomicBool = AtomicBool::new(false);
 
-/// Whether a path that is opened may cross a mount point.
+/// Whether a path may cross a mount point when it is opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mounts {
     Crossed,
-    /// If the path crosses a mount, it cannot be opened (`EXDEV`).
+    /// Opening a path that crosses a mount point fails with `EXDEV`.
     Refused,
 }
 

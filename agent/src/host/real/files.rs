@@ -423,8 +423,8 @@ pub(super) fn failed<E: Into<io::Error>>(
     move |source| HostError::File { doing, path: path.to_owned(), source: source.into() }
 }
 
-/// Opens a file for reading, but not through a symbolic link. Opening a pipe does not wait for a
-/// writer.
+/// Opens a file for reading, but not through a symbolic link. If the file is a named pipe, this
+/// function does not wait for a writer.
 fn open(path: &Utf8Path) -> rustix::io::Result<File> {
     fs::open(path.as_str(), tree::SOURCE, Mode::empty()).map(File::from)
 }

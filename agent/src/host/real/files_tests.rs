@@ -1,4 +1,5 @@
-//! Tests of files and folders in a temporary folder. They run as any user.
+//! Tests the operations on files and folders. The tests work in a temporary folder, and any user
+//! can run them.
 
 #![expect(clippy::disallowed_methods, reason = "tests check files without the code under test")]
 

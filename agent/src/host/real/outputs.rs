@@ -187,8 +187,8 @@ pub(super) struct Kept {
     ending: VecDeque<String>,
     ending_bytes: usize,
     left_out: usize,
-    /// Whether the reader has skipped into the middle of a line. The next bytes are then the rest
-    /// of that line.
+    /// Whether the reader has skipped a part of the log and has landed in the middle of a line. If
+    /// so, the next bytes are the rest of that line.
     cut: bool,
 }
 

@@ -1,9 +1,9 @@
 //! Sets the metadata of a new symbolic link, pipe or device.
 //!
-//! These files cannot be opened for writing like others, so the usual system calls take a path. But
-//! a user who can write to the folder could replace the file between two calls, for example with a
-//! link to `/etc/shadow`. So the file is opened once with `O_PATH`, and all calls use this
-//! descriptor.
+//! Unlike regular files, these files cannot be opened for writing, so their metadata is usually set
+//! by path. But a user who can write to the folder could replace the file between two system calls,
+//! for example with a link to `/etc/shadow`. To prevent this attack, this module opens the file
+//! once with `O_PATH`, and uses that descriptor for all calls.
 
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
@@ -52,8 +52,8 @@ impl SpecialFile {
     }
 
     /// A path that leads to the open file itself, even if that file is a symbolic link. Some system
-    /// calls need this path, because older kernels refuse them on a descriptor that was opened with
-    /// `O_PATH`.
+    /// calls must use this path instead of the file descriptor, because on older kernels they fail
+    /// for a descriptor that was opened with `O_PATH`.
     fn path(&self) -> String {
         format!("/proc/self/fd/{}", self.0.as_raw_fd())
     }

@@ -91,8 +91,8 @@ pub(super) fn survey(top: &Utf8Path, survey: &Survey) -> HostResult<Tree> {
 
 struct Walk<'a> {
     survey: &'a Survey,
-    /// The survey rereads every file that changed at this moment or later, even if the file's
-    /// metadata are the same as in the previous survey.
+    /// If a file changed at this time or later, the folder scan reads it again, even if the file's
+    /// metadata are the same as in the previous scan.
     settled: Moment,
     queue: Mutex<Queue>,
     changed: Condvar,
@@ -220,7 +220,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Lists a folder. Its subfolders, and the files that must be read, become new jobs.
+    /// Lists a folder. Creates new jobs for its subfolders and for the files that must be read.
     fn list(&self, folder: OwnedFd, path: &Name, yielded: &mut Yield) -> HostResult<()> {
         let folder = Arc::new(folder);
         let known = self.survey.known.as_ref().and_then(|known| known.folders.get(path));
@@ -238,7 +238,8 @@ impl<'a> Walk<'a> {
                 continue;
             }
             let status = found(fs::statat(&*folder, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW));
-            // A running node may remove the file after it was listed. This is not an error.
+            // Another process may remove the file after its folder was listed. This is not an
+            // error.
             let Some(status) = status.map_err(|error| self.failed("cannot stat", &inside(), error))? else {
                 continue;
             };
@@ -378,8 +379,9 @@ fn merged(found: Vec<Found>) -> BTreeMap<Name, Arc<Listing>> {
                 let listing = folders.entry(folder).or_default();
                 for (name, entry) in entries {
                     if listing.get(&name) != entry.as_ref() {
-                        // This folder listing may be shared with the result of the previous scan.
-                        // If so, `make_mut` copies the listing, and that result stays unchanged.
+                        // The result of the previous scan may share this folder listing. In that
+                        // case `make_mut` copies the listing, so the previous result stays
+                        // unchanged.
                         match (Arc::make_mut(listing), entry) {
                             (listing, Some(entry)) => listing.insert(name, entry),
                             (listing, None) => listing.remove(&name),

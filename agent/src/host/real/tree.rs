@@ -57,8 +57,8 @@ pub(super) fn copy(from: &Utf8Path, to: &Utf8Path) -> HostResult<Vec<CopiedFile>
     Ok(copied)
 }
 
-/// Copies a file, a link or a folder with its content. If an interrupted copy left entries at `to`,
-/// each of them is replaced.
+/// Copies a file, a link, or a folder with its content. Replaces any entries that an interrupted
+/// copy has left at `to`.
 pub(super) fn copy_entry(from: Spot<'_>, to: Spot<'_>) -> HostResult<Vec<CopiedFile>> {
     let status = from.status()?;
     let mut copy = Copy { device: status.st_dev, links: HashMap::new(), files: Vec::new() };
@@ -302,8 +302,8 @@ fn make_link(at: Spot<'_>, leads_to: &CStr, status: &Stat) -> rustix::io::Result
     link.set_owner_and_times(status.st_uid, status.st_gid, &times(status))
 }
 
-/// Copies all bytes, and returns their number and SHA-256. `source` and `target` are the paths for
-/// error messages.
+/// Copies all bytes from `input` to `output`. Returns the number of bytes and their SHA-256. The
+/// paths `source` and `target` are used only in error messages.
 pub(super) fn stream(
     input: &mut File,
     output: &mut File,
@@ -440,8 +440,8 @@ mod tests {
         assert!(to.exists());
     }
 
-    /// The test also checks that the removal deletes the remains of an earlier, interrupted removal
-    /// of the same folder.
+    /// The test also checks that `remove_all` deletes what an interrupted attempt to remove the
+    /// same folder has left behind.
     // Invariant: PROTECT-2
     #[test]
     fn removing_a_folder_does_not_follow_symbolic_links() {

@@ -169,10 +169,12 @@ async fn second_scan_of_a_folder_rereads_only_files_that_may_have_changed() {
         .unwrap()
         .kind = Kind::File { blake3: Some(other), sparse: false };
     assert_eq!(kind(&bench.look(Some(&claimed)).await, "d/file"), kind(&claimed, "d/file"));
-    // A file is read again if it changed less than two seconds before the earlier scan began.
+    // The scan reads a file again if the file was modified less than two seconds before the start
+    // of the previous scan.
     claimed.began = was.began;
     assert_eq!(kind(&bench.look(Some(&claimed)).await, "d/file"), kind(&was, "d/file"));
-    // The survey also detects a change that keeps the file's size and modification time.
+    // The scan also detects a change to a file's content if the file's size and modification time
+    // stay the same.
     let time = fs::metadata(&path).unwrap().modified().unwrap();
     fs::write(&path, "c0ntent").unwrap();
     fs::File::options().write(true).open(&path).unwrap().set_modified(time).unwrap();
@@ -186,8 +188,8 @@ async fn second_scan_of_a_folder_rereads_only_files_that_may_have_changed() {
 /// A change to a tree, with its description.
 type Happening = (&'static str, fn(&Bench));
 
-/// A survey scans a folder tree. An incremental survey does not reread files that are unchanged
-/// since an earlier survey.
+/// An incremental scan (`Survey`) does not reread the files that are unchanged since an earlier
+/// scan.
 // Invariant: PROTECT-4
 #[tokio::test]
 async fn incremental_scan_of_a_folder_finds_every_change() {
@@ -356,8 +358,9 @@ async fn restore_during_swaps(swaps: u64) {
         move || {
             while !shared.1.load(Ordering::Relaxed) {
                 let swap = shared.0.fetch_add(1, Ordering::Relaxed);
-                // Remove the link `bait` from the previous round. The rename below leaves `bait` in
-                // place if `bait` and `part` are hard links to the same file.
+                // Remove the link `bait`, which may remain from the previous iteration. The rename
+                // below does not remove `bait` if `bait` and `part` are hard links to the same
+                // file.
                 let _ = fs::remove_file(&bait);
                 let made = if swap.is_multiple_of(2) {
                     symlink(&secret, &bait)
@@ -389,12 +392,12 @@ async fn restore_during_swaps(swaps: u64) {
 
 // Invariant: PROTECT-3
 #[tokio::test]
-async fn restore_does_not_follow_a_link_that_replaces_its_temporary_file() {
+async fn restore_does_not_follow_a_symlink_put_in_place_of_its_temporary_file() {
     restore_during_swaps(20_000).await;
 }
 
 #[tokio::test]
 #[ignore = "takes minutes"]
-async fn restore_follows_no_link_in_ten_million_swaps_of_its_temporary_file() {
+async fn restore_does_not_follow_a_link_that_replaces_its_temporary_file_ten_million_times() {
     restore_during_swaps(10_000_000).await;
 }

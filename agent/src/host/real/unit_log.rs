@@ -30,7 +30,8 @@ const AT_ONCE: u64 = 1024 * 1024;
 /// yield half a million lines, and processing them would delay the renewal of the lease.
 const LINES_AT_ONCE: usize = 10_000;
 
-/// The largest log in bytes. A command that writes more is stopped, because it could fill the disk.
+/// The maximum size of a log, in bytes. A command that writes more is stopped, because it could
+/// fill the disk.
 const LARGEST: u64 = 64 * 1024 * 1024;
 
 /// How often the agent polls a log if it cannot watch the log with inotify.

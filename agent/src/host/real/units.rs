@@ -28,9 +28,9 @@ use crate::host::{Bounds, Clock as _, HostError, HostResult, Limits, Lines, Unit
 const ASKING: Duration = Duration::from_secs(30);
 /// The time between SIGTERM and SIGKILL, in seconds.
 const STOP_SECONDS: u64 = 30;
-/// The number of consecutive requests to systemd that may fail before the agent gives up. The
-/// pauses between the requests grow. systemd does not answer for a moment when it re-executes
-/// itself during an upgrade of its package.
+/// The number of consecutive requests to systemd that may fail before the agent gives up. Some
+/// failures are expected: during an upgrade of its own package, systemd re-executes itself and
+/// briefly does not answer. The pause between the requests gets longer each time.
 const ANSWERS_MISSED: u32 = 10;
 /// The first pause when the agent polls systemd. The pause is short, because systemd needs only a
 /// moment to notice that a process has exited. Later pauses grow up to [`LONGEST_PAUSE`].
@@ -134,10 +134,11 @@ impl Units {
         Ok(())
     }
 
-    /// Waits until every systemd unit whose command needs a lease has ended. The agent finds these
-    /// units by their log files. A log file exists from shortly before the unit's start until the
-    /// agent has processed the unit's result. Passes the name of each unit that still runs to the
-    /// callback `waits`.
+    /// Waits for the end of every systemd unit that runs a command requiring a lease. Calls `waits`
+    /// with the name of each such unit that is still running.
+    ///
+    /// The agent finds these units by their log files. A log file exists from shortly before the
+    /// unit's start until the agent has processed the unit's result.
     pub(super) async fn until_idle(&self, waits: &(dyn for<'a> Fn(&'a str) + Send + Sync)) -> HostResult<()> {
         let logs = self.logs.clone();
         let names = on_a_thread(move || tree::names_in(&logs)).await?;
@@ -167,9 +168,11 @@ impl Units {
         })
     }
 
-    /// Makes systemd forget the unit that upgraded the agent's package. Normally the agent releases
-    /// a unit after it has read the unit's result. This unit is left over because the upgrade
-    /// restarted the agent. The function does nothing if the unit's command is still running.
+    /// Makes systemd forget the unit that upgraded the agent's package. Does nothing if the unit's
+    /// command is still running.
+    ///
+    /// Normally the agent removes a unit after it has read the unit's result. It could not remove
+    /// this one, because the upgrade restarted the agent.
     pub(super) async fn forget_ended(&self, name: &str) -> HostResult<()> {
         let unit = format!("{name}.service");
         let shown = self.show(&unit).await?;
@@ -256,9 +259,9 @@ impl Units {
         }
     }
 
-    /// Starts storing the output of a step's command on the node. `there` is the state of the
-    /// command's systemd unit at the agent's first query. If the output cannot be stored, the
-    /// command still runs.
+    /// Starts to store the output of a step's command on the node. The argument `there` is the
+    /// state that the command's systemd unit had when the agent first queried it. If the output
+    /// cannot be stored, the command still runs.
     async fn keep_output(
         &self,
         log: &mut UnitLog,
@@ -327,7 +330,8 @@ impl Units {
         start
             .extend(self.programs.environment().iter().map(|(key, value)| format!("--setenv={key}={value}")));
         start.extend(["--".to_owned(), program.into_string()]);
-        // systemd-run expands `$` in the command, as in a unit file.
+        // Escape `$` as `$$`, because systemd-run expands variables in the command, as systemd does
+        // in a unit file.
         start.extend(argv.iter().skip(1).map(|argument| argument.replace('$', "$$")));
         // Check the lease immediately before the unit starts. On a busy machine, the lease can
         // expire during the requests to systemd above.

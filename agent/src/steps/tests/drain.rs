@@ -58,7 +58,7 @@ fn daemon_set_pods_and_mirror_pods_are_not_evicted() {
 }
 
 #[test]
-fn drain_fails_and_names_the_pods_that_must_not_be_evicted() {
+fn drain_fails_with_a_list_of_the_pods_that_it_may_not_evict() {
     let mut leased = worker(&[
         ("app", |_| {}),
         ("bare", |pod| pod.controller = None),
@@ -125,9 +125,9 @@ fn ended_after_restart(step: &Step, workers: usize, has_kube_proxy: bool) -> Dur
     leased.since(restarted)
 }
 
-/// The two steps that wait after the API server has restarted: `drain` on a control plane, and
-/// `verify-node`. The wait prevents pods from being evicted too early. `verify-node` evicts no
-/// pods, but the next node's drain may start right after it.
+/// The two steps that wait for some time after a restart of the API server, so that no pod is
+/// evicted too early. They are `drain` on a control plane, and `verify-node`. `verify-node` itself
+/// evicts no pods, but the next node's drain may start right after it.
 fn steps_before_evictions() -> [Step; 2] {
     [drain_step(), Step::VerifyNode { version: FROM }]
 }
@@ -136,7 +136,7 @@ fn steps_before_evictions() -> [Step; 2] {
 /// that program may need two minutes to reconnect and see the current pods.
 // Invariant: DRAIN-4
 #[test]
-fn api_server_restart_delays_evictions_in_a_cluster_without_kube_proxy() {
+fn evictions_are_delayed_after_an_api_server_restart_if_the_cluster_has_no_kube_proxy() {
     for step in steps_before_evictions() {
         let ended = ended_after_restart(&step, 1, false);
         assert!(ended > Duration::from_mins(2), "{}: {ended:?}", step.name());

@@ -12,8 +12,8 @@ use crate::host::HostError;
 use crate::host::lease::Lease;
 use crate::twin::{Fault, Meanwhile, Picture};
 
-/// The faults that a lease must survive. The second value of each pair says whether the agent's
-/// commands still run or have ended when the agent restarts.
+/// The faults that a lease must survive. The second value of each pair is the state of the agent's
+/// commands when the agent restarts: still running, or ended.
 pub(super) const FAULTS: [(Fault, Meanwhile); 4] = [
     (Fault::Fails, Meanwhile::StillRunning),
     (Fault::AgentDies, Meanwhile::StillRunning),
@@ -90,8 +90,8 @@ fn completed_steps_do_not_run_again() {
         leased.carry_all();
         let changes = leased.changes();
         for step in leased.steps.clone() {
-            // Skip the drain. It would run again, because `restore-schedulability` has uncordoned
-            // the node.
+            // Do not test `drain`. This step is expected to run again, because
+            // `restore-schedulability` has uncordoned the node.
             if step.name() != "drain" {
                 assert_eq!(leased.carry(&step), End::Done, "{kind}: {}", step.name());
             }
@@ -264,8 +264,8 @@ fn backup_is_complete_before_anything_else_on_the_node_changes() {
     }
 }
 
-/// Runs and undoes each step after its lease was lost, and checks that this changes nothing on the
-/// node.
+/// Makes the node lose its lease before each step, and then tries to run and to undo the step.
+/// Checks that neither attempt changes anything on the node.
 pub(super) fn run_without_lease(kind: &str, leased: &Leased) {
     for (index, mut lost) in before_each(leased).into_iter().enumerate() {
         lost.lease.lose("a higher token was seen");

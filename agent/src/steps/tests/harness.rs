@@ -145,7 +145,8 @@ pub(super) fn one_of_each() -> Vec<(&'static str, Leased)> {
     raised.carry_all();
     let mut second = Leased::new(&raised.twin.fork(), "cp2", Role::ControlPlane);
     second.carry_all();
-    // kubeadm applies its own add-ons when it upgrades this control plane.
+    // cp3 is the last control plane, so kubeadm applies its built-in add-ons during the upgrade of
+    // cp3.
     let mut last = Leased::new(&second.twin, "cp3", Role::ControlPlane);
     addons::lay(&mut last);
     let mut worker = Leased::new(&raised.twin.fork(), "w1", Role::Worker);
@@ -182,7 +183,8 @@ impl Leased {
         }
     }
 
-    /// Copies the simulated cluster, and returns the same lease on the copy.
+    /// Returns a copy of this test setup. The copy has the same lease, but its own copy of the
+    /// simulated cluster.
     pub(super) fn fork(&self) -> Self {
         Self { twin: self.twin.fork(), log: Arc::default(), ..self.clone() }
     }
@@ -403,8 +405,8 @@ impl Leased {
     pub(super) fn restart(&self, meanwhile: Meanwhile) {
         self.twin.restart(self.node, meanwhile);
         let Some(replacement) = self.twin.world().redeploy.clone() else { return };
-        // The systemd unit of the import runs before the agent's unit, and restarts until it
-        // succeeds.
+        // On a real node, a systemd unit restores the saved files (the import) before the agent
+        // starts. That unit restarts until it succeeds, and this loop imitates it.
         loop {
             let (host, node) = (self.twin.host(self.node), self.node.parse().unwrap());
             match self.twin.drive(import(&host, &node, &replacement.store, None)) {

@@ -50,9 +50,9 @@ fn with_machine() -> Twin {
     twin
 }
 
-/// Returns six test leases in which no step has run yet. They cover three cases, each for a worker
-/// and for a control plane: the node joins the cluster, it leaves the cluster, or a control plane
-/// removes it.
+/// Returns six test leases in which no step has run yet. There are three cases: a node joins the
+/// cluster, a node leaves the cluster, and a control plane removes another node. Each case is
+/// tested once for a worker and once for a control plane.
 fn one_of_each() -> Vec<(&'static str, Leased)> {
     let mut worker = lease(&with_machine(), "n1", joining(Role::Worker));
     let mut control_plane = lease(&with_machine(), "n1", joining(Role::ControlPlane));
@@ -157,7 +157,7 @@ fn join_credentials_are_neither_logged_nor_kept() {
 }
 
 // Invariant: REPLACE-8
-/// The step refuses to join, and does not run `kubeadm reset` on the node.
+/// The step `kubeadm-join` fails, and does not run `kubeadm reset` on the node.
 #[test]
 fn existing_node_cannot_join_a_cluster_again() {
     let twin = with_machine();

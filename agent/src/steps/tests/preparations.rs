@@ -1,4 +1,4 @@
-//! Tests the checks and downloads before a lease.
+//! Tests the preparation of a node: the checks and downloads that run before its lease.
 
 use liftlock_proto::plan::Role;
 use liftlock_proto::step::Step;
@@ -21,8 +21,8 @@ fn pull(role: Role) -> Step {
 fn image_is_pulled_only_if_the_node_needs_it_and_lacks_it() {
     let leased = control_plane();
     leased.prepare(&pull(Role::Worker)).unwrap();
-    // The `pause` image is the same as in the earlier version, and a worker does not need the etcd
-    // image.
+    // Two images are not pulled. The node already has `pause`, which is the same as in the earlier
+    // version. A worker does not need the etcd image.
     let on_workers =
         ["pull registry.k8s.io/kube-proxy:v1.31.2", "pull registry.k8s.io/coredns/coredns:v1.11.3"];
     assert_eq!(leased.changes(), on_workers);
@@ -62,8 +62,8 @@ fn refused(leased: &Leased, step: &Step) -> String {
     leased.prepare(step).unwrap_err().to_string()
 }
 
-/// Writes a manifest for etcd whose `--data-dir` is `named`. Also creates an etcd database of
-/// `bytes` bytes in `folder`.
+/// Writes a manifest for etcd with `--data-dir={named}`. Also creates an etcd database in `folder`.
+/// `bytes` is the size of this database.
 fn etcd_at(leased: &Leased, named: &str, folder: &str, bytes: usize) {
     leased.meddle(|machine| {
         machine.disk.remove_tree("/var/lib/etcd".into());
@@ -76,12 +76,12 @@ fn etcd_at(leased: &Leased, named: &str, folder: &str, bytes: usize) {
 }
 
 #[test]
-fn disk_space_estimate_includes_etcd_data_in_any_folder() {
+fn disk_space_estimate_includes_etcd_data_wherever_it_is_stored() {
     let database = 8 * usize::try_from(MIB).unwrap();
     let step = Step::MeasureSpace { role: Role::ControlPlane };
-    // The estimate counts two copies of etcd's data folder that kubeadm makes, plus the snapshot
-    // and its trial restore. If the folder is a symbolic link, kubeadm copies only the link. Then
-    // only the snapshot and its trial restore count.
+    // The estimate counts four copies of etcd's data: kubeadm's two copies of the data folder, the
+    // snapshot, and the snapshot's trial restore. If the folder is a symbolic link, kubeadm copies
+    // only the link. Then only the snapshot and its trial restore count.
     for (named, folder, copies) in [("/srv/etcd", "/srv/etcd", 4), ("/var/lib/etcd", "/srv/etcd", 2)] {
         let leased = control_plane();
         etcd_at(&leased, named, folder, database);
@@ -110,7 +110,8 @@ fn backups_need_no_space_for_external_etcd_even_if_it_runs_on_the_same_machine()
     says(&why, &["96 MiB for /etc/kubernetes/tmp"]);
 }
 
-/// Only control planes have manifests, so workers are not checked.
+/// This requirement does not apply to workers, because only control planes have static pod
+/// manifests.
 #[test]
 fn backups_must_be_on_the_same_file_system_as_the_static_pod_manifests() {
     let leased = control_plane();
@@ -148,8 +149,8 @@ fn oversized_image_archive_is_refused() {
 fn images_are_pulled_only_if_they_fit_on_the_disk() {
     let leased = control_plane();
     let room = |free| leased.mount("/var/lib/containerd", free);
-    // The pull needs 768 MiB for six images. Each image is assumed to be 32 MiB, the size of its
-    // earlier version. Unpacking an image needs another 96 MiB.
+    // Each of the six images is assumed to be as large as its earlier version, 32 MiB, and to need
+    // another 96 MiB when it is unpacked. So the pull needs 6 × 128 MiB = 768 MiB.
     room(767 * MIB);
     let why = refused(&leased, &pull(Role::ControlPlane));
     says(&why, &["kube-apiserver:v1.31.2", "768 MiB for /var/lib/containerd", "767 MiB are free"]);

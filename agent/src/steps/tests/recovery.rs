@@ -54,7 +54,7 @@ fn lost_or_empty_manifest_is_restored_before_kubeadm_runs() {
 }
 
 #[test]
-fn kubeadm_starts_only_after_a_rebooting_control_plane_is_ready() {
+fn kubeadm_starts_only_after_another_control_plane_has_recovered_from_its_reboot() {
     let mut leased = first();
     leased.carry_until("kubeadm-upgrade-apply");
     leased.twin.world().strike("cp3", Fault::PowerFails);
@@ -75,7 +75,7 @@ fn unready_control_plane_blocks_the_kubeadm_upgrade() {
     assert_eq!(leased.count("kubeadm upgrade apply"), 0);
 }
 
-/// Simulates a kubelet whose mirror pods are missing from now until `time` has passed.
+/// Makes the node's mirror pods disappear now. They reappear after `time` has passed.
 fn lose_mirror_pods(leased: &Leased, time: Duration) {
     let until = leased.twin.world().now() + time;
     leased.meddle(|machine| machine.has_mirror_pods_from = until);
@@ -305,7 +305,7 @@ fn etcd_snapshot_is_taken_again_if_it_is_damaged_on_the_disk() {
 }
 
 #[test]
-fn backups_are_private_and_complete() {
+fn backup_contains_the_files_of_the_node_and_only_root_can_read_it() {
     let mut leased = first();
     leased.carry_until("install-kubeadm");
     let folder = leased.backups().remove(0);
@@ -402,7 +402,7 @@ fn lose_backup(leased: &Leased) {
     leased.meddle(|machine| machine.disk.remove_tree(&backup));
 }
 
-/// Checks that a step cannot be undone, because the node has no backup from before the upgrade.
+/// Checks that undoing the step fails because the node has no backup from before the upgrade.
 #[track_caller]
 fn lacks_backup(leased: &Leased, step: &Step) {
     let End::Failed(why) = leased.undo(step) else { panic!("{} was undone", step.name()) };
@@ -453,7 +453,7 @@ fn kubeadm_runs_even_if_the_kubelet_configuration_is_up_to_date() {
     assert!(leased.changes().contains(&"start `kubeadm upgrade node`".to_owned()));
 }
 
-/// If another program restarts the kubelet, the step `restart-kubelet` is no longer done.
+/// If another program restarts the kubelet, the step `restart-kubelet` no longer counts as done.
 #[test]
 fn unexpected_kubelet_restart_is_detected() {
     let (_, mut leased) = one_of_each().remove(2);

@@ -141,8 +141,8 @@ fn interrupted_redeploy_either_continues_or_tells_the_operator_to_retry() {
             }
         }
         assert!(strikes > 100 && imports > 30, "{kind}: {strikes} faults, {imports} during the import");
-        // `liftlock retry` is needed only if the power fails while the command that replaces the
-        // system runs.
+        // `liftlock retry` is needed only after a power cut during the command that replaces the
+        // system.
         assert!(asked <= 2, "{kind}: it asked for {asked} retries");
     }
 }
@@ -201,7 +201,7 @@ fn host_can_be_rolled_back_only_until_its_system_is_replaced() {
 }
 
 // Invariant: HOST-6
-/// The settings are wrong if they are invalid or differ from the plan.
+/// Covers both invalid settings and settings that differ from the plan.
 #[test]
 fn redeploy_is_refused_if_its_settings_are_wrong() {
     for (change, word) in [
@@ -324,8 +324,8 @@ fn exported_files_are_restored_only_onto_a_fresh_system() {
         assert!(matches!(with(fence, journal), Imported::Nothing(_)), "{fence:?}, {journal}");
         assert_eq!(leased.read(CNI).as_deref(), Some("changed since"));
     }
-    // After an interrupted import, the node has the lease's open journal, but no fencing token. In
-    // this state the import must run again.
+    // After an interrupted import, the node has the journal of the unfinished lease, but no fencing
+    // token. In this state the import must run again.
     assert!(matches!(with(None, "p-0123456789ab-7.journal"), Imported::Back { .. }));
 }
 

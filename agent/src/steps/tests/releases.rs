@@ -82,7 +82,7 @@ fn rollback_succeeds_after_coredns_was_upgraded() {
 }
 
 #[test]
-fn rollback_keeps_the_coredns_settings_of_the_operator() {
+fn rollback_keeps_coredns_settings_that_an_operator_has_changed() {
     const PATH: &str = "/apis/apps/v1/namespaces/kube-system/deployments/coredns";
     let twin = Twin::new(shape(3, 0));
     Leased::new(&twin, "cp1", Role::FirstControlPlane).carry_all();

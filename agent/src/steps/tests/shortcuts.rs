@@ -1,4 +1,4 @@
-//! Tests that the agent shortens the kubelet's delays during `kubeadm upgrade`.
+//! Tests that the agent shortens the waits for the kubelet during `kubeadm upgrade`.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use serde_json::json;
 use super::harness::{End, Leased, shape};
 use crate::twin::Twin;
 
-/// Upgrades the only control plane, and returns how long kubeadm's step took.
+/// Upgrades the only control plane, and returns how long the step `kubeadm-upgrade-apply` took.
 fn upgrade(mut leased: Leased) -> (Leased, Duration) {
     leased.carry_until("kubeadm-upgrade-apply");
     let started = leased.twin.world().now();
@@ -19,7 +19,7 @@ fn upgrade(mut leased: Leased) -> (Leased, Duration) {
 
 // Invariant: NODE-8
 #[test]
-fn mirror_pod_is_deleted_after_kubeadm_has_replaced_its_manifest() {
+fn mirror_pod_is_deleted_after_kubeadm_has_replaced_the_static_pod_manifest() {
     let mut leased = Leased::new(&Twin::new(shape(1, 1)), "cp1", Role::FirstControlPlane);
     let mut as_before = leased.fork();
     let captured = json!({"endUselessApiServer": true, "deleteOutdatedMirrorPods": true});
@@ -40,7 +40,7 @@ fn mirror_pod_is_deleted_after_kubeadm_has_replaced_its_manifest() {
 }
 
 #[test]
-fn agent_deletes_no_mirror_pod_while_the_kubelet_is_not_watching_the_api_for_pods() {
+fn no_mirror_pod_is_deleted_until_the_kubelet_watches_pods_in_the_api_server() {
     let leased = Leased::new(&Twin::new(shape(1, 1)), "cp1", Role::FirstControlPlane);
     let much_later = leased.twin.world().now() + Duration::from_mins(10);
     leased.meddle(|machine| machine.watches_pods_from = much_later);

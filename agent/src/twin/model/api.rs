@@ -99,7 +99,8 @@ fn conflicts(path: &str, now: &Value, applied: &Value, wanted: &Value, found: &m
     }
 }
 
-/// Removes the fields that were applied before and are not in the configuration any more.
+/// Removes from `object` the fields that an earlier apply has set (`applied`) and that the new
+/// configuration (`wanted`) no longer contains.
 fn forget(object: &mut Value, applied: &Value, wanted: &Value) {
     let (Value::Object(object), Value::Object(applied)) = (object, applied) else { return };
     for (name, applied) in applied {

@@ -1,5 +1,5 @@
-//! The files that kubeadm writes: the manifests of static pods, reduced to the parts that Liftlock
-//! reads, and the configurations.
+//! The files that kubeadm writes: static pod manifests and configuration files. The manifests
+//! contain only the parts that Liftlock reads.
 
 use camino::{Utf8Path, Utf8PathBuf};
 

@@ -89,7 +89,7 @@ impl Release {
         tag.split('-').next().unwrap_or(tag)
     }
 
-    /// Whether this release of kubeadm no longer knows a feature gate.
+    /// Whether the feature gate `gate` was removed in this release of kubeadm or an earlier one.
     pub fn has_removed(self, gate: &str) -> bool {
         REMOVED_GATES.iter().any(|(name, minor)| *name == gate && *minor <= self.0.minor)
     }

@@ -32,7 +32,7 @@ pub struct State {
     pub kubelet_config: String,
     /// The manifests of the node's static pods, by component.
     pub manifests: BTreeMap<&'static str, String>,
-    /// The names and contents of the files in the folder that `--patches` names.
+    /// The name and content of each file in the `--patches` folder.
     pub patches: Vec<(String, Vec<u8>)>,
     /// Whether the node has instance-config.yaml.
     pub has_instance_config: bool,
@@ -80,7 +80,7 @@ pub fn upgrade(arguments: &[&str], state: &State) -> Vec<Action> {
 }
 
 impl State {
-    /// The release in kubeadm-config.
+    /// The Kubernetes release that the `ConfigMap` kubeadm-config names.
     fn cluster_release(&self) -> Result<Release, String> {
         let version = setting(&self.configuration, "kubernetesVersion").unwrap_or_default();
         version.parse().map(Release).map_err(|error| format!("{error}"))

@@ -93,8 +93,8 @@ impl Archive {
         written.map_err(|error| CliError::Unwritable(error.to_string()))
     }
 
-    /// Adds a list of all files to the archive. Returns the finished archive and the text of that
-    /// list.
+    /// Writes `contents.txt`, which lists all files, into the archive. Returns the finished archive
+    /// and the text of that list.
     pub(super) fn finish(mut self, paint: Paint) -> Result<(Vec<u8>, String), CliError> {
         self.write("contents.txt", &self.list(Paint::OFF))?;
         let list = self.list(paint);

@@ -32,7 +32,7 @@ struct AgentSettings {
     _coordinator: Option<CoordinatorUrl>,
 }
 
-/// Makes all checks of this machine.
+/// Runs all checks on this machine.
 pub(super) async fn check() -> Vec<CheckView> {
     let mut checks = Vec::new();
     for service in SERVICES {

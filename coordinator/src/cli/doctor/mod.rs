@@ -102,8 +102,8 @@ pub(super) async fn examine(
         async move {
             let place = Place::Node(entry.name.clone());
             let mut checks = nodes::check(&entry, is_reported, version);
-            // `clock` is `None` if the coordinator's version is too old to ask agents to check
-            // their machines.
+            // `clock` is `None` if the coordinator is an older version, which cannot ask agents to
+            // check their machines.
             if let Some(clock) = clock.filter(|_| entry.connected) {
                 checks.extend(of_agent(client, &entry, clock).await);
             }

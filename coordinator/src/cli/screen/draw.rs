@@ -324,8 +324,8 @@ fn log(model: &Model, below: usize, paint: Paint, room: usize) -> Vec<Line<'stat
     [Line::default()].into_iter().chain(title).chain(shown).collect()
 }
 
-/// Draws `text` without its first `above` lines. If lines are hidden, a hint names the keys that
-/// scroll to them.
+/// Draws `text`, scrolled down by the number of lines in `above`. If lines are hidden, a hint names
+/// the keys that scroll to them.
 fn scrolled(text: &str, above: usize, paint: Paint, room: usize) -> Vec<Line<'static>> {
     let rest: Vec<&str> = text.lines().skip(above).collect();
     let mut shown = lines(&rest.join("\n"), paint.columns());

@@ -31,7 +31,7 @@ const URGENT: [NodePhase; 8] = [
     NodePhase::Prepared,
 ];
 
-/// The help text that explains the keys for the page with the nodes.
+/// The help text that lists the keyboard shortcuts of the nodes page.
 pub(super) const HELP: &str = "\
 Up, Down   select a node
 Esc        select the node that is being upgraded
@@ -134,7 +134,7 @@ pub(super) struct Piece {
 pub(super) enum Message {
     /// The rollout has changed.
     Rollout(Box<RolloutView>),
-    /// The connection to the coordinator broke, or works again.
+    /// A notice that the connection to the coordinator was lost or restored.
     Connection(String),
     /// The most recent events of the history, in chronological order.
     Events(Vec<HistoryEventView>),

@@ -91,7 +91,7 @@ fn output(model: &mut Model, text: &str, is_first: bool) {
 }
 
 #[test]
-fn running_upgrade_fits_completely_on_a_screen_of_80_columns() {
+fn view_of_a_running_upgrade_fits_completely_on_a_screen_of_80_columns() {
     let nodes = vec![node("cp1", NodePhase::Raised), at("cp2", "kubeadm-upgrade-node")];
     let message = rollout(RolloutPhase::Running, nodes);
     let expected_end_ms = NOON + 45 * MINUTE;
@@ -207,7 +207,7 @@ fn pause_and_ctrl_c_need_no_confirmation() {
     }
 }
 
-/// A key press cancels the countdown, so that the view stays open.
+/// Also checks that a key press cancels the countdown and keeps the view open.
 #[test]
 fn view_closes_one_minute_after_the_rollout_halts() {
     let failed = || vec![node("w1", NodePhase::Failed)];

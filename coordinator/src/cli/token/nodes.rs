@@ -61,8 +61,8 @@ pub(super) async fn invite(
 }
 
 /// Fails if a new token does not have the requested scope (its role or rights). An older
-/// coordinator ignores the scope, and so creates a token that allows too much. Such a token is
-/// harmless, because it is never printed.
+/// coordinator ignores the scope, and so creates a token that allows too much. That token is never
+/// printed, so nobody can use it.
 pub(super) fn check_scope(created: &CreateTokenResponse, wanted: &str) -> Result<(), CliError> {
     if created.scope == wanted { Ok(()) } else { Err(CliError::OtherVersion) }
 }

@@ -164,9 +164,10 @@ impl Approved {
     }
 
     /// Returns the index of `plan` in the proposal. `rollout` is the number of the rollout that
-    /// runs `plan`. Returns `None` if `plan` is not the proposal's plan for this rollout, or if the
-    /// proposal has no plan for it. For example, the plans differ if a node has left the cluster
-    /// since the proposal was made.
+    /// runs `plan`.
+    ///
+    /// Returns `None` if the proposal has no plan for this rollout, or has a different one. For
+    /// example, the plans differ if a node has left the cluster since the proposal was made.
     pub fn stop_of(&self, rollout: u64, plan: &Plan) -> Option<usize> {
         let stop = usize::try_from(rollout.checked_sub(self.first_rollout)?).ok()?;
         (self.proposal.plans.get(stop)?.hash == plan.hash).then_some(stop)

@@ -105,10 +105,12 @@ pub struct RewrittenFile {
 }
 
 impl RewrittenFile {
-    /// Returns the settings that the upgrade would overwrite, except those that the report
-    /// `earlier` already listed. Returns an empty list if the file is unchanged since that report.
-    /// In that case, any newly listed setting comes from a change of the cluster's configuration,
-    /// not from an edit of the file.
+    /// Returns the settings that the upgrade would overwrite and that are not listed in `earlier`,
+    /// a previous report on this file.
+    ///
+    /// Returns an empty list if the file has not changed since that report. New settings may be
+    /// listed even then, but only because the cluster's configuration has changed, not because
+    /// someone edited the file.
     pub fn lost_since(&self, earlier: Option<&Self>) -> Vec<&str> {
         let is_same = |earlier: &Self| !self.sha256.is_empty() && self.sha256 == earlier.sha256;
         if earlier.is_some_and(is_same) {

@@ -34,7 +34,8 @@ pub fn append(situation: &Situation<'_>, planned: &mut [PlannedNode]) {
     }
 }
 
-/// The node that applies the add-ons in this plan, the version of the add-ons, and their digest.
+/// Returns the node that applies this plan's add-ons, together with the version and the digest of
+/// the add-ons.
 pub fn applied_by(plan: &Plan) -> Option<(&PlannedNode, KubernetesVersion, &str)> {
     plan.nodes.iter().find_map(|node| {
         node.steps.iter().find_map(|step| match step {

@@ -28,8 +28,8 @@ pub fn on_blocked(policy: &Policy, pool: Option<OnBlocked>, node: &Candidate<'_>
     named.map(|named| named.on_blocked).or_else(annotated).or(pool).unwrap_or(policy.on_blocked)
 }
 
-/// Sets `on_blocked` to `word` in a node's drain step, and returns the steps. `on_blocked` says
-/// what the agent does if the drain is blocked.
+/// Sets the field `on_blocked` of a node's drain step, and returns the steps. The parameter `word`
+/// is the new value: what the agent does if the drain is blocked.
 pub fn decided(mut steps: Vec<Step>, word: OnBlocked) -> Vec<Step> {
     for step in &mut steps {
         if let Step::Drain { on_blocked, .. } = step {

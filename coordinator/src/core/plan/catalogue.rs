@@ -58,7 +58,7 @@ pub enum Entry {
         /// Whether every path must stop at this version.
         required_stop: bool,
     },
-    /// The version must not be installed.
+    /// Liftlock must not install this version.
     KnownBad {
         /// Why the version is bad. This text is never empty.
         why: String,
@@ -167,9 +167,11 @@ struct KnownBad {
 impl Catalogue {
     /// Parses the text of a catalogue file.
     ///
-    /// # Errors Returns the first error and its position in the text. Possible errors include an
-    /// unknown field, an invalid version, a version that is listed twice, and a known-bad version
-    /// without a reason.
+    /// # Errors
+    ///
+    /// Returns the first error and its position in the text. Possible errors include an unknown
+    /// field, an invalid version, a version that is listed twice, and a known-bad version without a
+    /// reason.
     pub fn parse(text: &str) -> Result<Self, CatalogueError> {
         let file: File = toml::from_str(text)
             .map_err(|error| flaw(text, error.span().unwrap_or_default(), error.message()))?;
@@ -292,7 +294,8 @@ impl Entry {
     }
 }
 
-/// Makes an error for a place in the text. `place` is a range of bytes.
+/// Creates an error with the line and column at which `place` starts. `place` is a range of bytes
+/// in `text`.
 fn flaw(text: &str, place: Range<usize>, why: &str) -> CatalogueError {
     let before = text.get(..place.start).unwrap_or(text);
     let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
@@ -352,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn version_in_a_catalogue_may_have_a_capital_v_and_spaces() {
+    fn catalogue_accepts_a_version_with_an_uppercase_v_and_surrounding_spaces() {
         let catalogue = Catalogue::parse("[[approved]]\nversion = ' V1.20.2 '").unwrap();
         assert!(catalogue.allows(version("v1.20.2")));
     }

@@ -39,7 +39,7 @@ pub struct EtcdMinor {
 /// release of the previous minor. The images of the intermediate releases 3.5.32 and 3.6.13 were
 /// added to Kubernetes' registry in <https://github.com/kubernetes/k8s.io/pull/9672>.
 static MINORS: [EtcdMinor; 2] = [
-    // Source of `wants`: https://etcd.io/blog/2025/zombie_members_upgrade/
+    // The value of the field `wants` comes from https://etcd.io/blog/2025/zombie_members_upgrade/
     //
     // `needed_from` is 36, because kubeadm 1.36 always starts etcd with --feature-gates
     // (cmd/kubeadm/app/phases/etcd/local.go).
@@ -89,8 +89,8 @@ impl EtcdMinor {
     }
 }
 
-/// An upgrade to `target` installs a certain minor version of etcd. If some etcd members are too
-/// old to be upgraded to that version, returns the version and these members. Returns `None` if no
+/// Checks whether any etcd members are too old to be upgraded to the etcd minor version that comes
+/// with `target`. If so, returns this etcd minor version and these members. Returns `None` if no
 /// member is too old, or if the operator has pinned etcd to an older minor version.
 pub fn too_early(
     cluster: &ControlPlaneReport,

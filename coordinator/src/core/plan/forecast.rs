@@ -1,15 +1,15 @@
 //! Predicts what happens during a rollout. Before the first node is cordoned, the forecast
-//! simulates every drain of a path with the present workloads.
+//! simulates every drain at every stop of the upgrade. It uses the current workloads.
 //!
-//! Nodes are drained in the plans' order. Nodes that can hold a lease at the same time are drained
-//! together. A pod moves to a node that has room for it. The scheduler's preferences are unknown
-//! here, so the node that the simulation chooses is a guess. But if no node has room for a pod,
-//! this finding is certain. A pod that was ready counts as ready again on its new node. A blocked
-//! drain leaves its pods on the node, or deletes them if the plan says so, and the simulation
-//! continues with the next drain.
+//! Nodes are drained in the order that the plans specify. Nodes that can hold a lease at the same
+//! time are drained together. A pod moves to a node that has room for it. The simulation does not
+//! know the scheduler's preferences, so its choice of node is a guess. But when it finds that no
+//! node has room for a pod, that result is certain. A pod that was ready counts as ready again on
+//! its new node. A blocked drain leaves its pods on the node, or deletes them if the plan says so.
+//! The simulation then continues with the next drain.
 //!
-//! If machines replace nodes, pods can move to the machines that have joined. If a node leaves the
-//! cluster, the simulation moves all of its pods, including pods that an operator would have to
+//! If new machines replace nodes, pods can move to the machines that have joined. If a node leaves
+//! the cluster, the simulation moves all of its pods, including pods that an operator would have to
 //! remove by hand ([`membership`]).
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -55,8 +55,8 @@ pub struct Room {
     /// The CPU that is available for evicted pods, in thousandths of a CPU: the allocatable CPU
     /// minus the requests of the pods that no drain moves.
     pub cpu_m: u64,
-    /// The memory that is available for evicted pods, in bytes: the allocatable memory minus the
-    /// requests of the pods that no drain moves.
+    /// The memory that is available for evicted pods, in bytes. This is the allocatable memory,
+    /// minus the memory requested by pods that are never evicted by a drain.
     pub memory_bytes: u64,
     /// The node's capacity for evicted pods: its maximum number of pods, minus the number of its
     /// pods that are never evicted by a drain.
@@ -143,8 +143,8 @@ pub struct Forecast {
     pub findings: Vec<Finding>,
     /// The number of pods with scheduling rules that the forecast ignores, such as affinities.
     pub bound_otherwise: u32,
-    /// The joining machines with unknown CPU and memory. If this list is not empty, no drain was
-    /// simulated.
+    /// The joining machines whose CPU and memory are unknown. If this list is not empty, no drain
+    /// was simulated.
     pub unmeasured: Vec<NodeName>,
 }
 
@@ -170,8 +170,9 @@ pub enum What {
     Blocked {
         /// What the agent does when the drain's time limit is reached.
         on_blocked: OnBlocked,
-        /// The `PodDisruptionBudget`s that apply to the blocked pods, in their state during the
-        /// drain. The API server never evicts a pod to which two budgets apply.
+        /// The `PodDisruptionBudget`s that apply to the blocked pods. Each budget has the state
+        /// that is forecast for the time of the drain. The API server never evicts a pod to which
+        /// two budgets apply.
         budgets: Vec<Budget>,
     },
     /// The drain refuses to start.
@@ -195,7 +196,7 @@ pub enum What {
 /// An action that the plan's policy forbids during a drain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Forbidden {
-    /// Deleting a pod that no controller would recreate.
+    /// The policy forbids the drain to delete a pod that no controller would recreate.
     Unmanaged,
     /// The policy forbids the drain to delete the data of an `emptyDir` volume.
     EmptyDir,
@@ -224,14 +225,14 @@ pub enum Lack {
     /// A volume or a scheduling rule binds the pods to certain nodes, and none of these nodes can
     /// take them: each is either the drained node or not schedulable.
     Bound,
-    /// Two pods of the workload must not run on the same node, and every suitable node already has
-    /// one.
+    /// The workload allows at most one of its pods on a node, and every suitable node already runs
+    /// one of them.
     Apart,
     /// All suitable nodes are too full.
     Room {
         /// The largest amount of free CPU that a suitable node has, in millicores.
         cpu_m: u64,
-        /// The largest free memory on any suitable node, in bytes.
+        /// The largest amount of free memory that a suitable node has, in bytes.
         memory_bytes: u64,
     },
 }
@@ -261,7 +262,7 @@ pub fn forecast(path: &Path, workloads: &Workloads) -> Forecast {
     let mut told = HashSet::new();
     for (number, plan) in path.plans().enumerate() {
         let met = match Membership::of(plan) {
-            // An upgrade of etcd drains no node.
+            // No node is drained when only etcd is upgraded.
             None if etcd_minors::upgraded_by(plan).is_some() => Vec::new(),
             None => raised_in_place(&mut simulation, plan),
             Some(_) => membership::replaced(&mut simulation, path, number, plan, workloads),

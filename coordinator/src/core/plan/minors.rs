@@ -1,5 +1,5 @@
-//! The changes in each Kubernetes minor that can make an upgrade to this minor fail. The table
-//! minors.toml lists them with their sources.
+//! For each Kubernetes minor version, the changes that can break an upgrade to that version. The
+//! file `minors.toml` lists these changes and their sources.
 
 use std::sync::LazyLock;
 
@@ -35,11 +35,12 @@ pub struct Minor {
     /// The flags, APIs and other features that the previous minor still had and this minor lacks.
     #[serde(default)]
     pub removed: Vec<Removal>,
-    /// The kinds of features, such as kubelet flags, of which this minor version removes none. Each
-    /// entry has the URL of the evidence.
+    /// Each entry states that this minor version removed nothing of certain kinds, for example no
+    /// kubelet flags. The entry also has the URL of the evidence.
     #[serde(default, rename = "nothing-removed")]
     pub nothing_removed: Vec<NothingRemoved>,
-    /// The flag values that the previous minor accepted and that this minor refuses.
+    /// The values of flags that were valid in the previous minor version but are refused by this
+    /// one.
     #[serde(default)]
     pub refused: Vec<RefusedValue>,
     /// New requirements for the nodes.
@@ -54,9 +55,9 @@ pub struct Minor {
 pub struct Unread {
     /// The last pre-release that the table covers: `v1.38.0-beta.0`
     pub after: String,
-    /// Announced changes that no gate checks.
+    /// The changes that were announced for this minor version and that no gate checks.
     pub announced: String,
-    /// Where the changes in `announced` were announced.
+    /// The source of the information in `announced`.
     pub source: String,
 }
 
@@ -90,19 +91,18 @@ pub struct Removal {
     pub source: String,
 }
 
-/// A record that a minor version removed nothing of certain kinds. For example, it removed no
-/// kubelet flags.
+/// States that a minor version removed no features of certain kinds, for example no kubelet flags.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NothingRemoved {
-    /// The minor removed no feature of these kinds, for example no kubelet flag.
+    /// The kinds of features, such as kubelet flags, in which this minor version removed nothing.
     pub what: Vec<Removed>,
     /// The URL of the evidence that this minor version removed no feature of these kinds, for
     /// example a comparison of two release branches.
     pub source: String,
 }
 
-/// A flag that a component still knows, but with fewer accepted values than before.
+/// A flag that a component still supports, but that accepts fewer values than in earlier versions.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct RefusedValue {
@@ -122,21 +122,23 @@ pub struct RefusedValue {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Removed {
-    /// A kubelet flag. The kubelet exits with "unknown flag".
+    /// A flag of the kubelet. If it is started with the removed flag, the kubelet exits with
+    /// "unknown flag".
     KubeletFlag,
-    /// A flag of kube-apiserver. If it is started with the removed flag, kube-apiserver exits with
+    /// A flag of kube-apiserver. If the removed flag is still set, kube-apiserver exits with
     /// "unknown flag".
     KubeApiserverFlag,
     /// A flag of kube-controller-manager. If the removed flag is still set, the program exits with
     /// "unknown flag".
     KubeControllerManagerFlag,
-    /// A flag of kube-scheduler. If it is started with the removed flag, kube-scheduler exits with
+    /// A flag of kube-scheduler. If the removed flag is still set, kube-scheduler exits with
     /// "unknown flag".
     KubeSchedulerFlag,
-    /// A feature gate. Every component that is started with this feature gate exits with
+    /// A feature gate. If a component is started with the removed feature gate, it exits with
     /// "unrecognized feature gate".
     FeatureGate,
-    /// An admission plugin. kube-apiserver exits with "unknown plugin".
+    /// An admission plugin. If it is started with the removed plugin, kube-apiserver exits with
+    /// "unknown plugin".
     AdmissionPlugin,
     /// An API group. kube-apiserver exits with "unknown api groups" if `--runtime-config` names it.
     ApiGroup,
@@ -158,7 +160,7 @@ pub enum Requirement {
         at_least: String,
         /// The feature that earlier releases lack: `CRI v1`.
         lacks: String,
-        /// Whether the requirement was announced but not seen in a release yet.
+        /// Whether the requirement has only been announced, and has not yet been seen in a release.
         #[serde(default)]
         announced: bool,
         /// Where this requirement is documented.
@@ -166,7 +168,7 @@ pub enum Requirement {
     },
     /// The kubelet no longer supports Docker directly.
     NoDockershim {
-        /// The source that shows the requirement.
+        /// Where this requirement is documented.
         source: String,
     },
     /// Nodes need cgroup v2. On cgroup v1, kubeadm's check `SystemVerification` always fails, and
@@ -209,8 +211,8 @@ impl Minors {
         self.rows.iter().filter(move |row| from < row.minor && row.minor <= to)
     }
 
-    /// The removals of the kind `what` in all minors after `from`, up to and including `to`. Each
-    /// removal is returned with its minor.
+    /// The removed features of the kind `what`, each with the minor version that removes it. Covers
+    /// the minor versions after `from`, up to and including `to`.
     pub fn removed(&self, from: u16, to: u16, what: Removed) -> impl Iterator<Item = (u16, &Removal)> {
         let entered = self.entered(from, to);
         entered
@@ -240,8 +242,9 @@ mod tests {
 
     use super::*;
 
-    /// The tests look for forgotten entries in minors.toml from this minor version on. For example,
-    /// if 1.32 and 1.34 both remove kubelet flags, 1.33 also needs an entry about kubelet flags.
+    /// The first minor version that the tests check for forgotten entries in minors.toml. For
+    /// example, if 1.32 and 1.34 both remove kubelet flags, 1.33 also needs an entry about kubelet
+    /// flags.
     const FIRST_COMPARED: u16 = 31;
 
     fn read() -> Minors {
@@ -259,7 +262,7 @@ mod tests {
     /// previous and the next minor both remove kubelet flags, but the entry of the minor in between
     /// says nothing about kubelet flags.
     #[test]
-    fn table_has_no_suspicious_gaps_in_the_removed_features_of_recent_minors() {
+    fn no_recent_minor_omits_a_kind_of_removal_that_its_neighbours_list_in_minors_toml() {
         let table = read();
         let removes = |minor: &Minor, what| minor.removed.iter().any(|removal| removal.what == what);
         for row in table.rows.iter().filter(|row| row.minor >= FIRST_COMPARED) {
@@ -270,10 +273,10 @@ mod tests {
             let looked = |what| row.nothing_removed.iter().any(|nothing| nothing.what.contains(&what));
             for what in kinds {
                 let expected = neighbours.iter().all(|minor| removes(minor, what));
-                // An entry that was written before its minor's release may list no removal of this
-                // kind, because a later pre-release can still remove something. This exception does
-                // not apply to feature gates and APIs, because Kubernetes removes them early in a
-                // release cycle.
+                // If an entry was written before its minor version was released, the entry does not
+                // have to list a removal of this kind. A later pre-release can still remove
+                // something. This exception does not apply to feature gates and APIs, because
+                // Kubernetes removes them early in a release cycle.
                 let may_come = row.unread.is_some() && !matches!(what, Removed::FeatureGate | Removed::Api);
                 let there = removes(row, what) || looked(what) || may_come;
                 assert!(!expected || there, "1.{} has no entry for removed {what:?}", row.minor);
@@ -282,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn no_minor_lists_both_a_removal_and_nothing_removed_for_the_same_kind_of_feature() {
+    fn table_of_minors_does_not_contradict_itself_about_removed_features() {
         for row in read().rows {
             for what in row.nothing_removed.iter().flat_map(|nothing| &nothing.what) {
                 assert!(row.removed.iter().all(|removal| removal.what != *what), "1.{}: {what:?}", row.minor);
@@ -340,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn etcd_minor_changes_only_with_the_expected_kubernetes_versions() {
+    fn bundled_etcd_gets_a_new_minor_version_only_in_the_expected_kubernetes_versions() {
         let table = read();
         let etcd = |minor| table.of(minor).and_then(Minor::etcd_minor);
         let changes: Vec<u16> = (20..=38).filter(|&minor| etcd(minor) != etcd(minor - 1)).collect();

@@ -1,4 +1,4 @@
-//! Adds hooks to the steps of the nodes that run them, and refuses hooks that a node cannot run.
+//! Adds node hooks to each node's steps. Refuses a hook if a node cannot run it.
 
 use liftlock_proto::hooks::{NodeHook, NodeMoment};
 use liftlock_proto::plan::{PlannedNode, Policy};

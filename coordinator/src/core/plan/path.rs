@@ -90,8 +90,10 @@ impl Path {
 /// Plans the path that upgrades this cluster to `target`. The result is deterministic: the same
 /// arguments always give the same path with the same hashes.
 ///
-/// # Errors Returns a refusal for each closed gate that the operator did not accept. Each refusal
-/// is reported only for the first stop to which it applies.
+/// # Errors
+///
+/// Returns a refusal for each closed gate that the operator did not accept. Each refusal is
+/// reported only for the first stop to which it applies.
 pub fn make_path(
     report: &ClusterReport,
     target: KubernetesVersion,
@@ -186,8 +188,8 @@ pub fn make_etcd_stop(
             let situation = Situation::new(report, cluster.kubeadm_config_version).sparing(&everybody);
             plan_for_etcd(&situation.under(catalogue), release, policy)
         }
-        // No control plane has reported, or the etcd release to install is unknown. `make_stop`
-        // returns the refusals that explain the problem.
+        // Either no control plane has reported its facts, or it is unknown which etcd release must
+        // be installed. `make_stop` returns the refusals that explain the problem.
         _ => make_stop(report, next, None, policy, catalogue),
     }
 }
@@ -217,9 +219,9 @@ pub fn gates_on_the_way(
         let (mut worst, mut messages) = (Verdict::Passed, Vec::new());
         let mut told = BTreeSet::new();
         for (approach, situation, causes) in &mut situations {
-            // If a stop is impossible, the path does not reach the target. The gate `unknown-minor`
-            // can still check the target, because its result does not depend on the intermediate
-            // stops. No other gate can do this.
+            // If a stop is impossible, the path ends before the target version. Only the gate
+            // `unknown-minor` can still be checked for the target version, because its result does
+            // not depend on the intermediate stops.
             if gate.name == gates::UNKNOWN_MINOR.name
                 && let Some(situation) = approach.beyond(target)
             {
@@ -270,8 +272,8 @@ struct Approach<'a> {
     /// The target version of the stop.
     version: KubernetesVersion,
     /// The refusal that explains why this stop is impossible; `None` if the stop is possible. If
-    /// the stop is impossible because no release of its minor is available, the field `version`
-    /// holds the minor's `.0` release.
+    /// the refusal says that no release of the stop's minor version is available, `version` is set
+    /// to the `.0` release of that minor version.
     missing: Option<Refusal>,
     /// The etcd release of this stop, if it upgrades only etcd.
     etcd: Option<EtcdRelease>,
@@ -367,11 +369,12 @@ fn approaches<'a>(
 /// A stop of a path, before its exact version is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Halt {
-    /// A stop whose exact version is already known. The version is the target, or a version that
-    /// the catalogue requires. If some nodes must first catch up with the control plane, it can
-    /// also be the control plane's present version.
+    /// A stop whose exact version is already known. This is the target version, or a version that
+    /// the catalogue requires. It can also be the control plane's current version, if some nodes
+    /// must first catch up with the control plane.
     At(KubernetesVersion),
-    /// A stop at the newest approved release of this minor that every node can download.
+    /// A stop for which only the minor version is known. The plan uses the newest release of this
+    /// minor that is approved and that every node can download.
     Within(KubernetesVersion),
 }
 
@@ -490,8 +493,8 @@ fn offers<'a>(
     })
 }
 
-/// Explains why the nodes' package repositories have no release of this minor in common, and what
-/// to do.
+/// Explains why no release of this minor version is available from the package repositories of all
+/// nodes, and says what to do.
 fn not_offered(offers: &[Offer<'_>], minor: KubernetesVersion) -> String {
     let minor_name = minor.minor_name();
     let without = offers.iter().filter(|(_, offered)| offered.is_empty());
@@ -510,9 +513,9 @@ fn not_offered(offers: &[Offer<'_>], minor: KubernetesVersion) -> String {
     )
 }
 
-/// Explains why a path cannot stop at the version `minor`: the catalogue approves none of the
-/// releases in `for_all`. These are the releases of that minor version that are available on every
-/// node.
+/// Returns the message for a stop that the catalogue does not allow. `for_all` contains the
+/// releases of the stop's minor version `minor` that are available on every node. The catalogue
+/// approves none of them.
 fn not_approved(
     for_all: &BTreeSet<KubernetesVersion>,
     catalogue: &Catalogue,

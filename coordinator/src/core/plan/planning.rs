@@ -129,7 +129,9 @@ pub(super) fn planned_node(
 /// Makes the plan that upgrades every etcd member to `release`. The cluster keeps its Kubernetes
 /// version.
 ///
-/// # Errors Returns every refusal that the operator has not accepted with `--accept`.
+/// # Errors
+///
+/// Returns every refusal that the operator has not accepted with `--accept`.
 pub fn plan_for_etcd(
     situation: &Situation<'_>,
     release: EtcdRelease,
@@ -139,8 +141,8 @@ pub fn plan_for_etcd(
     let mut refusals: Vec<Refusal> =
         gates::GATES.into_iter().flat_map(|gate| gate.refusals(situation, policy, &mut causes)).collect();
     refusals.retain(|refusal| !refusal.is_accepted(policy));
-    // Refuse the plan if the agent does not report which etcd release kubeadm-config sets. Such an
-    // agent is too old to run the steps of this plan.
+    // Refuse the plan if the agent does not report the etcd release that is set in kubeadm-config.
+    // Such an agent is too old to run the steps of this plan.
     if let Some(Err(why)) = situation.cluster().map(|cluster| &cluster.findings.etcd_pin) {
         refusals.push(refusal!(
             "etcd-version",
@@ -162,8 +164,8 @@ pub fn plan_for_etcd(
     seal(version, version, planned.collect(), policy, Vec::new())
 }
 
-/// Whether the plan's hash and ID match its content. A plan that was changed in transit is not
-/// started.
+/// Whether the plan's hash and ID match its content. This check prevents the start of a plan that
+/// was changed in transit.
 pub fn is_sealed(plan: &Plan) -> bool {
     seal(plan.from_version, plan.to_version, plan.nodes.clone(), &plan.policy, plan.pools.clone())
         .is_ok_and(|sealed| sealed.hash == plan.hash && sealed.id == plan.id)

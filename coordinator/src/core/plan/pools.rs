@@ -55,8 +55,8 @@ pub(super) struct Rank<'a> {
     worker: bool,
     runs_the_coordinator: bool,
     pool: usize,
-    /// The sort key for the worker's zone: a flag that is true if the worker has no zone, and the
-    /// zone's name. So workers without a zone come last in their pool.
+    /// The sort key for the worker's zone. The flag is true if the worker has no zone, so such
+    /// workers come last in their pool. The second value is the zone's name.
     zone: (bool, Option<&'a str>),
     name: &'a NodeName,
 }

@@ -8,7 +8,7 @@ use crate::core::lists::{Joined, joined};
 /// The name of the gate that refuses a plan if the state of the cluster is unknown.
 pub(super) const NO_CONTROL_PLANE: &str = "no-control-plane";
 
-/// The name of the gate that refuses a plan without steps.
+/// The name of the gate that refuses a plan if the plan has no steps.
 pub(super) const NOTHING_TO_DO: &str = "nothing-to-do";
 
 /// Why a plan cannot be made.
@@ -28,7 +28,7 @@ impl Refusal {
         self.acceptable && policy.accepts(self.rule)
     }
 
-    /// Whether the refusal says that the cluster already runs the target.
+    /// Whether the reason for the refusal is that the cluster already runs the target version.
     pub fn is_nothing_to_do(&self) -> bool {
         self.rule == NOTHING_TO_DO
     }

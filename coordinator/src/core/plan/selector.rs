@@ -149,8 +149,8 @@ fn value(text: &str) -> Result<String, String> {
     }
 }
 
-/// Whether the text has at most 63 letters, digits, dashes, underscores and dots, with a letter or
-/// digit at each end.
+/// Whether the text has at most 63 characters, and starts and ends with a letter or digit. The
+/// other characters may also be dashes, underscores or dots.
 fn is_word(text: &str) -> bool {
     let ends = |byte: Option<u8>| byte.is_some_and(|byte| byte.is_ascii_alphanumeric());
     text.len() <= LONGEST

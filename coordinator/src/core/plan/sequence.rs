@@ -60,10 +60,12 @@ pub fn is_for_external_etcd(plan: &Plan) -> bool {
 
 /// The steps that upgrade a node while it holds a lease.
 ///
-/// A verified backup comes before the first change. The control plane is upgraded before its
-/// kubelet, and the node is drained before its kubelet changes. The last step proves that the
-/// protected paths are unchanged. `replacement` is the command that replaces the whole operating
-/// system. If it is set, this command installs the new kubelet, and no other step does.
+/// A backup is made and verified before the first change. On a control plane, the static pods are
+/// upgraded before the kubelet. The node is drained before its kubelet changes. The last step
+/// proves that the protected paths are unchanged.
+///
+/// `replacement` is the command that replaces the whole operating system. If it is set, this
+/// command installs the new kubelet, and the step `install-kubelet` is left out.
 pub fn under_lease(
     role: Role,
     version: KubernetesVersion,
@@ -194,12 +196,12 @@ pub fn keep_a_snapshot() -> Vec<Step> {
     vec![Step::EtcdSnapshot {}, Step::BackUpNode { role: Role::ControlPlane }]
 }
 
-/// The steps that delete the Nodes of `leavers`, the machines that have left the cluster. A
-/// remaining control plane runs these steps.
+/// Returns the steps that delete the Node objects of `leavers`, the machines that have left the
+/// cluster. One of the remaining control planes runs these steps.
 ///
-/// Control planes leave one at a time. If a control plane has left, the steps also remove its etcd
-/// member. If that control plane could not make its own backup before it left (`answered` is
-/// false), the steps first take a snapshot of etcd.
+/// If a control plane has left, it is the only entry in `leavers`, and the steps also remove its
+/// etcd member. If it could not make its own backup before it left (`answered` is false), the steps
+/// first take a snapshot of etcd.
 pub fn end_memberships(leavers: &[NodeName], role: Role, answered: bool) -> Vec<Step> {
     let Some((node, also)) = leavers.split_first() else { return Vec::new() };
     let mut steps = Vec::new();

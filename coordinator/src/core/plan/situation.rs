@@ -43,7 +43,7 @@ impl<'a> Situation<'a> {
         Self { report, target, nodes, catalogue: &OPEN, ahead: false }
     }
 
-    /// Lets these nodes keep their version.
+    /// Marks the nodes in `spared` as nodes that keep their current version.
     #[must_use]
     pub fn sparing(mut self, spared: &BTreeSet<NodeName>) -> Self {
         for node in &mut self.nodes {
@@ -91,7 +91,8 @@ impl<'a> Situation<'a> {
         self.report.cluster.as_ref()
     }
 
-    /// Why no control plane has reported, and what to do.
+    /// A message that explains why no control plane has reported the state of the cluster, and what
+    /// the operator should do.
     pub fn unreported(&self) -> String {
         self.report.unreported()
     }
@@ -144,7 +145,8 @@ impl<'a> Candidate<'a> {
         self.node.is_raised_by_hand()
     }
 
-    /// Whether the node has an API server or a control plane label.
+    /// Whether the node is a control plane: it has an API server, or it has the control plane
+    /// label.
     pub fn control_plane(&self) -> bool {
         self.node.is_control_plane()
     }

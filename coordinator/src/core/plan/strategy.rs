@@ -10,8 +10,8 @@ use liftlock_proto::version::KubernetesVersion;
 
 use crate::core::plan::refusal::Refusal;
 
-/// The name of the gate that refuses a strategy for replacing nodes (such as `surge`) if that
-/// strategy is unsuitable.
+/// The name of the gate that checks the strategy for replacing nodes, such as `surge`. The gate
+/// refuses an unsuitable strategy.
 pub(super) const RULE: &str = "strategy";
 
 /// Whether workers are replaced instead of upgraded.
@@ -19,7 +19,7 @@ pub(super) fn replaces_workers(policy: &Policy) -> bool {
     !policy.workers.strategy.is_in_place()
 }
 
-/// Whether control planes are replaced after the upgrade.
+/// Whether the policy replaces the control planes instead of only upgrading them in place.
 pub(super) fn replaces_control_planes(policy: &Policy) -> bool {
     !policy.control_planes.strategy.is_in_place()
 }

@@ -7,8 +7,8 @@ use liftlock_proto::image::{repository, tag};
 
 use super::{Instruction, run};
 
-/// The tag of an etcd image that contains etcdutl. The images of 3.6.0 to 3.6.4 lack etcdutl. Of
-/// the later images, 3.6.6 is the first that kubeadm uses.
+/// The tag of an etcd image that contains etcdutl. The images 3.6.0 to 3.6.4 lack etcdutl, and
+/// 3.6.6 is the next version that kubeadm uses.
 const WITH_ETCDUTL: &str = "3.6.6-0";
 
 /// The place where etcd's tools are found on a node.
@@ -75,8 +75,9 @@ impl Tools {
         }
     }
 
-    /// The command that restores a snapshot, either directly or in etcd's image. The closure
-    /// `command` builds the command line for a given program, such as `etcdutl`.
+    /// Returns the command that restores a snapshot. This command runs either directly on the node
+    /// or in a container with etcd's image. The closure `command` builds the command line for a
+    /// given program, such as `etcdutl`.
     pub(super) fn restore(&self, data_dir: &str, command: impl FnOnce(&str) -> Argv) -> Argv {
         let command = command(self.restorer());
         match self {

@@ -54,9 +54,9 @@ impl Rollout {
         said(due.into_iter().map(|(planned, _)| planned), ["is next", "are next"], &is_revoked)
     }
 
-    /// Whether a rollback cannot continue with its next node. `is_stuck` says whether the rollback
-    /// of a node cannot start, for example because the node is lost. An operator may abort a stuck
-    /// rollback.
+    /// Whether a rollback is stuck, which means that it cannot continue with its next node. An
+    /// operator may abort a stuck rollback. The closure `is_stuck` returns true for a node whose
+    /// rollback cannot start, for example because the node is lost.
     pub fn rollback_is_stuck(&self, is_stuck: impl Fn(&NodeName) -> bool) -> bool {
         // Pass 0 to `due` as the current time. The time does not affect which node is rolled back
         // next.
@@ -99,12 +99,12 @@ pub fn enrol_again(node: &str) -> String {
     format!("run `liftlock token create --nodes {node}` and run the printed command on {node}")
 }
 
-/// Builds a message for the operator. It says that the agents of `nodes` are not connected, and
-/// what to do about it. Returns `None` if there are no nodes.
+/// Builds a message that tells the operator that the agents of `nodes` are not connected, and what
+/// to do about it. Returns `None` if `nodes` is empty. If the certificate of a node was revoked,
+/// the message is only about that node.
 ///
-/// `one` and `several` say why the rollout needs the nodes. `one` is the singular form, such as `is
-/// next`, and `several` is the plural form, such as `are next`. If the certificate of a node was
-/// revoked, the message is only about that node.
+/// The arguments `one` and `several` are the singular and plural forms of a phrase that says why
+/// the rollout needs the nodes. An example is `is next` and `are next`.
 fn said<'a>(
     nodes: impl Iterator<Item = &'a PlannedNode>,
     [one, several]: [&str; 2],

@@ -162,7 +162,8 @@ mod tests {
         assert_eq!(aborting.accepted_orders(), AcceptedOrders::default());
     }
 
-    /// The plan lacks the first control plane, because an earlier rollout upgraded that node.
+    /// The plan does not include the first control plane, because an earlier rollout upgraded that
+    /// node.
     #[test]
     fn cluster_rollback_is_not_offered_if_an_earlier_rollout_upgraded_the_first_control_plane() {
         let start = prepared(&[("cp2", Role::ControlPlane), ("w1", Role::Worker)]);
@@ -182,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn refused_resume_names_the_node_that_must_be_retried() {
+    fn error_for_resuming_after_a_node_failure_says_which_node_to_retry() {
         let start = prepared(&[("cp1", Role::FirstControlPlane), ("w1", Role::Worker)]);
         let refusal = |rollout: &Rollout| rollout.after(&Event::Resumed).unwrap_err().to_string();
         assert!(refusal(&start).contains("it is not paused"));

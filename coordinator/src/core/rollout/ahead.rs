@@ -8,7 +8,8 @@ use crate::core::plan::path::Path;
 use crate::core::plan::pools::pool_of;
 
 impl Rollout {
-    /// Returns a copy of the upgrade path that has only the nodes that still wait for a lease.
+    /// Returns a copy of the upgrade path. The copy contains only the nodes that are still waiting
+    /// for a lease.
     pub fn not_started(&self) -> Path {
         let Plan { id, hash, from_version, to_version, nodes: _, policy, pools } = &*self.plan;
         let nodes = self.nodes().filter(|(_, state)| waits(state)).map(|(planned, _)| planned.clone());

@@ -1,15 +1,16 @@
-//! Decides how many nodes may hold a lease at the same time, and which.
+//! Decides which nodes may hold leases at the same time, and how many.
 //!
-//! Control planes get their leases one at a time. Rollbacks also run one at a time. Workers of one
-//! pool and one zone may hold leases together, as far as the pool's budget allows. The canaries of
-//! a pool go first, one at a time.
+//! Control planes get their leases one at a time. Rollbacks also run one at a time. Workers in the
+//! same pool and the same zone may hold leases together, up to the pool's budget. The canaries of a
+//! pool go first, one at a time.
 //!
 //! [`Rollout::after`](super::Rollout::after) refuses a lease that would exceed the budget. It
 //! counts only the leases and failures that the rollout itself records. The agents' last reports
-//! may show further unavailable nodes. These reports can reduce the number of leases, but never
-//! increase it.
+//! may show that further nodes are unavailable. Such reports can lead to fewer leases, but never to
+//! more.
 //!
-//! The failure budget does not cover a failed canary, because canaries exist to find failures.
+//! A failed canary halts the rollout regardless of the failure budget, because canaries exist to
+//! find failures.
 
 use std::collections::BTreeSet;
 
@@ -35,7 +36,8 @@ pub enum Wait {
         /// The remaining soak time, in milliseconds.
         left_ms: u64,
     },
-    /// New machines have joined and run all pods. The old nodes leave only after the soak time.
+    /// The new machines have joined, and all pods now run on them. The old nodes leave only after
+    /// the soak time.
     #[error(
         "the soak time of the new nodes ends in {}, and then the old nodes leave; until then, you can go \
          back to the old nodes with `liftlock rollback --cluster`",
@@ -97,8 +99,8 @@ impl Rollout {
         match self.phase() {
             Phase::Running => {}
             Phase::RollingBack => return Ok(vec![(self.next_to_roll_back()?, Purpose::RollBack)]),
-            // A worker that could not be drained is partly upgraded. So its rollback must be
-            // finished even if the rollout is paused or halted.
+            // If a worker's drain fails, the worker is left partly upgraded. Its rollback must
+            // therefore finish even if the rollout is paused or halted.
             Phase::Paused | Phase::Halted { .. }
                 if self.dismissed.is_empty() && self.quarantined_to_put_back().next().is_some() =>
             {
@@ -124,7 +126,7 @@ impl Rollout {
             return Err("not every node is prepared".to_owned().into());
         }
         let mut due = self.within_budget()?;
-        // Soak times delay only nodes that get their first lease.
+        // A soak time delays only nodes that are waiting for their first lease.
         if let Some(soaking) = self.soaking(&due, now_ms) {
             due.retain(|planned| !matches!(self.node(&planned.name), Some((_, NodeState::Prepared))));
             if due.is_empty() {
@@ -196,12 +198,12 @@ impl Rollout {
     }
 
     /// Finds a node that waits for a retry and may get its lease before `planned`. The node must be
-    /// in the same pool as `planned`, but may be in another zone. If other nodes hold leases, they
-    /// must all be in the zone of the found node.
+    /// in the same pool as `planned`, but may be in another zone. It must be in the same zone as
+    /// every node that holds a lease.
     ///
     /// A node that waits for a retry is already unavailable, so it counts against the pool's
     /// `maxUnavailable` and can block `planned`. If it also had to wait for `planned`, the rollout
-    /// would deadlock. The retry makes no further node unavailable.
+    /// would deadlock. Retrying it first does not increase the number of unavailable nodes.
     fn away_elsewhere(&self, planned: &PlannedNode) -> Option<&PlannedNode> {
         let waits = |(other, state): &(&PlannedNode, &NodeState)| {
             matches!(state, NodeState::ToRetry { .. })
@@ -211,7 +213,8 @@ impl Rollout {
         self.nodes().find(waits).map(|(other, _)| other)
     }
 
-    /// The nodes of a worker's pool that may be unavailable because of this rollout.
+    /// The nodes that are in the same pool as `planned` and may be unavailable because of this
+    /// rollout.
     fn away_of_the_pool(&self, planned: &PlannedNode) -> BTreeSet<&NodeName> {
         let is_of_it = |other: &PlannedNode| pool_of(other) == pool_of(planned);
         let away = self.nodes().filter(|(other, state)| state.may_be_away() && is_of_it(other));
@@ -259,24 +262,24 @@ impl Rollout {
         Some((pool, canary, ended.max()?))
     }
 
-    /// When the current soak time started, in milliseconds since the Unix epoch. A soak time starts
-    /// when the last canary or the last new node has finished. `None` if no node is waiting for a
-    /// soak time to end.
+    /// The start of the current soak time, in milliseconds since the Unix epoch. A soak time starts
+    /// when the last canary has been upgraded, or when the last pod has moved to the new nodes.
+    /// `None` if no node is waiting for a soak time to end.
     pub fn looked_at_since_ms(&self) -> Option<u64> {
         let mut waiting = self.nodes().filter(|(_, state)| state.waits_to_be_raised());
         let canaries = waiting.next().and_then(|(first, _)| self.looked_at(first));
         canaries.map(|(_, _, ended_at_ms)| ended_at_ms).or_else(|| self.new_nodes_since_ms())
     }
 
-    /// Whether the rollout may have to wait for a soak time. If so, the next node can become ready
-    /// for its lease without any event, only because time passes.
+    /// Whether the rollout may have to wait for a soak time. If so, the next lease can become due
+    /// just because time passes, without any event.
     pub fn may_soak(&self) -> bool {
         !self.is_final()
             && (moves_pods_first(&self.plan) || self.plan.pools.iter().any(|pool| pool.canary.is_some()))
     }
 
-    /// The time that is left of the soak time, which starts when all pods have moved to new nodes.
-    /// Until the soak time is over, everything can be rolled back.
+    /// Returns the remaining soak time of the new nodes. The soak time starts when all pods have
+    /// moved to the new nodes. Until it ends, everything can be rolled back.
     pub fn looking_at_new_nodes(&self, now_ms: u64) -> Option<Wait> {
         let soak = self.plan.policy.workers.soak_seconds.unwrap_or(SOAK_SECONDS);
         let left_ms = left_ms(self.new_nodes_since_ms()?, soak, now_ms)?;
@@ -315,9 +318,9 @@ impl Rollout {
             && !self.dismissed.contains(&planned.name)
     }
 
-    /// Returns the reason to halt the rollout if workers have failed within the failure budget and
-    /// no other node can get a lease. Otherwise returns `None`. The failure budget lets a rollout
-    /// continue despite failed workers, but only as long as other nodes can get leases.
+    /// Returns a reason to halt the rollout if some workers have failed and no other node can get a
+    /// lease. Otherwise returns `None`. Only failures that the failure budget tolerates count here.
+    /// The rollout continues despite such failures, but only as long as other nodes can get leases.
     pub(super) fn at_the_end_of_the_failure_budget(&self) -> Option<String> {
         let mut failures: Vec<String> =
             self.bearable().map(|(planned, failure)| format!("{}: {failure}", planned.name)).collect();
@@ -340,9 +343,9 @@ impl Rollout {
         *state == NodeState::Gone || state.is_rolled_back() && self.quarantined.contains_key(&planned.name)
     }
 
-    /// Returns the name of this node's pool if the rollout must pause now. It must pause if the
-    /// plan asks for a pause after this pool, and all nodes of the pool are done. But it does not
-    /// pause if nothing is left to do: no other node waits for its upgrade, and there is no further
+    /// Returns the name of this node's pool if the rollout must pause now. The rollout must pause
+    /// if three conditions hold. The plan asks for a pause after this pool. All nodes of the pool
+    /// are done. And some work remains: another node waits for its upgrade, or the path has another
     /// stop.
     pub(super) fn to_pause_after(&self, node: &NodeName) -> Option<String> {
         let (planned, _) = self.node(node)?;

@@ -25,7 +25,7 @@ named! {
         Decision = "decision",
         /// An operator paused the rollout.
         Paused = "paused",
-        /// The next window is not open yet.
+        /// The next maintenance window is not open yet.
         Window = "window",
         /// A soak time is not over yet.
         Soak = "soak",

@@ -19,7 +19,8 @@ pub struct Conduct {
     /// Upgrades of nodes start only in these windows, or at any time if the list is empty.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub windows: Vec<Window>,
-    /// Which alerts delay nodes, if the coordinator queries a Prometheus.
+    /// Selects the alerts that delay the upgrade of a node. Applies only if the coordinator queries
+    /// a Prometheus server.
     #[serde(skip_serializing_if = "AlertFilter::is_default")]
     pub alerts: AlertFilter,
     /// Hooks that the coordinator calls before and after plans, pools and nodes.

@@ -2,12 +2,12 @@
 //!
 //! The lease ends, but commands that were started on the node may continue unnoticed. So the
 //! operator must first confirm that the machine is off or cut off from the network. After the
-//! revocation, no node is upgraded until an operator decides how to continue, whatever the policy
-//! and the budgets allow.
+//! revocation, no node is upgraded until an operator decides how to continue, even if the policy
+//! and the budgets would allow it.
 //!
-//! Automatic rollbacks wait for this decision too. The machine may only be unreachable and still
-//! run its commands. If another node were rolled back meanwhile, two nodes would change at the same
-//! time, as if both had a lease.
+//! Automatic rollbacks wait for this decision too, because a machine that is unreachable may still
+//! be running its commands. If another node were rolled back meanwhile, two nodes would change at
+//! the same time, as if both had a lease.
 
 use liftlock_proto::name::{FencingToken, NodeName};
 
@@ -30,8 +30,8 @@ impl Rollout {
         self.end_lease(node, token, Some(&failure), Timings::default(), at_ms)
     }
 
-    /// The error message for a node whose certificate is revoked while it holds this lease. It
-    /// suggests only commands that will work.
+    /// Returns the error message for a node whose certificate is revoked while the node holds the
+    /// lease `token`. The message suggests only commands that will work.
     pub fn dismissal(&self, node: &NodeName, token: FencingToken) -> String {
         let what =
             format!("its certificate was revoked while it held lease {token}, and its progress is unknown");
@@ -40,9 +40,9 @@ impl Rollout {
         }
         let mut later = self.clone();
         later.dismissed.insert(node.clone());
-        // End the lease in a copy of the rollout, to see which commands will work afterwards. The
-        // error can be ignored: it means that the node does not hold the lease, and then no lease
-        // has to end.
+        // End the lease in a copy of the rollout, to see which commands will work afterwards. An
+        // error only means that the node does not hold the lease. Ignore it, because there is then
+        // no lease to end.
         let _ = later.end_lease(node, token, Some(&what), Timings::default(), 0);
         let or_back = if later.accepts_rollback(node) {
             format!(" or `liftlock rollback {node}`")

@@ -18,9 +18,9 @@ pub struct Durations {
     /// The expected duration of a lease, for each combination of node role and kind of work that
     /// the path needs. A combination has no entry if it has never run in this cluster.
     pub roles: Vec<RoleDuration>,
-    /// The expected duration of the whole path with all soak times, in milliseconds. The estimate
-    /// assumes that each pool runs as many leases at a time as its budget allows. `None` if `roles`
-    /// lacks an entry that the estimate needs.
+    /// The expected duration of the whole path, including all soak times, in milliseconds. The
+    /// estimate assumes that each pool runs as many leases at a time as its budget allows. `None`
+    /// if `roles` lacks an entry that the estimate needs.
     pub total_ms: Option<u64>,
 }
 
@@ -39,9 +39,9 @@ pub struct RoleDuration {
 }
 
 /// The assumed duration of a lease in milliseconds, not counting the drain. It is used if no node
-/// with the same role has been upgraded yet. The value exceeds every lease duration that has been
-/// observed. This keeps the first node's upgrade from starting in a maintenance window that is too
-/// short.
+/// with the same role has been upgraded yet. The value is deliberately longer than any lease that
+/// has been observed, so that the first node's upgrade does not start in a maintenance window that
+/// is too short for it.
 const ASSUMED_MS: u64 = 30 * 60 * 1000;
 
 /// How long the next lease of a node is expected to take, for each node role.
@@ -52,8 +52,9 @@ pub struct Expected {
 }
 
 impl Expected {
-    /// Computes how long leases take, from earlier rollouts. Only rollouts with the same `redeploy`
-    /// setting as this policy count, because a lease takes longer if it replaces the whole system.
+    /// Estimates the duration of leases from earlier rollouts. Uses only rollouts that have the
+    /// same `redeploy` setting as `policy`, because a lease takes longer if it replaces the whole
+    /// system.
     pub fn of<'a>(policy: &Policy, earlier: impl IntoIterator<Item = &'a Rollout>) -> Self {
         let drain_ms = u64::from(policy.drain_timeout_seconds).saturating_mul(1000);
         Self { medians: medians(policy, earlier), assumed_ms: drain_ms.saturating_add(ASSUMED_MS) }
@@ -78,8 +79,8 @@ impl Expected {
     }
 }
 
-/// Estimates how long a path takes. Only earlier rollouts with the same `redeploy` setting as the
-/// path count.
+/// Estimates how long an upgrade path takes. The estimate uses an earlier rollout only if that
+/// rollout and the path have the same `redeploy` setting.
 pub fn durations<'a>(path: &Path, earlier: impl IntoIterator<Item = &'a Rollout>) -> Durations {
     let medians = medians(&path.first.policy, earlier);
     let kind = |planned: &PlannedNode| (planned.role, planned.part());
@@ -146,7 +147,8 @@ mod tests {
         rollout
     }
 
-    /// A path with one plan for these nodes. Its workers are in this pool.
+    /// Creates an upgrade path that has one plan. The plan upgrades `nodes`, and its workers are in
+    /// `pool`.
     fn path(nodes: &[&str], pool: PlannedPool) -> Path {
         Path { first: Plan::clone(&pooled(nodes, vec![pool], 0).plan), onward: Vec::new() }
     }
@@ -176,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn path_duration_includes_joins_and_the_soak_time_of_new_nodes() {
+    fn estimated_duration_of_a_path_includes_the_time_for_new_nodes_to_join_and_soak() {
         let workers = Workers { soak_seconds: Some(7), ..Workers::default() };
         let policy = Policy { workers, ..Policy::default() };
         let of = |nodes: Vec<(&str, Role, Vec<Step>)>| {
@@ -200,7 +202,7 @@ mod tests {
         assert_eq!(known, [(Part::End, 1000), (Part::Join, 20_000), (Part::Empty, 3000)]);
         assert_eq!(unknown.total_ms, None, "no node has left this cluster before");
         let Durations { roles, total_ms } = durations(&path, [&first, &second]);
-        // The median of two earlier durations is the longer one.
+        // If there are exactly two earlier durations, the longer one counts as their median.
         assert_eq!(total_ms, Some(1000 + 20_000 + 3000 + 7000 + 4000 + 1000));
         assert!(roles.iter().all(|RoleDuration { part, .. }| !part.is_raise()));
     }

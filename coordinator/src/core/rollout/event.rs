@@ -1,4 +1,5 @@
-//! The events that change a rollout, and the errors if an event does not fit the rollout's state.
+//! The events that change a rollout, and the errors that are returned if an event does not fit the
+//! rollout's state.
 
 use std::borrow::Cow;
 
@@ -139,9 +140,9 @@ pub enum Event {
         /// The time at which the next rollout starts, in milliseconds since the Unix epoch.
         at_ms: u64,
     },
-    /// An operator changed the windows, alerts or hooks.
+    /// An operator changed the maintenance windows, alerts or hooks.
     Edited {
-        /// The new windows, alerts and hooks.
+        /// The new maintenance windows, alerts and hooks.
         conduct: Conduct,
     },
     /// A hook is about to be called. This event is stored before the call.
@@ -157,7 +158,7 @@ pub enum Event {
     HookEnded {
         /// The point in the rollout at which the hook was due, such as before a certain node.
         moment: Moment,
-        /// What the hook calls.
+        /// The command or URL that the hook calls.
         target: Target,
         /// The error message, if the hook failed.
         failure: Option<String>,

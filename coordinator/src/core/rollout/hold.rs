@@ -70,7 +70,7 @@ pub enum Hold {
     /// Nodes are being replaced, and the cluster is not ready for the next step. The text gives the
     /// reason.
     Replacement(String),
-    /// A hook has not succeeded.
+    /// The rollout waits for a hook to succeed.
     Hook(String),
     /// The rollout waits for a recent report about the cluster. Either no control plane has
     /// reported yet, or some connected control planes have not reported for more than a minute. The
@@ -79,8 +79,8 @@ pub enum Hold {
 }
 
 impl Hold {
-    /// Checks whether a window is open now and stays open long enough for a lease. `lease_ms` is
-    /// the expected duration of the lease.
+    /// Returns a hold unless a maintenance window is open now and stays open long enough for a
+    /// lease. `lease_ms` is the expected duration of the lease.
     pub fn by_windows(conduct: &Conduct, now: Timestamp, lease_ms: u64) -> Option<Self> {
         shut(&conduct.windows, now, duration(lease_ms)).map(Self::Window)
     }
@@ -114,8 +114,9 @@ impl Hold {
         (!lost.is_empty()).then_some(Self::LateEdits { node, lost })
     }
 
-    /// Returns a warning if the node's files are unreadable or were edited, so that the operator
-    /// can act before it is the node's turn. Returns `None` if the node waits for another reason.
+    /// Returns a warning if the node must wait because its files are unreadable or were edited. The
+    /// operator can then fix the files before the rollout reaches this node. Returns `None` if the
+    /// node waits for another reason.
     pub fn warning(&self) -> Option<String> {
         self.in_files("will not be upgraded")
     }
@@ -231,9 +232,9 @@ pub fn refusals(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expec
     roles.into_iter().map(refusal).collect()
 }
 
-/// Estimates when the leases of an upgrade path would run within the maintenance windows, one lease
-/// after the other. Returns `None` if there are no windows, or if a lease is too long for every
-/// window.
+/// Estimates when an upgrade path would start and end if its leases run one after the other, and
+/// only within the maintenance windows. Returns `None` if there are no windows, or if a lease does
+/// not fit into any window.
 pub fn fit(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expected) -> Option<String> {
     let (mut at, mut first, mut used) = (now, None, Vec::new());
     for planned in path.plans().flat_map(|plan| &plan.nodes) {

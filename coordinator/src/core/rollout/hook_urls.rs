@@ -40,7 +40,8 @@ impl HookUrls {
         urls.into_iter().map(|url| read(url.as_ref())).collect::<Result<_, _>>().map(Self)
     }
 
-    /// Checks that `hook-urls` allows this URL as a hook. The error shows only the URL's host.
+    /// Checks that the setting `hook-urls` allows a hook to use this URL. The error names the URL's
+    /// host, but not the whole URL.
     pub fn check(&self, url: &str) -> Result<(), String> {
         if url.parse::<Uri>().is_ok_and(|url| self.0.iter().any(|allowed| is_below(&url, allowed))) {
             return Ok(());

@@ -86,8 +86,8 @@ pub enum Moment {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Progress {
-    /// The hooks that are not called again: they have succeeded, or the coordinator has stopped
-    /// retrying them.
+    /// The hooks that will not be called again, because they have succeeded or the coordinator has
+    /// stopped retrying them.
     pub settled: Vec<Target>,
     /// The most recent call of the hook that the rollout is waiting for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -169,7 +169,7 @@ impl Hooks {
 }
 
 impl Moment {
-    /// The moment's name: `before-plan`, `after-pool`, …
+    /// The name of this point in the rollout, such as `before-plan` or `after-pool`.
     pub fn name(&self) -> &'static str {
         match self {
             Self::BeforePlan => "before-plan",
@@ -263,7 +263,7 @@ pub fn origin(url: &str) -> String {
     if host.len() == rest.len() { format!("{scheme}://{host}") } else { format!("{scheme}://{host}/…") }
 }
 
-/// Describes the hook and its moment: `the hook announce before w1`.
+/// Says which hook is called and when, for example `the hook announce before w1`.
 impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "the hook {} {}", self.hook.target, self.moment)

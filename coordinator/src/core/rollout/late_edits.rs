@@ -1,10 +1,10 @@
 //! Settings that an operator changes on a node after the rollout has started and before the node is
 //! upgraded.
 //!
-//! The plan lists the settings that the upgrade would lose, and the gate `drift` refuses a plan
-//! that would lose any. But neither sees changes that an operator makes after the rollout has
-//! started. To detect such changes, the rollout records at its start the state of the files that
-//! the upgrade rewrites.
+//! The plan lists the settings that the upgrade would lose, and the gate `drift` refuses the plan
+//! if there are any. But the plan and the gate miss changes that an operator makes after the
+//! rollout has started. So when the rollout starts, it records the state of each file that the
+//! upgrade will rewrite. With this record, it can detect such changes.
 
 use std::sync::Arc;
 
@@ -23,9 +23,9 @@ impl Rollout {
     /// Records the current state of the files that kubeadm overwrites, so that later edits can be
     /// detected.
     ///
-    /// `earlier` is the rollout of the path's previous stop, if there is one. If a file was edited
-    /// during that rollout, no plan has shown the edit to an operator. So this rollout reports the
-    /// edit too.
+    /// `earlier` is the rollout of the path's previous stop, if there is one. The new rollout also
+    /// reports edits that were made during `earlier`, because no plan has shown them to an
+    /// operator.
     #[must_use]
     pub fn knowing_files(self, report: &ClusterReport, earlier: Option<&Self>) -> Self {
         let known = |planned: &PlannedNode| {
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn changed_cluster_configuration_is_not_mistaken_for_a_node_edit() {
+    fn unchanged_file_is_not_reported_as_edited_after_the_cluster_configuration_changes() {
         let mut report = cluster();
         let rollout = ready(upgrade(31)).knowing_files(&report, None);
         edited(&mut report, "w1", KUBELET, "a", &["maxPods=110"]);
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn edit_of_kube_proxy_delays_only_control_planes_whose_upgrade_would_overwrite_the_edit() {
+    fn kube_proxy_edit_delays_a_control_plane_only_if_its_upgrade_would_overwrite_the_edit() {
         for (minor, blocked) in [(27, ["cp1"].as_slice()), (31, &["cp1", "cp3"])] {
             let mut report = cluster();
             let rollout = ready(upgrade(minor)).knowing_files(&report, None);

@@ -1,5 +1,5 @@
-//! Lists what an abort leaves incomplete. Liftlock changes no node after an abort, so the list
-//! tells operators which commands to run.
+//! Lists the work that an abort leaves unfinished. Liftlock changes no node after an abort, so
+//! operators must deal with this work themselves. The list tells them which commands to run.
 
 use liftlock_proto::argv;
 use liftlock_proto::name::NodeName;
@@ -12,7 +12,7 @@ use crate::core::lists::{listed, listed_if_any};
 use crate::core::plan::membership::ended_by;
 use crate::core::rollout::{Intent, NodeState, Rollout};
 
-/// The ways in which a node can be left incomplete.
+/// The kinds of unfinished work that an abort can leave on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Half {
     Emptied,
@@ -86,9 +86,9 @@ impl Rollout {
         }
     }
 
-    /// Describes what an abort leaves incomplete for a machine that joins the cluster. The machine
-    /// may have joined only partly, or it is a control plane that has joined while the node that it
-    /// replaces has not left.
+    /// Describes the unfinished work that an abort leaves on a joining machine. There are two
+    /// cases. In the first, the machine may have joined only partly. In the second, a new control
+    /// plane has joined, but the node that it replaces has not left.
     fn half_joined(&self, planned: &PlannedNode, state: &NodeState, certificates: &str) -> Option<String> {
         let PlannedNode { name, role, .. } = planned;
         let joined = state.is_raised();
@@ -287,7 +287,7 @@ mod tests {
 
     // Invariant: BACK-3
     #[test]
-    fn abort_reports_the_leftovers_of_a_removed_node() {
+    fn abort_reports_the_cleanup_that_a_removed_node_still_needs() {
         let left = replaces_cp2(raised(), raised(), NodeState::Prepared);
         all_said(
             &left,

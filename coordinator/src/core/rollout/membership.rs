@@ -39,9 +39,10 @@ pub fn steps_back(plan: &Plan, planned: &PlannedNode) -> Option<Vec<Step>> {
     }
 }
 
-/// Returns the steps and the purpose that a node's agent gets with its lease. Usually an agent
-/// rolls back by undoing the steps in its journal. But some rollbacks have steps of their own. Such
-/// a rollback is sent with `Purpose::Raise`, which tells the agent to run the given steps.
+/// Returns the steps and the purpose to send to a node's agent with its lease. Usually an agent
+/// rolls back by undoing the steps in its journal. But some rollbacks need a separate list of
+/// steps. They are sent with `Purpose::Raise` instead of `Purpose::RollBack`, so that the agent
+/// runs these steps instead of undoing them.
 pub fn under_lease(plan: &Plan, planned: &PlannedNode, purpose: Purpose) -> (Vec<Step>, Purpose) {
     match steps_back(plan, planned).filter(|_| purpose == Purpose::RollBack) {
         Some(steps) => (steps, Purpose::Raise),
@@ -50,8 +51,8 @@ pub fn under_lease(plan: &Plan, planned: &PlannedNode, purpose: Purpose) -> (Vec
 }
 
 impl Rollout {
-    /// Whether the rollback has reset newly joined machines, but a control plane has not yet
-    /// deleted their Nodes and etcd members.
+    /// Whether the rollback still has to delete the Nodes and etcd members of newly joined machines
+    /// that it has reset. A control plane deletes them.
     pub(super) fn owes_an_end(&self) -> bool {
         let parts = || self.nodes().map(|(planned, state)| (planned.part(), state.is_rolled_back()));
         parts().any(|part| part == (Part::Join, true)) && parts().any(|part| part == (Part::End, false))
@@ -64,10 +65,10 @@ impl Rollout {
         matches!(planned.part(), Part::Empty | Part::Leave) && final_step(planned, state).is_none()
     }
 
-    /// Lists the nodes that this plan has drained and the next plan will remove. If an operator
-    /// started a different upgrade instead of that next plan, these nodes would stay in the
-    /// cluster, cordoned. Returns `None` if there are no such nodes, or if the rollout is not
-    /// between two plans.
+    /// Lists the nodes that this plan has drained and that the next plan will remove. They would
+    /// stay in the cluster, cordoned, if an operator started a different upgrade instead of the
+    /// next plan. Returns `None` if there are no such nodes, or if the rollout is not between two
+    /// plans.
     pub fn nodes_that_wait_emptied(&self) -> Option<String> {
         let waits = matches!(self.phase(), Phase::BetweenStops | Phase::Paused) && self.is_raised();
         let emptied = Membership::of(&self.plan).filter(|_| waits)?.empties;

@@ -18,9 +18,9 @@ use sha2::{Digest, Sha256};
 use crate::core::lists::listed_if_any;
 use crate::core::plan::membership::Membership;
 
-/// The length of the hash that is stored for each node in the plans of later stops, in characters.
-/// The hash is short, because a plan may have thousands of nodes. It only has to detect accidental
-/// changes, and need not resist attacks.
+/// For each later stop, the coordinator stores a hash of each node's part of the plan. This is the
+/// length of that hash, in characters. The hash is short, because a plan may have thousands of
+/// nodes. It only has to detect accidental changes, and need not resist attacks.
 const SEAL: usize = 16;
 
 /// The position of a rollout on its path, and the stops that follow. Only the field `next` changes
@@ -140,8 +140,8 @@ impl Stop {
         }
     }
 
-    /// Which nodes the stop's plan adds to the cluster, only drains, or removes; `None` if it
-    /// upgrades nodes in place.
+    /// Lists the nodes that the stop's plan adds to the cluster, the nodes that it drains but does
+    /// not remove, and the nodes that it removes. `None` if the plan upgrades nodes in place.
     pub fn membership(&self) -> Option<Membership> {
         Membership::of_parts(self.nodes.iter().map(|node| (&node.name, node.part)))
     }

@@ -72,8 +72,8 @@ impl Rollout {
         }
     }
 
-    /// The states of all nodes except for workers that could not be drained. Such a worker is rolled
-    /// back while the rollout continues, so it does not decide the phase.
+    /// The states of all nodes, except for workers that could not be drained. Such a worker is
+    /// rolled back while the rollout continues, so its state does not affect the rollout's phase.
     fn not_quarantined(&self) -> impl Iterator<Item = &NodeState> {
         let nodes = self.nodes().filter(|(planned, _)| !self.quarantined.contains_key(&planned.name));
         nodes.map(|(_, state)| state)

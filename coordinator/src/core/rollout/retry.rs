@@ -1,4 +1,4 @@
-//! Decides whether the retry of a node resumes the node's preparation, its upgrade or its rollback.
+//! Decides what continues when a node is retried: its preparation, its upgrade or its rollback.
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{PlannedNode, Purpose};
@@ -15,23 +15,23 @@ impl Rollout {
         let is_rolled_back = state.is_rolled_back();
         let next = match state {
             NodeState::Unprepared { .. } | NodeState::Gone => NodeState::Pending,
-            // If a rollback has failed, the retry continues this rollback. The node still has the
-            // changes of the upgrade, so it must be rolled back before the nodes that precede it in
-            // the plan.
+            // If the node's rollback has failed, the retry continues this rollback. The node still
+            // has the changes of the upgrade, and nodes are rolled back in reverse order. So this
+            // node's rollback must finish before those of the nodes that precede it in the plan.
             NodeState::Failed { lease, progress, earlier, purpose: Purpose::RollBack, .. }
                 if !may_be_replaced(planned, state) =>
             {
                 NodeState::ToRollBack { lease: *lease, progress: *progress.max(earlier) }
             }
-            // Retry a node whose lease failed without preparing it again. The downloads of a
-            // preparation need the API server, and this node's failure may have made the API server
+            // If the node's lease failed, the retry skips the preparation. A preparation needs the
+            // API server for its downloads, and this node's failure may have made the API server
             // unavailable.
             NodeState::Failed { lease, progress, earlier, .. } => {
                 NodeState::ToRetry { lease: *lease, progress: *progress.max(earlier) }
             }
             // Refuse to retry a rolled-back node while other nodes are still being rolled back. The
-            // node could not be upgraded during the rollback, and the rollout may end when the
-            // rollback ends.
+            // node would have to wait for the end of the rollback, and by then the rollout may have
+            // ended too.
             NodeState::RolledBack { .. } if self.is_rolling_back() => {
                 let why = "the rollback has not ended yet; `liftlock status` shows its progress".into();
                 return Err(TransitionError::NotNow { what: "retry a node of", why });

@@ -46,8 +46,8 @@ pub enum Cause {
     /// The operating system is replaced as a whole, and the earlier one no longer exists. A
     /// rollback is impossible as soon as the step starts.
     Replaced,
-    /// A node leaves the cluster and can only return by joining again. A rollback is impossible as
-    /// soon as the step starts.
+    /// The step removes a node from the cluster. The node can return only by joining again, so a
+    /// rollback is impossible as soon as the step starts.
     Membership,
 }
 
@@ -112,9 +112,9 @@ pub fn is_replaced(node: &PlannedNode, reached: usize) -> bool {
     redeploy.is_some_and(|redeploy| reached > redeploy)
 }
 
-/// Whether a new minor version of etcd may already have run on this node. If it has, the previous
-/// minor version refuses the node's etcd data, so no automatic rollback is possible. `reached` is
-/// the position of the last step that was started, counted from 0.
+/// Whether a new minor version of etcd may already have run on this node. After such a run, the
+/// previous etcd version refuses the node's data, so no automatic rollback is possible. `reached`
+/// is the position of the last step that was started, counted from 0.
 pub fn etcd_has_moved_on(plan: &Plan, node: &PlannedNode, reached: usize) -> bool {
     let upgrades = |step: &Step| {
         matches!(
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn etcd_minor_upgrade_is_irreversible_once_kubeadm_starts() {
+    fn upgrade_to_a_new_etcd_minor_is_irreversible_once_kubeadm_starts() {
         for (from, to) in [("v1.21.1", "v1.22.0"), ("v1.33.4", "v1.34.1"), ("v1.36.0", "v1.37.0")] {
             let point = point_of_no_return(&plan(from, to, &WHOLE));
             assert_eq!(point, at("kubeadm-upgrade-apply", Cause::EtcdMinor), "{from} to {to}");

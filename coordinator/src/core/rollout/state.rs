@@ -18,8 +18,8 @@ use crate::core::cluster::edits::RewrittenFiles;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Rollout {
-    /// The applied plan. It never changes. Each event copies the rollout, and the [`Arc`] keeps
-    /// that cheap for thousands of nodes.
+    /// The applied plan. It never changes. The rollout is cloned for each event, and the [`Arc`]
+    /// keeps cloning cheap even if the plan has thousands of nodes.
     pub plan: Arc<Plan>,
     /// What the operator wants the rollout to do: run, pause or abort.
     pub intent: Intent,
@@ -61,7 +61,7 @@ pub struct Rollout {
     /// a name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub document: Option<String>,
-    /// For each node, the state that the files which kubeadm overwrites had at the start of the
+    /// For each node, the files that kubeadm will overwrite, as they were at the start of the
     /// rollout. A node has no entry if its agent did not report the files.
     ///
     /// If these files change after the start, the upgrade may lose the changes. When an operator
@@ -107,9 +107,9 @@ pub enum NodeState {
         earlier: Progress,
         /// The purpose of the lease.
         purpose: Purpose,
-        /// The state of the files that kubeadm overwrites, at the time when the lease was granted.
-        /// If an operator changes a setting after that time and the upgrade would lose it, the
-        /// agent refuses the upgrade. If this map is empty, the agent skips the check.
+        /// The files that kubeadm will overwrite, as they were when the lease was granted. If an
+        /// operator changes a setting after that time and the upgrade would lose the change, the
+        /// agent refuses the upgrade. If this map is empty, the agent skips this check.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         files_before: RewrittenFiles,
     },
@@ -150,16 +150,16 @@ pub enum NodeState {
     ToRetry {
         /// The node's last lease.
         lease: Lease,
-        /// The furthest step that was started on the node. If that step is unknown, the field holds
-        /// the node's last planned step.
+        /// How far the node got: the furthest step that it has started. If this is unknown, the
+        /// last step in the node's plan is assumed.
         progress: Progress,
     },
     /// The node waits for the lease under which it is rolled back.
     ToRollBack {
         /// The node's last lease.
         lease: Lease,
-        /// The furthest step that is known to have started under the node's earlier leases. Zero if
-        /// the node was upgraded completely.
+        /// How far the node's earlier leases got: the last step that is known to have started. Zero
+        /// if the node's upgrade had finished.
         #[serde(default)]
         progress: Progress,
     },
@@ -173,8 +173,8 @@ pub enum NodeState {
         /// The duration of each part of the lease.
         timings: Timings,
     },
-    /// The cluster no longer has this Node, and its agent is not connected. The rollout continues
-    /// without it.
+    /// The node's Node object no longer exists, and its agent is not connected. The rollout
+    /// continues without this node.
     Gone,
 }
 
@@ -194,7 +194,8 @@ pub struct Lease {
 pub struct Progress {
     /// The step's position among the steps of the lease, counted from 0.
     pub index: u32,
-    /// The number of attempts at the step, counted from 1; 0 before the first step starts.
+    /// The number of the current attempt at the step, counted from 1. It is 0 before the first step
+    /// starts.
     pub attempt: u32,
 }
 
@@ -334,8 +335,8 @@ impl Rollout {
         }
     }
 
-    /// Sets the rollout's position in its path: the stop that the rollout leads to, and the stops
-    /// that follow.
+    /// Sets the rollout's position in its path. The position consists of the rollout's own stop and
+    /// the stops that follow.
     #[must_use]
     pub fn on(self, path: PathProgress) -> Self {
         Self { path, ..self }

@@ -71,7 +71,7 @@ fn no_lease_is_granted_before_every_node_is_prepared() {
 }
 
 #[test]
-fn change_of_a_rollout_does_not_copy_its_plan() {
+fn changing_a_rollout_does_not_copy_its_plan() {
     let first = ready(2);
     let next = after(&first, &[granted("n0", 1), reached(&first, "n0", 1, "drain"), ended("n0", 1, None)]);
     assert!(Arc::ptr_eq(&first.plan, &next.plan));
@@ -377,10 +377,10 @@ fn failed_rollback_halts_the_rollout_until_an_operator_decides() {
 }
 
 // Invariant: BACK-1
-/// A node cannot be rolled back if a later node in the plan was changed. A rollback is also refused
-/// while a node holds a lease.
+/// A control plane cannot be rolled back while a node that comes later in the plan has changes that
+/// were not rolled back. A rollback is also refused while any node holds a lease.
 #[test]
-fn nodes_are_rolled_back_only_in_reverse_order() {
+fn rollback_is_refused_if_the_order_or_the_state_of_the_nodes_forbids_it() {
     let failed = failed_in_the_middle();
     for (event, word) in
         [(rollback("n0"), "n1 comes later in the plan"), (rollback("n2"), "nothing was changed")]
@@ -460,7 +460,7 @@ fn at_the_stop() -> Rollout {
 }
 
 #[test]
-fn rollout_of_a_stop_can_no_longer_change_once_the_next_stop_starts() {
+fn previous_rollout_of_a_path_is_final_once_the_next_stop_starts() {
     let begun = after(&at_the_stop(), &[Event::NextStopBegun { at_ms: 12 }]);
     assert_eq!((begun.phase(), begun.ended_at_ms), (Phase::Raised, Some(12)));
     assert!(matches!(begun.after(&Event::NextStopBegun { at_ms: 13 }), Err(TransitionError::Final { .. })));
@@ -527,8 +527,8 @@ fn any_event() -> impl Strategy<Value = Event> {
 
 proptest! {
     // Invariant: LEASE-1
-    /// After any sequence of events, at most one node holds a lease, and the phase of a final
-    /// rollout never changes.
+    /// After any sequence of events, at most one node holds a lease. The test also checks that a
+    /// rollout's phase never changes once `is_final` is true.
     #[test]
     fn at_most_one_node_holds_a_lease_by_default(
         events in proptest::collection::vec(any_event(), 0..60), last_stop in any::<bool>(),

@@ -78,8 +78,8 @@ impl Rollout {
             Event::NodeGone { node, at_ms } => next.go_on_without(node, *at_ms)?,
             Event::Paused => next.change_intent(Intent::Pause)?,
             Event::Resumed => {
-                // If the path has halted before its next stop, resuming makes the keeper check that
-                // stop again, because the reason for the halt may no longer exist.
+                // If the path has halted before its next stop, the reason for the halt may no
+                // longer exist. So the keeper checks that stop again when the rollout is resumed.
                 let refused = matches!(self.path.next, Next::Halted { .. });
                 if refused {
                     next.path.next = Next::Awaited;

@@ -75,9 +75,9 @@ pub struct WindowError(String);
 pub struct Opening {
     /// The moment at which the period starts.
     pub opens: Timestamp,
-    /// The first moment after the period.
+    /// The moment at which the period ends (exclusive).
     pub closes: Timestamp,
-    /// The time zone of the first maintenance window in the period.
+    /// The time zone of the maintenance window that starts this period.
     pub zone: Zone,
 }
 
@@ -86,7 +86,8 @@ pub struct Opening {
 pub struct Shut {
     /// How long the upgrade of the next node is expected to take.
     pub takes: SignedDuration,
-    /// The maintenance window that is open now, if it closes too soon for the next node's upgrade.
+    /// The current maintenance window, which closes too soon for the next node's upgrade. `None` if
+    /// no window is open now, or if `next` is `None`.
     pub ending: Option<Opening>,
     /// The next period in which a window is open long enough to upgrade the next node; `None` if
     /// there is none.

@@ -16,10 +16,11 @@ pub(super) enum Happens {
     Prepared(usize, bool),
     /// The coordinator grants a lease to the node that is next.
     Granted,
-    /// The coordinator tries to grant the node a lease for this purpose.
+    /// The coordinator tries to grant a lease with this `Purpose` to the node at this position in
+    /// the plan.
     Tried(usize, Purpose),
-    /// The lease of the node at this position in the plan ends. The flag is true if the lease
-    /// fails.
+    /// A node's lease ends. The number is the node's position in the plan. The flag is true if the
+    /// lease fails.
     Ended(usize, bool),
     Blocked(usize),
     Dismissed(usize),

@@ -26,8 +26,8 @@ fn rollout_reports_which_disconnected_agent_it_waits_for() {
     waits("cp2 holds lease 2 and its agent is not connected");
 }
 
-/// The status of a rollout shows when an agent disconnected, and when the rollout last made
-/// progress.
+/// The status of a rollout shows the time at which an agent disconnected, and the time at which the
+/// rollout last made progress.
 #[test]
 fn rollout_reports_the_time_at_which_an_agent_disconnected() {
     let coordinator = Coordinator::with_clock(&Watch::at("2026-01-01T03:00:00Z"));
@@ -157,8 +157,8 @@ fn status_explains_how_to_enrol_a_revoked_node_again() {
     assert!(!coordinator.node("cp1").revoked);
 }
 
-/// Makes the first agent report that the Node `gone` was deleted. Then lets the keeper check which
-/// nodes have left the cluster.
+/// Makes the first agent report that a Node was deleted; `gone` is the Node's name. Then lets the
+/// keeper check which nodes have left the cluster.
 fn delete(coordinator: &Coordinator, agents: &[Agent], gone: &str) {
     agents[0].reports(coordinator, |facts| {
         facts.cluster.as_mut().unwrap().nodes.retain(|node| node.name != gone);

@@ -30,7 +30,7 @@ fn node_gets_no_lease_until_its_new_agent_has_connected() {
 }
 
 #[test]
-fn node_gets_its_lease_after_a_failed_agent_upgrade() {
+fn node_still_gets_its_lease_if_the_upgrade_of_its_agent_failed() {
     let coordinator = Coordinator::new();
     let mut agents = coordinator.connect_all();
     drop(agents[0].received());
@@ -47,8 +47,8 @@ fn start_upgrade(coordinator: &Coordinator, node: &str) -> Result<()> {
     coordinator.keeper.start_agent_upgrade(&node.parse().unwrap(), "0.2.0-1", "alice")
 }
 
-/// After an agent's upgrade, no other agent may be upgraded until that agent has reconnected, or
-/// until an operator has revoked its certificate.
+/// After one agent is upgraded, the next agent's upgrade is refused until the first agent has
+/// reconnected or an operator has revoked its certificate.
 #[test]
 fn next_agent_upgrade_is_refused_until_the_previous_agent_reconnects() {
     let coordinator = Coordinator::new();

@@ -7,7 +7,8 @@ use super::*;
 /// The names of the workers.
 const WORKERS: [&str; 3] = ["w1", "w2", "w3"];
 
-/// Makes the control planes report three workers. Applies `change` to every Node in the report.
+/// Makes the control planes report that the cluster has three workers. Applies `change` to every
+/// Node in the report.
 fn report(agents: &[Agent], coordinator: &Coordinator, change: impl Fn(&mut v1::ClusterNode)) {
     report_nodes(coordinator, agents, |nodes| {
         let worker = nodes.pop().unwrap();

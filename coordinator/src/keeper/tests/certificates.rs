@@ -18,7 +18,7 @@ fn enrol_machine(coordinator: &Coordinator, node: &str) -> v1::EnrollRequest {
 }
 
 #[test]
-fn machine_that_has_not_joined_can_replace_an_expired_certificate_but_a_deleted_node_cannot() {
+fn expired_certificate_is_replaced_for_a_machine_yet_to_join_but_not_for_a_deleted_node() {
     let coordinator = Coordinator::with_clock(&Watch::at(NOON));
     let control_plane = coordinator.connect("cp1");
     let (spare, deleted) = (enrol_machine(&coordinator, "w7"), enrol_machine(&coordinator, "w1"));
@@ -31,7 +31,7 @@ fn machine_that_has_not_joined_can_replace_an_expired_certificate_but_a_deleted_
 }
 
 #[test]
-fn enrolment_error_mentions_the_clock_if_the_nodes_revocation_is_dated_in_the_future() {
+fn enrolment_error_mentions_the_clock_if_the_node_has_a_revocation_date_in_the_future() {
     let coordinator = Coordinator::with_clock(&Watch::at("2027-11-28T12:00:00Z"));
     coordinator.keeper.revoke_token(&coordinator.enrolled("w1"), false, "alice").unwrap();
     coordinator.clock.set(NOON);

@@ -52,8 +52,8 @@ fn node_upgrades_start_only_while_a_maintenance_window_is_open() {
 fn running_lease_can_finish_after_the_maintenance_window_has_closed() {
     let (coordinator, mut agents) = in_windows("2026-11-28T21:00:00Z");
     assert_eq!(agents[0].grants().len(), 1);
-    // Advance to a time at which the window closes in less than 40 min. Without earlier leases, the
-    // keeper assumes that the upgrade of a control plane takes 40 min.
+    // Advance to a time at which the window closes in less than 40 min. The keeper has no earlier
+    // leases to estimate from, so it assumes that the upgrade of a control plane takes 40 min.
     coordinator.look_at("2026-11-29T02:20:01Z");
     assert_eq!(coordinator.node("cp1").phase(), v1::NodePhase::Leased);
     agents[0].ends(&coordinator, 1, "");

@@ -59,7 +59,7 @@ fn next_lease_waits_until_all_due_hooks_have_run() {
 }
 
 #[test]
-fn failed_hook_blocks_the_next_node_and_is_called_again() {
+fn next_node_waits_until_a_failed_hook_is_retried_successfully() {
     let (coordinator, mut agents) = ready(before_and_after());
     coordinator.calls("the hook before before cp1", Some("exit status 7"));
     assert_eq!(agents[0].grants(), []);

@@ -14,7 +14,8 @@ fn report_file(coordinator: &Coordinator, agents: &[Agent], lost: &[&str]) {
     }
 }
 
-/// A prepared rollout whose agents have reported that [`FILE`] is unchanged. No node has started.
+/// Starts a rollout and prepares all its nodes. No node has a lease yet. The agents have reported
+/// that [`FILE`] is unchanged.
 fn reporting() -> (Coordinator, Vec<Agent>) {
     let coordinator = Coordinator::with_clock(&Watch::at("2026-11-28T12:00:00Z"));
     let coordinator = coordinator.with(Keeper::asking_between_nodes);
@@ -50,7 +51,7 @@ fn operator_can_allow_an_upgrade_to_overwrite_a_changed_setting() {
 // Invariant: HOLD-7
 /// The node keeps waiting even after a restart of the coordinator.
 #[test]
-fn node_with_a_setting_changed_during_the_rollout_waits_until_the_change_is_reverted() {
+fn node_waits_until_a_setting_that_was_changed_during_the_rollout_is_reverted() {
     let (coordinator, mut agents) = reporting();
     report_file(&coordinator, &agents, &["maxPods=250"]);
     assert_eq!(agents[0].grants(), []);
@@ -151,7 +152,7 @@ fn node_with_an_unreadable_file_waits_until_the_file_is_repaired() {
 }
 
 #[test]
-fn worker_with_an_unreadable_file_is_asked_again_until_the_file_is_repaired() {
+fn coordinator_asks_a_worker_for_new_facts_until_its_unreadable_file_is_repaired() {
     let coordinator = Coordinator::with_clock(&Watch::at("2026-11-28T12:00:00Z"));
     let coordinator = coordinator.with(Keeper::asking_between_nodes);
     let mut agents = coordinator.connect_all();

@@ -5,7 +5,8 @@ use super::*;
 
 impl Agent {
     /// Returns the `MarkNodes` orders that the agent has received since the last call of this
-    /// function. Such an order tells the agent to update the taint.
+    /// function. Such an order tells the agent which nodes must have the taint that marks them as
+    /// not upgraded yet.
     fn marks(&mut self) -> Vec<v1::MarkNodes> {
         let mark = |told| if let Told::MarkNodes(mark) = told { Some(mark) } else { None };
         self.received().into_iter().filter_map(mark).collect()
@@ -27,8 +28,8 @@ fn marking(coordinator: Coordinator) -> Coordinator {
     coordinator.with(|keeper| keeper.marking_nodes(true))
 }
 
-/// A rollout whose first control plane holds lease 1. Every control plane has confirmed that no
-/// node has the taint.
+/// Starts a rollout and advances it until the first control plane holds lease 1. Every control
+/// plane has confirmed that no node has Liftlock's taint for nodes that are not upgraded yet.
 fn running_with_marks() -> (Coordinator, Vec<Agent>) {
     let coordinator = marking(Coordinator::new());
     let mut agents: Vec<Agent> = Vec::new();
@@ -98,8 +99,8 @@ fn another_agent_updates_the_taints_if_the_first_agent_disconnects() {
     let wanted = ["cp2", "cp3", "w1"].map(str::to_owned).to_vec();
     assert_eq!(agents[1].marked(&coordinator, ""), (wanted.clone(), 0), "cp2 is the next node");
     assert_eq!(agents[0].grants().len(), 1);
-    // When cp1 reconnects, it gets a new order to update the taint. This is needed because cp1 may
-    // still be carrying out an older order, which it got before it disconnected.
+    // cp1 may still be carrying out a taint order that it got before it disconnected. So when cp1
+    // reconnects, it gets a new order to update the taint.
     let mut back = coordinator.connect("cp1");
     assert_eq!(back.marked(&coordinator, ""), (wanted, 0));
 }
@@ -124,7 +125,7 @@ fn taint_is_removed_after_the_rollout_even_if_the_coordinator_restarts() {
 }
 
 #[test]
-fn taint_is_removed_from_all_nodes_if_the_operator_disables_it() {
+fn all_nodes_are_untainted_if_the_operator_disables_tainting() {
     let coordinator = Coordinator::new().with(|keeper| keeper.marking_nodes(false));
     let mut agents = coordinator.connect_all();
     for agent in &mut agents[..3] {

@@ -15,7 +15,8 @@ pub(super) struct Journey {
     agents: BTreeMap<&'static str, Agent>,
     /// The number of times that each node was upgraded.
     raised: BTreeMap<&'static str, usize>,
-    /// The last lease of each node, until the coordinator acknowledges its end.
+    /// The last lease of each node. An entry is removed when the coordinator acknowledges the end
+    /// of that lease.
     held: BTreeMap<&'static str, v1::HeldLease>,
     /// All leases that the agents have received, oldest first.
     pub(super) leases: Vec<(u64, &'static str)>,
@@ -144,8 +145,8 @@ impl Journey {
         }
     }
 
-    /// Runs the keeper's periodic check as many times as `looks` says, and lets the rollout
-    /// continue after each check.
+    /// Runs the keeper's periodic check `looks` times, and lets the rollout continue after each
+    /// check.
     pub(super) fn time_passes(&mut self, looks: usize) {
         for _ in 0..looks {
             self.coordinator.keeper.look_again();
@@ -172,8 +173,8 @@ impl Journey {
     }
 }
 
-/// A number of periodic checks that is enough for the keeper to stop waiting for the next stop and
-/// halt the path. Time passes during these checks, because the test's clock advances by a second
+/// After this many periodic checks, the keeper has given up waiting for the next stop and has
+/// halted the path. Time passes during these checks, because the test's clock advances by a second
 /// whenever it is read.
 pub(super) const TOO_LONG: usize = 400;
 
@@ -193,7 +194,7 @@ fn path_upgrades_every_node_at_each_stop_without_further_commands() {
 
 // Invariant: PATH-1
 #[test]
-fn next_stop_starts_after_every_node_has_sent_new_facts() {
+fn path_continues_to_the_next_stop_after_every_node_has_sent_new_facts() {
     let mut journey = Journey::waiting();
     assert_eq!(journey.phase(), (1, v1::RolloutPhase::BetweenStops));
     assert_has(&journey.coordinator.reason(), &["the upgrade to v1.31.2 has not started: cp2 has not sent"]);

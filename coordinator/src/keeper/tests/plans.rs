@@ -55,8 +55,8 @@ fn deleted_and_recreated_upgrade_plan_counts_as_a_new_one() {
     let _agents = coordinator.connect_all();
     let phase = |uid: &str| coordinator.keeper.rollout_of(uid).unwrap().phase();
     assert_eq!(phase("1"), v1::RolloutPhase::Aborted);
-    // Only this `UpgradePlan` object counts as handled. Another object with the same name does not,
-    // and neither does a file with the same content.
+    // Only the object with the uid "1" counts as handled. Another `UpgradePlan` object with the
+    // same name does not, and neither does a file with the same content.
     assert_eq!(coordinator.keeper.acted_on(&object("2")), None);
     assert_eq!(coordinator.keeper.acted_on(&file()), None);
     coordinator.apply_document(&object("2"), document()).unwrap();
@@ -66,7 +66,7 @@ fn deleted_and_recreated_upgrade_plan_counts_as_a_new_one() {
 }
 
 // Invariant: PLAN-2
-/// The coordinator must not record the refused document as one that has started a rollout.
+/// The test also checks that the coordinator does not record the refused document as applied.
 #[test]
 fn document_is_refused_during_an_active_rollout() {
     let coordinator = Coordinator::new();
@@ -110,7 +110,7 @@ fn upgrade_plan_with_several_stops_reports_the_rollout_of_its_current_stop() {
 
 // Invariant: SIZE-2
 #[test]
-fn upgrade_plan_does_not_start_again_after_its_rollout_was_pruned() {
+fn upgradeplan_does_not_start_a_second_rollout_after_the_first_was_pruned() {
     let coordinator = Coordinator::new();
     let _agents = coordinator.connect_all();
     coordinator.apply_document(&object("1"), document()).unwrap();

@@ -26,7 +26,7 @@ use super::event::NAMESPACE;
 use super::kubeconfig::{Credential, Kubeconfig, KubeconfigError};
 use crate::https::{self, HttpsClient, HttpsError};
 
-/// The time for which the coordinator tries to open a connection to the API server.
+/// The time limit for opening a connection to the API server.
 const CONNECT: Duration = Duration::from_secs(5);
 
 /// The time limit for a request.
@@ -75,8 +75,8 @@ impl ApiError {
         }
     }
 
-    /// Returns the time that the API server has told the coordinator to wait before the next
-    /// request. A server asks for this if it is overloaded or not ready.
+    /// Returns how long the coordinator must wait before its next request. The API server asks for
+    /// such a pause if it is overloaded or not ready.
     pub(super) fn retry_after(&self) -> Option<Duration> {
         match self {
             Self::Refused { retry_after, .. } => *retry_after,

@@ -1,9 +1,9 @@
-//! Reads the kubeconfig for the coordinator's access to the cluster: a server, its CA, and a token
-//! or a client certificate.
+//! Reads the kubeconfig with which the coordinator accesses the cluster. It specifies a server, the
+//! server's CA, and a token or a client certificate.
 //!
-//! The file must contain all of this itself, and only its owner may read it. Other fields of
-//! kubeconfigs (login programs, other files, a proxy) cause an error; they are not silently
-//! ignored.
+//! All these values must be in the file itself, and the file must be readable only by its owner.
+//! Other kubeconfig fields (login programs, references to other files, a proxy) cause an error;
+//! they are not silently ignored.
 
 use std::path::{Path, PathBuf};
 

@@ -54,7 +54,7 @@ const PATIENCE: Duration = Duration::from_mins(2);
 /// that watch the same objects would keep overwriting each other's status.
 const WRITE_AGAIN: Duration = Duration::from_mins(1);
 
-/// Follows the `UpgradePlan` objects of a cluster.
+/// Watches the `UpgradePlan` objects of a cluster.
 pub struct ResourceFollower {
     keeper: Arc<Keeper>,
     clock: Box<dyn Clock>,
@@ -69,12 +69,12 @@ pub struct ResourceFollower {
     /// For each object's uid: the status that the coordinator last wrote, and the time of that
     /// write.
     written: BTreeMap<String, (Status, Instant)>,
-    /// The time until which the API server has asked the coordinator to send no requests; `None` if
-    /// it has not asked for such a pause.
+    /// The end of a pause in requests that the API server has demanded. `None` if it has not
+    /// demanded a pause.
     left_alone_until: Option<Instant>,
     /// For each object's uid: the last failed attempt to start the object's upgrade.
     attempts: BTreeMap<String, Attempts>,
-    /// The messages for operators from the most recent check of the `UpgradePlan` objects.
+    /// The messages that the last check of the `UpgradePlan` objects produced for operators.
     said: Vec<String>,
 }
 
@@ -153,8 +153,8 @@ impl ResourceFollower {
             let path = self.kubeconfig.clone();
             blocking(move || Api::open(&path)).await?
         };
-        // The client is kept only if this request succeeds. So after a failure, the next check
-        // reads the kubeconfig again, in case its token has been replaced.
+        // The client is kept only if this request succeeds. After a failure, the next check creates
+        // a new client from the kubeconfig, because the token in that file may have been replaced.
         let listed = api.list().await?;
         self.api = Some(api);
         Ok(listed)
@@ -201,9 +201,9 @@ impl ResourceFollower {
                     Err(why) => Acceptance::Waiting(format!("{waits}: {why}")),
                 };
             }
-            // A rollout is active. If this object was refused earlier, its status keeps that
-            // refusal, even if the coordinator restarts. The object is checked again only after the
-            // rollout has ended.
+            // Another rollout is active, so this object is not checked until that rollout has
+            // ended. If the object was refused earlier, its status keeps the refusal until then,
+            // even if the coordinator restarts.
             return object.before.refusal(object.generation).unwrap_or(Acceptance::Waiting(waits));
         }
         let attempts = self.attempts.entry(object.uid.clone()).or_default();

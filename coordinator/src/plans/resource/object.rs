@@ -16,8 +16,8 @@ pub(super) struct Object {
     /// The object's uid, from `metadata.uid`. An object that was deleted and created again has
     /// another uid.
     pub(super) uid: String,
-    /// The number of the spec's version, from `metadata.generation`. It increases with each change
-    /// of the spec.
+    /// The version number of the spec, from `metadata.generation`. It increases with each change of
+    /// the spec.
     pub(super) generation: i64,
     /// The creation time, RFC 3339. The upgrade of an older object starts first.
     pub(super) created: String,

@@ -1,4 +1,5 @@
-//! The status of an object: conditions in the Kubernetes format, and the progress of the rollout.
+//! The status of an `UpgradePlan` object: conditions in the Kubernetes format, and the progress of
+//! the rollout.
 
 use liftlock_proto::v1;
 use schemars::JsonSchema;

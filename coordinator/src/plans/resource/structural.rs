@@ -1,16 +1,18 @@
 //! Converts a JSON schema to a structural schema, which API servers require
 //! (<https://kubernetes.io/docs/tasks/extend-kubernetes/custom-resources/custom-resource-definitions/#specifying-a-structural-schema>).
 //!
-//! The conversion always succeeds. Rules that a structural schema cannot express are left out,
-//! because the coordinator checks every object again as a document.
+//! The conversion always succeeds: it leaves out the rules that a structural schema cannot express.
+//! These rules are still enforced, because the coordinator validates every object as an
+//! `UpgradePlan` document.
 //!
-//! The schema tells API servers to keep unknown fields, so that the coordinator can refuse the
-//! object. Otherwise an API server would remove unknown fields, and before 1.25 it would never
-//! report this. If a user misspelled `accepted`, no gate would be accepted, and the user would not
-//! see why. The disadvantage is that kubectl does not check the names of fields itself.
+//! The schema tells API servers to keep unknown fields, so that the coordinator can refuse an
+//! object that has one. Otherwise an API server would remove unknown fields, and before 1.25 it
+//! would always do so silently. For example, a misspelled `accepted` would be removed. No gate
+//! would then be accepted, and the user would not see why. The disadvantage of keeping unknown
+//! fields is that kubectl does not check field names itself.
 //!
-//! Defaults are left out too, because an API server would write them into the object as if the user
-//! had set them.
+//! The schema has no defaults, because an API server would write them into the object as if the
+//! user had set them.
 
 use serde_json::{Map, Value, json};
 
@@ -145,7 +147,7 @@ mod tests {
 
     // Invariant: PLAN-4
     #[test]
-    fn structural_schema_keeps_unknown_fields_and_has_no_defaults() {
+    fn structural_schema_allows_unknown_fields_and_omits_default_values() {
         let closed = json!({
             "$schema": "https://json-schema.org/draft/2020-12/schema", "title": "T", "type": "object",
             "properties": {"a": {"type": "integer", "format": "uint32", "minimum": 1, "default": 5}},

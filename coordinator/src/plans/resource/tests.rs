@@ -313,9 +313,11 @@ fn told() -> BTreeMap<String, Value> {
 }
 
 // Invariant: PLAN-6
-/// Checks how Flux and Argo CD judge the sample `UpgradePlan` objects that [`told`] returns. The
-/// answers are recorded in `tests/fixtures/real/gitops`. They come from kstatus (part of cli-utils,
-/// which Flux uses) and from the health check for Argo CD (run with Lua 5.1, as in Argo CD).
+/// Checks which status Flux and Argo CD report for the sample `UpgradePlan` objects from [`told`].
+/// The test reads the recorded answers of both tools from `tests/fixtures/real/gitops`.
+///
+/// The answers for Flux come from kstatus, the part of cli-utils that Flux uses. The answers for
+/// Argo CD come from running the health check with Lua 5.1, as Argo CD does.
 #[test]
 fn flux_and_argo_cd_report_success_only_when_every_node_is_upgraded() {
     let recorded = |text: &str| serde_json::from_str::<BTreeMap<String, Value>>(text).unwrap();
@@ -378,8 +380,9 @@ fn unchanged_status_is_not_written_again() {
     };
     let first = of(v1::RolloutPhase::Preparing, &Before::default(), NOW_MS);
     let written = object(&json!({"toVersion": "v1.20.2"})).with_status(&first).unwrap();
-    // The coordinator writes the whole object as it was listed, so that the API server reports a
-    // conflict if another program has changed the object.
+    // The coordinator writes the object back with the metadata that it got from listing the
+    // objects. The API server then reports a conflict if another program has changed the object in
+    // the meantime.
     assert_eq!(written["metadata"], listed(&json!({}))["metadata"]);
     let known = Object::read(written.clone()).unwrap();
     assert_eq!(known.with_status(&of(v1::RolloutPhase::Preparing, &known.before, NOW_MS + 60_000)), None);
@@ -394,7 +397,7 @@ fn unchanged_status_is_not_written_again() {
 }
 
 #[test]
-fn invalid_parts_of_a_status_are_ignored() {
+fn invalid_parts_of_the_status_of_an_upgradeplan_are_ignored() {
     let status = json!({
         "observedGeneration": 3,
         "conditions": [

@@ -1,5 +1,5 @@
-//! Custom resources with the parts of the API that Liftlock uses: generations, the subresource
-//! `status`, and the removal of fields that the schema does not specify.
+//! Simulates custom resources. Supports only the features that Liftlock uses: generations, the
+//! `status` subresource, and the removal of fields that are not in the schema.
 
 use serde_json::{Value, json};
 

@@ -33,9 +33,10 @@ fn index(call: &Call, minor: u16) -> Utf8PathBuf {
     place(call, "Dir::State::Lists", "/var/lib/apt/lists").join(format!("v1.{minor}-Packages"))
 }
 
-/// Imitates `apt-get update`. Returns false if a repository does not answer. If apt's sources list
-/// no repository for a specific minor version, a single repository serves all versions. The output
-/// then shows `otherwise` as the URL of that repository.
+/// Imitates `apt-get update`. Returns false if a repository does not answer.
+///
+/// If none of apt's sources is specific to a minor version, a single repository serves all
+/// versions. The parameter `otherwise` is the URL that the output shows for that repository.
 pub(super) fn update(call: &Call, otherwise: &str) -> Result<bool> {
     let minors = minors(call)?;
     if minors.is_empty() {

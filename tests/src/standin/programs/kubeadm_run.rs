@@ -210,8 +210,8 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Reads the kubelets' configuration from its `ConfigMap`. The name of this `ConfigMap` depends on
-/// the Kubernetes version in `configuration`, which is the cluster's configuration.
+/// Reads the kubelets' configuration from its `ConfigMap`. `configuration` is kubeadm's cluster
+/// configuration. Its Kubernetes version determines the name of the `ConfigMap`.
 pub(super) fn kubelet_configuration(api: &Api, configuration: &str) -> Result<String> {
     let release = Release(setting(configuration, "kubernetesVersion").context("no version")?.parse()?);
     let path = Utf8Path::new(CONFIG).with_file_name(release.kubelet_config_map());

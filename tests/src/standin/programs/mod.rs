@@ -94,7 +94,7 @@ impl Call {
     }
 }
 
-/// The exit of a program after an error.
+/// The error with which a fake program exits: its exit status and its message.
 #[derive(Debug)]
 struct Exit {
     status: u8,
@@ -110,7 +110,7 @@ impl Display for Exit {
 
 impl std::error::Error for Exit {}
 
-/// The error that ends a program with this status and this last message.
+/// Returns an error that makes the program print `words` and exit with `status`.
 fn exit(status: u8, words: impl Display) -> Error {
     Exit { status, words: words.to_string() }.into()
 }
@@ -175,8 +175,8 @@ fn run(program: Utf8PathBuf, arguments: Vec<String>) -> Result<()> {
 
 /// Replaces this process with another program (`exec`). The program is killed when its parent dies.
 ///
-/// Tests make a write fail by limiting the file size. So this function blocks `SIGXFSZ`, which
-/// would kill the program at that limit.
+/// This function also blocks `SIGXFSZ`. Some tests limit the file size to make a write fail, and
+/// the signal would kill the program when it reaches that limit.
 fn become_program(argv: &[String]) -> Result<()> {
     _ = SigSet::from(Signal::SIGXFSZ).thread_block();
     _ = nix::sys::prctl::set_pdeathsig(Signal::SIGKILL);

@@ -10,7 +10,7 @@ use super::Call;
 use crate::standin::packages::Repository;
 use crate::standin::release::version_of_package;
 
-/// The start of the repositories' URLs, up to the minor version.
+/// The prefix of every repository URL. The minor version follows this prefix.
 pub(super) const SPLIT: &str = "http://packages.example/core:/stable:/v1.";
 
 /// The lines of a file, or of all files in a folder. Returns no lines if the path does not exist.
@@ -26,7 +26,7 @@ pub(super) fn lines(path: &Utf8Path) -> Result<Vec<String>> {
     Ok(lines)
 }
 
-/// The minor versions of the repositories that these lines name.
+/// Returns the Kubernetes minor version of each package repository that is listed in `lines`.
 pub(super) fn minors(lines: &[String]) -> Vec<u16> {
     let minor = |line: &String| {
         let url = line.strip_prefix("deb ").or_else(|| line.strip_prefix("baseurl="))?;

@@ -1,5 +1,5 @@
-//! Tests what agents refuse if an attacker controls the coordinator. The attacker knows plans that
-//! operators have signed.
+//! Tests which orders agents refuse if an attacker controls the coordinator. The attacker has
+//! copies of plans that operators have signed.
 
 use std::fs;
 
@@ -177,8 +177,8 @@ async fn machine_refuses_to_join_a_cluster_with_a_different_ca() {
     let refused = n1.grant(&signed(&share(&ca, "n1", vec![join()]), ALICE), Some(&foreign)).await.unwrap();
     refused.unwrap_err().must_contain(&["may only join the cluster with the CA"]);
 
-    // A node remembers the CA of its cluster after `kubeadm reset`. So it must refuse to join
-    // another cluster, even if plans need no signature.
+    // After `kubeadm reset`, a node still remembers the CA of its cluster. It must refuse to join a
+    // cluster with another CA, even if plans need no signature.
     let (fleet, mut impostor, ca) = taken(0).await;
     let mut w1 = impostor.victim("w1").await.unwrap();
     runs(&mut w1, &signed(&share(&ca, "w1", vec![drain(), reset()]), &[])).await;

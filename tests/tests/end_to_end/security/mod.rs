@@ -84,8 +84,8 @@ fn join() -> Step {
     Step::KubeadmJoin { version: FROM, role: Role::Worker, ignore_preflight_errors: Vec::new() }
 }
 
-/// Returns the share of `node` in a made-up plan. A share is the part of a plan that concerns one
-/// node, and is what operators sign. The node's only steps are `steps`.
+/// Returns a `Share` for `node` in a made-up plan, with `steps` as the node's only steps. A `Share`
+/// is the part of a plan that concerns one node. Operators sign these parts.
 fn share(cluster_ca: &[String], node: &str, steps: Vec<Step>) -> Share {
     Share {
         plan: "ab".repeat(32),

@@ -41,7 +41,7 @@ async fn encrypted_backup_of_the_coordinator_opens_only_with_its_key() {
 
 // Invariant: HOST-8
 #[tokio::test]
-async fn data_saved_before_a_host_is_replaced_is_encrypted() {
+async fn data_that_a_node_saves_for_a_redeploy_is_encrypted() {
     let terms = Terms { redeploy: true, export_key: true, signatures: 1, ..Terms::default() };
     let mut fleet = Fleet::start_on(&Shape::new(1, 1), terms).await.unwrap();
     for node in fleet.nodes() {

@@ -1,4 +1,4 @@
-//! Operators sign plans with the command line.
+//! Tests in which operators sign plans on the command line.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -66,7 +66,7 @@ async fn rollout_waits_until_both_required_operators_have_signed() {
 
 // Invariant: SIGN-3
 #[tokio::test]
-async fn rollback_of_upgraded_nodes_waits_for_its_own_signature() {
+async fn rollback_of_upgraded_nodes_waits_until_an_operator_signs_the_rollback() {
     let fleet = fleet(1).await;
     let package = kubeadm_package(&fleet, "cp1");
     fleet.cluster.add_unmanaged_pod("debug", "w2");

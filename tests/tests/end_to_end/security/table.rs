@@ -44,8 +44,8 @@ enum Taken {
     /// The attacker controls the coordinator's machine, and has the private keys of the listed
     /// operators.
     Coordinator(&'static [&'static str]),
-    /// A backup of the coordinator. The attacker can also take over the coordinator's network
-    /// address.
+    /// The attacker has a backup of the coordinator, and can also take over the coordinator's
+    /// network address.
     Backup {
         encrypted: bool,
     },
@@ -159,8 +159,8 @@ fn without_certificate(fleet: &Fleet) -> Channel {
     endpoint.tls_config(ClientTlsConfig::new().ca_certificate(ca)).unwrap().connect_lazy()
 }
 
-/// Makes a backup of the coordinator, and restores it without a key into the attacker's folder.
-/// Returns this folder, or the error message if the restore fails.
+/// Makes a backup of the coordinator, and restores it into the attacker's folder. The restore gets
+/// no decryption key. Returns the folder, or the error message if the restore fails.
 async fn stolen_backup(fleet: &Fleet, encrypted: bool) -> Result<Utf8PathBuf, String> {
     let (file, stolen) = (fleet.folder().join("saved"), fleet.folder().join("stolen"));
     let state = format!("--state-dir={}", fleet.coordinator_state());

@@ -1,9 +1,9 @@
 //! Simulates plans in which machines replace nodes.
 //!
 //! As soon as a machine has joined, pods can move to it. Nodes that will leave the cluster have a
-//! taint, so the scheduler avoids them. A drained node is not uncordoned again, and no pod moves to
-//! a node that has left. A node whose agent is not connected is not drained: its pods start
-//! elsewhere after its Node was deleted.
+//! taint, so the scheduler avoids them. A drained node stays cordoned, and no pod moves to a node
+//! that has left. If a node's agent is not connected, the node is not drained. Its pods start
+//! elsewhere after its Node object has been deleted.
 
 use std::collections::BTreeSet;
 
@@ -17,8 +17,8 @@ use crate::core::plan::blocked;
 use crate::core::plan::membership::{Membership, ended_by};
 use crate::core::plan::path::Path;
 
-/// Returns the machines with unknown resources among those that join the cluster during this
-/// upgrade path.
+/// Returns the machines that join the cluster during this upgrade path and whose resources are
+/// unknown.
 pub(super) fn unmeasured(path: &Path, workloads: &Workloads) -> Vec<NodeName> {
     let joins = path.plans().filter_map(Membership::of).flat_map(|membership| membership.joins);
     let unknown: BTreeSet<NodeName> = joins.filter(|name| !workloads.machines.contains_key(name)).collect();

@@ -100,8 +100,8 @@ impl<'a> Site<'a> {
     }
 
     fn has_room(&self, group: &PodGroup) -> bool {
-        // A pod that requests no CPU or no memory fits even if the node has none of that resource
-        // left.
+        // A request of zero always fits. For example, a pod that requests no CPU fits even if the
+        // node has no CPU left. The same applies to memory.
         let fits = |asked: u64, free: i128| asked == 0 || i128::from(asked) <= free;
         self.pods >= 1 && fits(group.cpu_m, self.cpu_m) && fits(group.memory_bytes, self.memory_bytes)
     }
@@ -137,9 +137,9 @@ impl<'a> Simulation<'a> {
         self.sites.values().filter(|site| site.cpu_m < 0 || site.memory_bytes < 0 || site.pods < 0).count()
     }
 
-    /// Simulates leases that run at the same time: cordons all of these nodes, drains them one by
-    /// one, and uncordons them again. Returns what happens during each drain. Downtime that occurs
-    /// only because two drains overlap is not reported.
+    /// Simulates leases that run at the same time: cordons all `nodes`, drains them one by one, and
+    /// uncordons them again. Returns what happens during each drain. The result does not include
+    /// downtime that would occur only if two drains overlapped.
     pub(super) fn drain<'n>(
         &mut self,
         nodes: impl Iterator<Item = (&'n NodeName, OnBlocked)>,
@@ -159,7 +159,8 @@ impl<'a> Simulation<'a> {
 
     /// Drains a node that stays cordoned afterwards, and returns what happens during the drain. The
     /// node always ends up empty. If the drain is blocked or refuses to start, the simulation
-    /// assumes that an operator removes the remaining pods, and moves them to other nodes too.
+    /// assumes that an operator removes the remaining pods. It then moves these pods to other nodes
+    /// too.
     pub(super) fn empty_for_good(
         &mut self,
         node: &NodeName,
@@ -182,7 +183,8 @@ impl<'a> Simulation<'a> {
         met
     }
 
-    /// Cordons a node. Returns whether the node accepted pods before.
+    /// Cordons a node. Returns whether the node was schedulable before this call, or `None` if the
+    /// node is unknown.
     fn cordon(&mut self, node: &NodeName) -> Option<bool> {
         Some(std::mem::replace(&mut self.sites.get_mut(node)?.open, false))
     }
@@ -428,8 +430,8 @@ impl<'a> Simulation<'a> {
     }
 }
 
-/// Checks whether the plan's policy forbids a drain to delete these pods, and returns the reason if
-/// so. The drain then refuses to start.
+/// Returns the reason why the plan's policy does not allow a drain to delete these pods, or `None`
+/// if it allows that. A drain refuses to start if it may not delete them.
 fn forbidden(group: &PodGroup, policy: &Policy) -> Option<Forbidden> {
     if !group.controlled && !policy.delete_unmanaged_pods {
         Some(Forbidden::Unmanaged)
@@ -440,8 +442,8 @@ fn forbidden(group: &PodGroup, policy: &Policy) -> Option<Forbidden> {
     }
 }
 
-/// Counts one more pod of `group` as affected by the problem `what`. If the list of findings `met`
-/// has no entry for this workload and this kind of problem, adds one.
+/// Records in `met` that the problem `what` affects one more pod of `group`. The list `met` has one
+/// entry for each workload and kind of problem. A missing entry is added.
 fn tell(met: &mut Vec<Met>, group: &PodGroup, what: What) {
     let same = |(workload, _, known): &&mut Met| {
         *workload == group.workload && discriminant(known) == discriminant(&what)

@@ -120,7 +120,8 @@ impl Display for Budget {
     }
 }
 
-/// Formats thousandths of a CPU and bytes: `0.25 CPU and 128 MiB`.
+/// Formats an amount of CPU and an amount of memory: `0.25 CPU and 128 MiB`. `cpu_m` is in
+/// thousandths of a CPU.
 fn resources(cpu_m: u64, memory_bytes: u64) -> String {
     let cpus = format!("{}.{:03}", cpu_m / 1000, cpu_m % 1000);
     let cpus = cpus.trim_end_matches('0').trim_end_matches('.');

@@ -1,4 +1,5 @@
-//! The gate that is closed while alerts fire in the Prometheus that the coordinator queries.
+//! The gate for firing alerts. The coordinator gets the alerts from Prometheus, and the gate is
+//! closed while they fire.
 
 use super::{Consent, Gate, Look, When};
 

@@ -22,7 +22,7 @@ pub(super) static KNOWN_BAD: Gate = Gate {
     }),
 };
 
-/// Refuses a target that the operator has not approved.
+/// Refuses a target version that the operator has not approved in the catalogue.
 pub(super) static OFF_CATALOGUE: Gate = Gate {
     name: "off-catalogue",
     about: "the catalogue, if there is one, approves the target version",

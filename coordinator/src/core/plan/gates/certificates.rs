@@ -1,4 +1,5 @@
-//! Gates for certificates that have expired, or that expire soon and are not renewed.
+//! Gates that check for expired certificates, and for certificates that expire soon and that the
+//! upgrade will not renew.
 
 use liftlock_proto::name::NodeName;
 
@@ -40,7 +41,8 @@ pub(super) static EXPIRING: Gate = Gate {
 impl super::Situation<'_> {
     /// Returns a finding for each problem that an agent reported for the gate named `rule`. An
     /// operator must fix these problems before any upgrade. If an agent could not run its checks,
-    /// its finding says "it is unknown …", and `what` completes that phrase.
+    /// the finding for its node starts with the words "it is unknown", followed by the text in
+    /// `what`.
     pub(super) fn obstacles(&self, rule: &str, what: &str) -> Vec<Finding> {
         let agents = self.nodes().filter_map(|node| Some((node.name, node.agent()?)));
         let found = agents.flat_map(|(name, agent)| match &agent.obstacles {

@@ -118,8 +118,8 @@ pub(super) static VERSION: Gate = Gate {
         let target = situation.target;
         let versions = check(cluster, "which versions etcd's members run", too_many_versions);
         let pin = pin_that_breaks(cluster, target).map(Finding::closed);
-        // Skip this check for the later stops of a path, because the path upgrades etcd before such
-        // a stop if necessary.
+        // Skip this check for the later stops of a path. If etcd is too old for a later stop, the
+        // path upgrades etcd first.
         let early = too_early(cluster, target).filter(|_| !situation.is_ahead()).map(|(minor, too_old)| {
             let too_old = too_old.into_iter().map(|member| format!("{} ({})", member.name, member.version));
             Finding::closed(format!(
@@ -203,10 +203,12 @@ pub(in crate::core::plan) fn has_external_etcd(cluster: &ControlPlaneReport) -> 
     cluster.etcd_members == 0 && unasked(cluster).is_none()
 }
 
-/// Calls `problem` with the state of the etcd members. `problem` returns what is wrong with them,
-/// if anything. If the state is unknown, the finding says "it is unknown", followed by the text in
-/// `what`. Returns `None` for an external etcd, because the gate `external-etcd` already refuses
-/// such a cluster.
+/// Checks the state of the etcd members. The function `problem` gets this state and returns what is
+/// wrong with it, if anything. If the state is unknown, the finding says "it is unknown …", and
+/// `what` completes that phrase.
+///
+/// Returns `None` for an external etcd, because the gate `external-etcd` already refuses such a
+/// cluster.
 fn check(
     cluster: &ControlPlaneReport,
     what: &str,

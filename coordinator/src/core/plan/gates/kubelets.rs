@@ -1,12 +1,12 @@
 //! Gates for the version skew between kubelets and API servers.
 //!
-//! kubeadm is stricter than Kubernetes: before 1.29 it upgrades no control plane while a kubelet is
-//! more than one minor behind.
+//! kubeadm is stricter than the version skew policy of Kubernetes. A kubeadm older than 1.29
+//! refuses to upgrade a control plane while any kubelet is more than one minor version behind.
 //!
 //! A kubelet that connects through a load balancer can reach an API server that is older than the
 //! kubelet. The upgrade to 1.31 is known to break such kubelets, so a gate looks for them before
 //! this upgrade. The gate does not apply to other upgrades. If it did, it would always be closed,
-//! because kubeadm before 1.33 makes every kubelet use the load balancer.
+//! because a kubeadm older than 1.33 makes every kubelet use the load balancer.
 
 use liftlock_proto::version::KubernetesVersion;
 
@@ -92,7 +92,8 @@ pub(super) static KUBEADM_SKEW: Gate = Gate {
     }),
 };
 
-/// How many minors a kubelet can be behind the API server: two, or three from kubelet 1.25 on
+/// How many minor versions a kubelet may be behind the API server. The limit is three for kubelet
+/// 1.25 and later, and two for older kubelets
 /// (<https://kubernetes.io/releases/version-skew-policy/>).
 fn kubernetes_allows(kubelet: KubernetesVersion) -> u16 {
     if kubelet.minor >= 25 { 3 } else { 2 }

@@ -124,9 +124,9 @@ fn cgroup_v1(situation: &Situation<'_>, policy: &Policy) -> Vec<Finding> {
     let found = situation.to_raise().filter_map(|node| {
         let kubelet = node.kubelet_minor();
         let enters = kubelet < first;
-        // During an upgrade, kubeadm checks the machine against the requirements of the next minor
-        // version after that of the installed kubelet (`SystemVerificationCheck` in kubeadm's
-        // preflight/checks.go).
+        // During an upgrade, kubeadm checks whether the machine meets the requirements of the
+        // installed kubelet's minor version plus one. See `SystemVerificationCheck` in kubeadm's
+        // preflight/checks.go.
         let checked = !ignores && kubelet + 1 >= first;
         let findings = &node.agent().filter(|_| enters || checked)?.findings;
         node.check("whether cgroup v2 is in use", &findings.cgroup_v2, |v2| {

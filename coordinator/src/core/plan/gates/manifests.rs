@@ -13,8 +13,8 @@ use crate::core::lists::listed;
 /// How many lines of an edited manifest a refusal shows.
 const DRIFT_LINES: usize = 4;
 
-/// Refuses a second manifest of a static pod. The kubelet would run two pods, and kubeadm would
-/// upgrade only one of them.
+/// Refuses the upgrade if a static pod has a second manifest. The kubelet would run two pods, and
+/// kubeadm would upgrade only one of them.
 pub(super) static STRAY_MANIFEST: Gate = Gate {
     name: "stray-manifest",
     about: "each control plane component has only one manifest in /etc/kubernetes/manifests",
@@ -25,8 +25,9 @@ pub(super) static STRAY_MANIFEST: Gate = Gate {
     }),
 };
 
-/// Refuses to upgrade a node if its agent cannot read a file that kubeadm overwrites. The agent
-/// could not keep the operator's settings in this file, so the upgrade of the node would fail.
+/// Refuses to upgrade a node if its agent cannot read a file that kubeadm overwrites. Without this
+/// gate, the node's upgrade would fail, because the agent would be unable to preserve the
+/// operator's settings in that file.
 pub(super) static UNREADABLE_FILE: Gate = Gate {
     name: UNREADABLE,
     about: "the agents can read every file that an upgrade overwrites",
@@ -90,8 +91,8 @@ pub(super) static DRIFT: Gate = Gate {
     }),
 };
 
-/// Describes the manual edits that the upgrade would overwrite, because no kubeadm patch can
-/// preserve them. Returns `None` if there are no such edits.
+/// Describes the manual edits that no kubeadm patch can preserve. The upgrade would overwrite these
+/// edits. Returns `None` if there are none.
 fn lost<'a>(edits: impl IntoIterator<Item = &'a Edit>) -> Option<String> {
     let lost = edits.into_iter().filter(|edit| edit.fate == Fate::Lost).map(|edit| {
         let instead = if edit.instead.is_empty() { "nothing".to_owned() } else { plain(&edit.instead) };

@@ -64,8 +64,8 @@ pub enum Consent {
     /// An operator cannot accept any finding of this gate, because the upgrade would fail or could
     /// break the cluster.
     Never,
-    /// An operator can accept a finding only if the gate could not check its condition. The
-    /// operator can then check the condition by hand.
+    /// An operator can accept only a finding that says that the gate could not check its condition.
+    /// The operator can then check the condition by hand.
     ToTheUnknown,
     /// An operator can accept every finding.
     Always,
@@ -103,7 +103,7 @@ enum Look {
     /// The gate checks what agents report about their machines and about the cluster. Its result is
     /// unknown until a control plane has reported.
     Cluster(fn(&Situation<'_>, &ControlPlaneReport) -> Vec<Finding>),
-    /// The gate checks the reports about the machines and the cluster, and has at most one finding.
+    /// Like `Cluster`, but the gate returns at most one finding.
     Once(fn(&Situation<'_>, &ControlPlaneReport) -> Option<Finding>),
     /// The gate checks each node separately. Like `Cluster`, it needs a control plane's report.
     Nodes(fn(&Situation<'_>, &Candidate<'_>) -> Option<Finding>),
@@ -178,8 +178,8 @@ impl Candidate<'_> {
     }
 }
 
-/// The errors that prevented gates from being checked. Each error maps to the first gate that
-/// explained it in a refusal. Later refusals refer to that gate instead of repeating the error.
+/// The errors that prevented gates from being checked. Each error maps to the first gate whose
+/// refusal described the error. Later refusals refer to that gate instead of repeating the error.
 pub type Causes = BTreeMap<String, &'static str>;
 
 /// The possible results of a gate, the best first.
@@ -195,8 +195,7 @@ pub enum Verdict {
     Refused,
 }
 
-/// All gates except [`LAST`]. The sooner a gate's problem would stop an upgrade, the earlier the
-/// gate is in the list.
+/// All gates except [`LAST`]. Gates whose problems would stop an upgrade sooner come first.
 pub static GATES: [&Gate; 51] = [
     &planning::ROLLOUT_ACTIVE,
     &planning::NO_CONTROL_PLANE,
@@ -337,7 +336,7 @@ impl Gate {
         findings.into_iter().map(refusal).collect()
     }
 
-    /// Whether this gate cannot be checked until an operator has repaired an unreadable file.
+    /// Whether an operator must repair an unreadable file before this gate can be checked.
     fn awaits_repair(&self, finding: &Finding, causes: &Causes) -> bool {
         let told = finding.unread.as_ref().and_then(|cause| causes.get(cause));
         told.is_some_and(|gate| *gate == UNREADABLE_FILE && *gate != self.name)
@@ -354,8 +353,8 @@ impl Gate {
         }
     }
 
-    /// Checks the gate without a report about the cluster, and returns its refusals (see
-    /// [`Self::refusals`]). If the gate needs such a report, returns an empty list.
+    /// Checks the gate when no report about the cluster is available. Returns the gate's refusals
+    /// (see [`Self::refusals`]), or an empty list if the gate needs such a report.
     pub fn on_machines(
         &self,
         situation: &Situation<'_>,
@@ -368,7 +367,7 @@ impl Gate {
         }
     }
 
-    /// The gate's result under this policy, and its findings.
+    /// Returns the gate's verdict under this policy, and the gate's findings.
     pub fn verdict(
         &self,
         situation: &Situation<'_>,
@@ -391,9 +390,10 @@ impl Gate {
     }
 }
 
-/// Returns the name and the message of the first closed gate that delays the next node with this
-/// role. Ignores gates that the operator has accepted, and gates that are checked only before the
-/// rollout starts. The rollout continues as soon as no gate delays the node.
+/// Finds the first closed gate that delays the upgrade of the next node, whose role is `role`.
+/// Returns the gate's name and message. Ignores gates that the operator has accepted, and gates
+/// that are checked only before the rollout starts. The rollout continues as soon as no gate delays
+/// the node.
 pub fn closed_before(
     role: Role,
     situation: &Situation<'_>,

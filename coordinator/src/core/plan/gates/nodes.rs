@@ -74,8 +74,8 @@ pub(super) static DRAIN_ONLY_NODE: Gate = Gate {
                 )))
             }
             (None, _) => {
-                // Find the nodes whose drain would evict ordinary pods. Every node without a taint
-                // counts, even a cordoned one.
+                // Find the nodes whose drain would evict ordinary pods. These are the nodes that
+                // will be upgraded and have no taint, even if they are cordoned.
                 let emptied =
                     situation.to_raise().filter(|node| node.object().is_some_and(|object| !object.tainted));
                 let emptied = listed_if_any(emptied.map(|node| node.name))?;

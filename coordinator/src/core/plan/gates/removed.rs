@@ -64,9 +64,9 @@ pub(super) static KUBELET_FLAG: Gate = Gate {
             let gone = kubelet.flags.iter().filter_map(|flag| {
                 let (minor, removal) =
                     minors().removal(installed, target, Removed::KubeletFlag, &flag.name)?;
-                // kubeadm cleans up the flag only if the target is exactly the minor that removes
-                // the flag. The kubeadm of a later minor does not know the flag and leaves it in
-                // the file.
+                // kubeadm deletes an obsolete flag from the file only if the target is exactly the
+                // minor in which the kubelet dropped this flag. The kubeadm of a later minor does
+                // not know the flag and leaves it in the file.
                 let cleaned = removal.cleaned_by_kubeadm && minor == target;
                 let stays = !(cleaned && flag.file == KUBEADM_FLAGS);
                 stays.then(|| format!("{} in {} (removed in 1.{minor})", flag.name, flag.file))
@@ -150,8 +150,8 @@ pub(super) static ARGUMENT: Gate = Gate {
     }),
 };
 
-/// Refuses admission plugins that were removed. An API server that gets such a plugin exits with
-/// "unknown plugin".
+/// Refuses the upgrade if the configuration names an admission plugin that the target version no
+/// longer has. The new API server would exit with the error "unknown plugin".
 pub(super) static ADMISSION_PLUGIN: Gate = Gate {
     name: "removed-admission-plugin",
     about: "the target version knows every admission plugin that is set",
@@ -223,8 +223,8 @@ pub(super) static STORED: Gate = Gate {
     }),
 };
 
-/// Returns the Kubernetes minor that removes the feature `name`, such as a flag. Returns `None` if
-/// no minor on the way to the target removes the feature.
+/// Returns the Kubernetes minor version in which the feature `name`, such as a flag, is removed.
+/// Returns `None` if no minor version on the way to the target removes the feature.
 fn removed_in(situation: &Situation<'_>, what: Removed, name: &str) -> Option<u16> {
     let from = situation.cluster()?.kubeadm_config_version.minor;
     minors().removal(from, situation.target.minor, what, name).map(|(minor, _)| minor)

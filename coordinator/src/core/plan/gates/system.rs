@@ -41,7 +41,8 @@ pub(super) static COREDNS_DEGRADED: Gate = Gate {
     consent: Consent::Always,
     when: When::Before,
     look: Look::Once(|_, cluster| {
-        // If the state is unknown, the gate `coredns-unready` reports it.
+        // If the state of CoreDNS is unknown, this gate finds nothing. The gate `coredns-unready`
+        // reports that case.
         let dns = cluster.dns.as_ref().ok().copied().flatten()?;
         let some_ready = dns.ready > 0 && dns.ready < dns.wanted;
         some_ready.then(|| Finding::closed(missing(dns, "a drain may stop the last ready pod for a moment")))

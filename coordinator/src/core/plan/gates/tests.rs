@@ -16,7 +16,7 @@ fn findings(report: &mut ClusterReport) -> &mut ClusterFindings {
     &mut report.report_mut().findings
 }
 
-/// The refusals of an upgrade to the next minor.
+/// Plans an upgrade to the next minor version, and returns the gates' refusals.
 fn refused(report: &ClusterReport, policy: &Policy) -> Vec<Refusal> {
     let target = version(report.cluster.as_ref().unwrap().kubeadm_config_version.minor + 1);
     make_plan(report, target, policy).err().unwrap_or_default()
@@ -61,7 +61,8 @@ fn needs_consent(minor: u16, gate: &str, words: &[&str], change: fn(&mut Cluster
     assert_refused(&report, gate, words, true);
 }
 
-/// The first gate that prevents the upgrade of a node of this role to the next minor.
+/// The name of the first gate that keeps a node with this role from being upgraded to the next
+/// minor.
 fn closed(report: &ClusterReport, role: Role, policy: &Policy) -> Option<&'static str> {
     let target = version(report.cluster.as_ref().unwrap().kubeadm_config_version.minor + 1);
     closed_before(role, &Situation::new(report, target), policy).map(|(gate, _)| gate)
@@ -95,7 +96,7 @@ fn healthy_cluster_passes_every_gate_at_every_minor() {
 }
 
 #[test]
-fn gates_have_unique_names_and_a_description() {
+fn every_gate_has_a_unique_name_and_a_description() {
     let names: BTreeSet<&str> = all().map(|gate| gate.name).collect();
     assert_eq!(names.len(), all().count());
     for Gate { name, about, .. } in all() {
@@ -175,7 +176,7 @@ fn gate_is_closed_if_it_cannot_be_checked() {
     assert_refused(&report, "external-etcd", &[], true);
 }
 
-/// The refusals of an upgrade to the next minor, each with the name of its gate.
+/// Plans an upgrade to the next minor version, and returns each refusal as `gate: message`.
 fn told(report: &ClusterReport, policy: &Policy) -> Vec<String> {
     refused(report, policy).iter().map(|one| format!("{}: {}", one.rule, one.message)).collect()
 }
@@ -197,8 +198,8 @@ fn error_that_affects_several_gates_is_reported_once() {
     let found = told(&report, &Policy::default());
     assert_eq!(found.len(), expected.len(), "{found:#?}");
     assert!(found.iter().zip(&expected).all(|(found, expected)| found.starts_with(expected)), "{found:#?}");
-    // The operator accepts the first gate, so the plan does not show that gate's refusal. The
-    // second gate's refusal must then explain the error.
+    // Two gates are closed because of the same error. The operator accepts the first gate, so its
+    // refusal is not shown. The refusal of the second gate must then explain the error.
     let found = told(&report, &accepting(&["removed-kubelet-flag"]));
     assert!(
         found[0].contains(WHY) && found[1].contains("the gate removed-feature-gate shows why"),
@@ -268,7 +269,7 @@ fn refusal_says_which_package_repository_to_add() {
 
 // Invariant: HOLD-2
 #[test]
-fn accepting_the_gate_does_not_allow_a_kubelet_flag_that_the_target_version_removes() {
+fn removed_kubelet_flag_is_refused_even_if_its_gate_is_accepted() {
     let mut report = cluster_at(23);
     report.kubelet_mut("w1").flags = vec![flag("--network-plugin", "/etc/default/kubelet")];
     report.agent_mut("w2").findings.kubelet = Err("permission denied".to_owned());
@@ -379,7 +380,7 @@ fn single_control_plane_causes_an_api_outage_even_with_external_etcd() {
 /// An old kubeadm waits until a `CoreDNS` pod is ready. With such a kubeadm, the upgrade cannot
 /// succeed while no `CoreDNS` pod is ready.
 #[test]
-fn unready_coredns_can_be_accepted_unless_kubeadm_would_wait_for_coredns() {
+fn coredns_unready_gate_can_be_accepted_unless_kubeadm_would_wait_for_coredns() {
     let down = |minor| {
         let mut report = cluster_at(minor);
         report.report_mut().dns = Ok(Some(Replicas { wanted: 2, ready: 0 }));
@@ -393,7 +394,8 @@ fn unready_coredns_can_be_accepted_unless_kubeadm_would_wait_for_coredns() {
         &["0 of 2 CoreDNS pods", "wait until a CoreDNS pod is ready"],
         false,
     );
-    // If the operator accepted the gate, a later failure of CoreDNS does not close it.
+    // If the operator has accepted the gate, unready CoreDNS pods do not block a node's upgrade.
+    // The exception is the old cluster, in which this gate cannot be accepted.
     let accepted = accepting(&["coredns-unready"]);
     assert_eq!(closed(&new, Role::ControlPlane, &accepted), None);
     assert_eq!(closed(&new, Role::ControlPlane, &Policy::default()), Some("coredns-unready"));
@@ -451,8 +453,8 @@ fn unsupported_kubelet_flag_is_refused_unless_kubeadm_removes_it() {
     report.kubelet_mut("w1").flags = vec![flag("--pod-infra-container-image", "/etc/default/kubelet")];
     assert_refused(&report, "removed-kubelet-flag", &["/etc/default/kubelet"], false);
 
-    // This kubelet is upgraded from 1.34 directly to 1.36. Only kubeadm 1.35 removes the flag from
-    // `kubeadm-flags.env`, so the flag stays in this file.
+    // This kubelet skips 1.35: it is upgraded from 1.34 directly to 1.36. The flag stays in
+    // `kubeadm-flags.env`, because only kubeadm 1.35 removes it.
     refuses(35, "removed-kubelet-flag", &["w1", "kubeadm-flags.env", "1.35"], |report| {
         report.run_etcd("3.6.11");
         report.object_mut("w1").kubelet_version = Some(version(34));
@@ -482,7 +484,7 @@ fn upgrade_to_1_37_is_refused_if_the_cluster_uses_a_removed_kubelet_flag_or_api(
 }
 
 #[test]
-fn settings_that_the_next_version_does_not_know_are_refused() {
+fn upgrade_is_refused_if_the_cluster_uses_a_setting_that_the_next_version_removes() {
     refuses(26, "removed-feature-gate", &["w2", "EphemeralContainers", "config.yaml", "1.27"], |report| {
         report.kubelet_mut("w2").feature_gates =
             vec![flag("EphemeralContainers", "/var/lib/kubelet/config.yaml")];
@@ -537,7 +539,7 @@ fn removed_api_version_in_use_is_refused_unless_accepted() {
 }
 
 #[test]
-fn stored_objects_of_a_removed_kind_close_a_gate_that_an_operator_can_accept() {
+fn gate_for_stored_objects_of_a_removed_kind_closes_but_can_be_accepted() {
     let mut report = cluster_at(24);
     let kind = "podsecuritypolicies.policy".to_owned();
     findings(&mut report).stored = Ok(vec![StoredKind { kind, objects: 1 }]);

@@ -41,7 +41,7 @@ fn node_hooks_have_fixed_positions_among_the_steps() {
 }
 
 #[test]
-fn refusal_of_a_hook_names_its_field_in_the_document() {
+fn error_for_a_refused_hook_names_the_document_field_that_lists_the_hook() {
     let refused =
         make_plan(&with(&[("in", None), ("mute", Some("the program is missing"))]), version(20), &policy())
             .unwrap_err();

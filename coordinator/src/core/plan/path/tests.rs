@@ -66,7 +66,7 @@ fn upgrade_to_the_next_minor_consists_of_a_single_plan() {
 }
 
 #[test]
-fn path_stops_at_a_release_that_every_node_can_download() {
+fn intermediate_version_of_a_path_is_one_that_every_node_can_download() {
     let mut report = report(3, 2, minor(19, 7));
     report.agent_mut("w2").offered.retain(|version| *version != minor(20, 7));
     assert_eq!(versions(&path(&report, minor(21, 2)))[0].1, minor(20, 2));
@@ -150,7 +150,7 @@ fn edited_setting_is_listed_once_with_all_affected_nodes() {
 }
 
 #[test]
-fn unfinished_upgrade_is_completed_before_the_next_minor() {
+fn unfinished_upgrade_is_completed_before_the_upgrade_to_the_next_minor_version() {
     let mut report = report(3, 2, minor(19, 7));
     report.run(&["cp1"], minor(20, 2));
     let path = path(&report, minor(21, 2));
@@ -200,7 +200,7 @@ fn difference_between_two_plans_for_a_stop_is_described() {
 }
 
 #[test]
-fn omitting_a_deleted_node_does_not_count_as_a_change_of_a_stops_plan() {
+fn plan_of_a_stop_counts_as_unchanged_if_it_only_omits_a_deleted_node() {
     let ahead = Stop::of(&path(&report(3, 3, minor(19, 7)), minor(20, 7)).first);
     let without_w3 = path(&report(3, 2, minor(19, 7)), minor(20, 7)).first;
     let gone = |node: &str| BTreeSet::from([name(node)]);
@@ -255,7 +255,7 @@ fn workers_skip_stops_as_far_as_the_version_skew_allows() {
 }
 
 #[test]
-fn worker_that_skips_a_stop_needs_no_packages_of_that_stops_version() {
+fn worker_that_skips_a_stop_does_not_need_the_packages_of_the_skipped_version() {
     let mut report = report(3, 2, minor(29, 7));
     report.agent_mut("w1").offered.retain(|version| version.minor != 30);
     assert!(make_path(&report, minor(31, 2), &Policy::default(), &OPEN).is_err());
@@ -274,8 +274,8 @@ fn outdated_kubelet_is_upgraded_before_the_control_planes() {
     assert_eq!(versions(&path), [(minor(19, 7), minor(20, 7)), (minor(20, 7), minor(21, 2))]);
 }
 
-/// Kubernetes' limit for how far a kubelet can be behind an API server: two minors, or three from
-/// kubelet 1.25 on.
+/// Whether the kubelet's version is within Kubernetes' version skew limit. A kubelet may be at most
+/// two minors behind the API server, or three if the kubelet is 1.25 or newer.
 fn within_the_skew(kubelet: KubernetesVersion, server: KubernetesVersion) -> bool {
     let allowed = if kubelet.minor >= 25 { 3 } else { 2 };
     kubelet.minor <= server.minor && server.minor - kubelet.minor <= allowed
@@ -362,7 +362,7 @@ fn on_the_way(report: &ClusterReport, target: KubernetesVersion, gate: &str) -> 
 }
 
 #[test]
-fn closed_gates_are_exactly_the_gates_that_refuse_the_plan() {
+fn every_closed_gate_refuses_the_plan_and_no_other_gate_does() {
     let sound = report(3, 2, minor(30, 7));
     let (mut unreported, mut annotated) = (sound.clone(), sound.clone());
     unreported.cluster = None;
@@ -403,7 +403,7 @@ fn plan_is_refused_if_a_later_stop_removes_a_flag_or_api_that_is_in_use() {
 
 // Invariant: PATH-2
 #[test]
-fn removed_feature_gate_blocks_the_path_even_if_the_worker_skips_the_minor_of_the_removal() {
+fn removed_feature_gate_blocks_the_path_even_if_the_worker_skips_the_stop_that_removes_it() {
     let mut report = report(3, 2, minor(29, 7));
     let gate =
         Setting { name: "KubeletPodResources".to_owned(), file: "/var/lib/kubelet/config.yaml".to_owned() };
@@ -421,7 +421,7 @@ fn removed_feature_gate_blocks_the_path_even_if_the_worker_skips_the_minor_of_th
 /// The cluster's etcd is too old for the target. [`make_path`] adds a stop that upgrades etcd, and
 /// so it succeeds. [`make_stop`] plans only the stop at the target, and so it refuses the upgrade.
 #[test]
-fn outdated_etcd_is_refused_unless_an_earlier_stop_upgrades_it() {
+fn upgrade_with_an_outdated_etcd_is_refused_unless_an_earlier_stop_upgrades_etcd() {
     let mut report = report(3, 2, minor(33, 7));
     report.run_etcd("3.5.12");
     assert!(make_path(&report, minor(34, 2), &Policy::default(), &OPEN).is_ok());
@@ -430,7 +430,7 @@ fn outdated_etcd_is_refused_unless_an_earlier_stop_upgrades_it() {
 }
 
 #[test]
-fn unknown_fact_is_reported_once_for_all_stops() {
+fn unknown_fact_is_reported_only_once_even_if_the_path_has_several_stops() {
     let mut report = report(3, 2, minor(19, 7));
     report.agent_mut("w1").findings.swap = Err("permission denied".to_owned());
     let against = refusals(&report, minor(22, 2));

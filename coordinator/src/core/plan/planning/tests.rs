@@ -122,8 +122,8 @@ fn windows_worker_is_left_out_of_the_plan() {
     assert!(refused(&report, TO).contains(&"kubelet-skew"), "a Windows kubelet can also be too old");
 }
 
-/// The upgrade of a small cluster has two risks: the API can be unavailable, and the only node that
-/// runs workloads can be drained.
+/// The upgrade of a small cluster has two risks. It may make the API unavailable, and it may drain
+/// the only node that runs workloads.
 #[test]
 fn operator_must_accept_the_risks_of_upgrading_a_small_cluster() {
     assert_eq!(refused(&report(1, 1), TO), [API_OUTAGE, DRAIN_ONLY_NODE]);

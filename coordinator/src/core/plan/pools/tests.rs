@@ -153,8 +153,9 @@ fn invalid_pools_are_refused() {
     );
 }
 
-// More canaries than workers must be allowed, for two reasons. The same UpgradePlan can be applied
-// to large and small clusters. And workers can leave the cluster between two stops of a path.
+// A plan may ask for more canaries than the cluster has workers. There are two reasons. The same
+// UpgradePlan can be applied to large and small clusters. And workers can leave the cluster between
+// two stops of a path.
 #[test]
 fn number_of_canaries_may_exceed_the_number_of_workers() {
     let canary = Some(Canary { nodes: 99, soak_seconds: 60 });

@@ -114,8 +114,8 @@ pub(super) fn fresh(report: &ClusterReport) -> impl Iterator<Item = (&NodeName, 
     agents.filter(|(_, agent)| agent.connected && agent.not_joined)
 }
 
-/// The reason why the machine `with` cannot join; `None` if it can. `old` is the node to replace,
-/// if there is one.
+/// Returns the reason why the new machine cannot join the cluster, or `None` if it can join. `with`
+/// is the name of the new machine. `old` is the node that it replaces, if there is one.
 pub(super) fn new_node(
     report: &ClusterReport,
     version: KubernetesVersion,
@@ -327,9 +327,9 @@ pub fn closed_before(
 /// Returns the reason why no etcd member may be added or removed now, or `None` if etcd allows the
 /// change.
 ///
-/// If the plan removes an unhealthy member, only joining machines have to wait for that removal. If
-/// they joined earlier, etcd would count both the unhealthy member and the new member for its
-/// quorum.
+/// An unhealthy member that the plan removes blocks only the machines that join the cluster. They
+/// must wait until this member is removed. Otherwise etcd would count both the unhealthy member and
+/// the new member for its quorum.
 fn etcd_closed(
     cluster: &ControlPlaneReport,
     plan: &Plan,
@@ -386,7 +386,8 @@ pub fn closed_again(
     joins.find_map(|with| takes_no_pods(report, with, &planned.name))
 }
 
-/// The reason why the new machine `with` cannot take the pods of the node `old`; `None` if it can.
+/// Returns why the new machine cannot take over the pods of the node `old`, or `None` if it can.
+/// The argument `with` names the new machine.
 pub fn takes_no_pods(report: &ClusterReport, with: &NodeName, old: &NodeName) -> Option<String> {
     let Some(new) = report.object(with) else { return lost(report, with) };
     if !new.ready {

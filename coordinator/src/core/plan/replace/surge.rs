@@ -48,11 +48,13 @@ pub(in crate::core::plan) fn workers(report: &ClusterReport) -> BTreeSet<NodeNam
     workers.map(|(name, _)| name.clone()).collect()
 }
 
-/// Makes the plans in which other machines replace the workers, in order. The list is empty if
-/// every worker runs the target version. `report` describes the cluster after its control planes
-/// were upgraded.
+/// Makes the plans that replace the workers with other machines, and returns them in order. The
+/// list is empty if every worker runs the target version. `report` describes the cluster after its
+/// control planes were upgraded.
 ///
-/// # Errors The refusals of all closed gates.
+/// # Errors
+///
+/// The refusals of all closed gates.
 pub(in crate::core::plan) fn replacements(
     report: &ClusterReport,
     version: KubernetesVersion,
@@ -66,10 +68,13 @@ pub(in crate::core::plan) fn replacements(
     plans(&mut report.clone(), version, turns, policy)
 }
 
-/// Makes one plan for each turn, in order. A turn is a group of nodes that join and leave together.
-/// Updates `report`, so that it describes the cluster after the last plan.
+/// Makes one plan for each turn, in order. A turn is a group of nodes that join or leave the
+/// cluster under the same plan. Updates `report`, so that it describes the cluster after the last
+/// plan.
 ///
-/// # Errors The refusals of all closed gates, without duplicates.
+/// # Errors
+///
+/// Returns the refusals of all closed gates, without duplicates.
 fn plans(
     report: &mut ClusterReport,
     version: KubernetesVersion,
@@ -130,9 +135,9 @@ fn machines(
     } else {
         workers.with.iter().filter_map(find).cloned().collect()
     };
-    // A blue-green upgrade needs a new machine for each old node, because they all run at the same
-    // time. A surge needs only one new machine, because each replaced worker's machine can rejoin
-    // the cluster and replace the next worker.
+    // A blue-green upgrade needs a new machine for each old node, because the old nodes and the new
+    // machines all run at the same time. A surge needs only one new machine: after a worker has
+    // been replaced, its machine can rejoin the cluster and replace the next worker.
     let beside = workers.strategy == Strategy::BlueGreen && workers.with.is_empty();
     let needed = if beside { old.len() } else { 1 };
     if given.len() >= needed {
@@ -180,7 +185,9 @@ fn turns(old: &[NodeName], machines: Vec<NodeName>, workers: &Workers) -> Vec<Me
 /// Makes the plan for one round of a replacement. `turn` lists the machines that join the cluster
 /// in this round, and the nodes that leave it. `version` is the version that the cluster runs.
 ///
-/// # Errors Returns a refusal for each closed gate.
+/// # Errors
+///
+/// Returns a refusal for each closed gate.
 pub fn plan(
     report: &ClusterReport,
     version: KubernetesVersion,

@@ -38,7 +38,7 @@ fn only_workers_of_the_same_zone_are_upgraded_in_parallel() {
 
 /// The next worker is upgraded only after the blocked worker was rolled back.
 #[test]
-fn worker_with_a_blocked_drain_is_rolled_back_before_the_next_upgrade() {
+fn worker_with_a_blocked_drain_is_rolled_back_before_the_next_worker_is_upgraded() {
     let start = pooled(&["w1@w", "w2@w", "w3@w"], vec![pool("w", 2)], 1);
     let both = after(&start, &[granted("w1", 1), granted("w2", 2), blocked("w1", 1)]);
     assert_eq!(due(&both), [""; 0], "w2 holds its lease");
@@ -201,7 +201,7 @@ fn rollout_can_pause_between_two_pools() {
 }
 
 #[test]
-fn pause_after_a_pool_starts_only_when_the_rollbacks_in_that_pool_have_ended() {
+fn rollout_pauses_after_a_pool_only_when_all_rollbacks_in_that_pool_have_ended() {
     let pools = vec![PlannedPool { pause_after: true, ..pool("gpu", 2) }, pool("others", 2)];
     let start = pooled(&["w8@gpu", "w9@gpu", "w1@others"], pools, 0);
     let both = after(&start, &[granted("w8", 1), granted("w9", 2), blocked("w8", 1), ended("w9", 2, None)]);
@@ -229,7 +229,7 @@ fn node_whose_drain_was_blocked_is_rolled_back_even_if_the_rollout_is_paused() {
 
 // Invariant: CRASH-8
 #[test]
-fn node_whose_lease_is_missing_from_the_store_is_upgraded_before_any_other_zone() {
+fn node_whose_lease_is_missing_from_the_store_is_upgraded_before_nodes_in_other_zones() {
     let start = pooled(&["w1@w/a", "w2@w/b"], vec![pool("w", 1)], 0);
     let found = after(&start, &[Event::LeaseFound { node: name("w2"), lease: lease(1) }]);
     assert_eq!(due(&found), ["w2"]);

@@ -118,7 +118,7 @@ fn message_shows_why_and_how_often_a_hook_failed() {
 }
 
 #[test]
-fn interrupted_hook_is_called_again_but_a_successful_hook_is_not() {
+fn interrupted_hook_is_called_again_before_the_next_hook() {
     let rollout = ready(Hooks { before_node: vec![named("a"), named("b")], ..Hooks::default() });
     let first = rollout.hook_in_the_way(&name("n0")).unwrap();
     let cut_off = rollout.after(&began(&first)).unwrap();
@@ -210,7 +210,7 @@ fn only_the_host_of_a_hook_url_is_shown() {
 }
 
 #[test]
-fn hook_moment_round_trips_through_its_string_form() {
+fn hook_moment_can_be_converted_to_a_string_and_parsed_again() {
     let moments = [
         Moment::BeforePlan,
         Moment::AfterPlan,
@@ -229,9 +229,9 @@ fn hook_moment_round_trips_through_its_string_form() {
 
 proptest! {
     // Invariant: HOOK-1
-    /// A node gets its lease only after all hooks before its upgrade have succeeded, and no
-    /// successful hook is called again. This holds for any results of the hooks and any number of
-    /// interruptions of the coordinator.
+    /// A node gets its lease only after all hooks that must run before its upgrade have succeeded.
+    /// A hook that has succeeded is not called again. Both rules hold for any results of the hooks
+    /// and any number of interruptions of the coordinator.
     #[test]
     fn no_hook_is_skipped_and_no_successful_hook_is_called_again(
         answers in proptest::collection::vec(0..3u8, 0..60)

@@ -150,8 +150,8 @@ fn rollback_is_refused_after_a_node_has_started_to_leave() {
     assert!(back(&after_leases(&surge(), 3)).is_err());
 }
 
-/// An old node can be rolled back alone after its drain has failed. A new machine that has joined
-/// can be rolled back only together with the whole cluster.
+/// If the drain of an old node has failed, this node can be rolled back individually. A new machine
+/// that has joined can be rolled back only together with the whole cluster.
 #[test]
 fn drained_node_can_be_rolled_back_individually() {
     let failed = lease(&after_leases(&surge(), 2), Some("blocked"), 1);

@@ -41,8 +41,10 @@ fn operator_can_retry_a_skipped_worker() {
 }
 
 // Invariant: DRAIN-2
-/// If the drain of a control plane is blocked, the rollout halts. The test also checks a worker
-/// whose drain is blocked after the rollout was aborted: this worker is not skipped either.
+/// If the drain of a control plane is blocked, the rollout halts.
+///
+/// The test also covers a second case: a worker is not skipped if its drain is blocked after the
+/// rollout was aborted.
 #[test]
 fn control_plane_with_a_blocked_drain_is_not_skipped() {
     let held = after(&ready(2), &[granted("n0", 1)]);

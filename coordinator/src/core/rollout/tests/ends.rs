@@ -114,8 +114,8 @@ proptest! {
                 }
                 raised = raised.carried_on();
             }
-            // The rollout may also end as rolled back, because a retry continues a rollback that
-            // has failed.
+            // `RolledBack` is a valid end too: if a node's rollback has failed, a retry continues
+            // that rollback.
             let phase = raised.rollout.phase();
             prop_assert!(
                 matches!(phase, Phase::Raised | Phase::RolledBack),

@@ -28,7 +28,7 @@ fn told(windows: &[Window], now: &str) -> Vec<String> {
 }
 
 #[test]
-fn window_follows_its_time_zone_even_if_it_spans_midnight() {
+fn window_that_spans_midnight_opens_and_closes_in_its_own_time_zone() {
     let nights = [window(&[Day::Sat], "22:00", "04:00", "Europe/Berlin")];
     let expected = ["2026-11-28T21:00:00Z/2026-11-29T03:00:00Z", "2026-12-05T21:00:00Z/2026-12-06T03:00:00Z"];
     for now in ["2026-11-25T12:00:00Z", "2026-11-28T21:00:00Z", "2026-11-29T02:59:59Z"] {
@@ -179,7 +179,7 @@ proptest! {
 
     // Invariant: HOLD-4
     #[test]
-    fn reported_start_of_the_next_window_is_the_earliest_time_a_node_upgrade_may_start(
+    fn node_upgrade_may_start_at_the_reported_next_opening_and_not_earlier(
         windows in some_windows(),
         now in 1_267_000_000_i64..1_900_000_000,
         takes in 1_i64..600,

@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 use crate::identity::files;
 use crate::testing::http;
 
-/// The objects of the server and the requests that it got.
+/// The state of the fake API server: the objects that it stores, and the requests that it has
+/// received.
 #[derive(Default)]
 pub(super) struct State {
     pub(super) objects: Vec<Value>,

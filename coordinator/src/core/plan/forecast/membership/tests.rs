@@ -40,8 +40,8 @@ fn turn(joins: &[&str], leaves: &[&str], policy: &Policy) -> Plan {
     with_parts(&joining.chain(leaving).chain([end]).collect::<Vec<_>>(), policy)
 }
 
-/// A path in which the machines `joins` join the cluster and take over the pods of the workers
-/// `old`. Then the old workers leave.
+/// An upgrade path in which the machines named in `joins` join the cluster and take over the pods
+/// of the workers named in `old`. Then the old workers leave.
 fn blue_green(joins: &[&str], old: &[&str], policy: &Policy) -> Path {
     let snapshot = ("cp1", Role::ControlPlane, keep_a_snapshot());
     let joining = joins.iter().map(|name| (*name, Role::Worker, join(Role::Worker, TO, policy)));
@@ -61,8 +61,8 @@ fn machine(cpus: u64) -> Machine {
     Machine { cpus, memory_bytes: 8 * GIB, architecture: "amd64".to_owned() }
 }
 
-/// A cluster with `pods` and `count` workers. The workers are named w1, w2, … and have unlimited
-/// room for pods. `machines` lists the name and the number of CPUs of each machine.
+/// A cluster that has `count` workers and runs `pods`. The workers are named w1, w2, … and have
+/// unlimited room for pods. `machines` lists the name and the number of CPUs of each machine.
 fn cluster(count: usize, machines: &[(&str, u64)], pods: Vec<PodGroup>) -> Workloads {
     let machines = machines.iter().map(|(name, cpus)| (node(name), machine(*cpus))).collect();
     Workloads { nodes: workers(count), pods, machines, ..Workloads::default() }
@@ -91,8 +91,8 @@ fn forecast_moves_each_pod_only_once_and_only_to_a_newly_joined_machine() {
     let path = surge(&[(&["n1"], &["w1"]), (&["n2"], &["w2"]), (&["w1"], &["w3"])]);
     let workloads = cluster(3, &[("n1", 4), ("n2", 4), ("w1", 4)], vec![pods]);
     assert_eq!(met(&path, &workloads), []);
-    // Each pod has moved to a newly joined machine; w1 is one too, because it left and joined
-    // again. No pod has moved to an old worker that is removed later.
+    // Each pod has moved to a newly joined machine. w1 counts as newly joined, because it left and
+    // joined again. No pod has moved to an old worker that is removed later.
     assert_eq!(places(&path, &workloads), ["n1", "n2", "w1"]);
 }
 
@@ -201,7 +201,7 @@ fn unmanaged_pod_prevents_the_drain_of_a_node_that_is_replaced() {
 }
 
 #[test]
-fn forecast_needs_room_for_the_pods_of_a_disconnected_node_that_is_removed_without_a_drain() {
+fn forecast_reports_lack_of_room_for_pods_of_a_disconnected_node_removed_without_a_drain() {
     let pods = PodGroup { budgets: vec![0], cpu_m: 1500, ..shop(&["w1", "w1"]) };
     let mut workloads = cluster(1, &[("n1", 2)], vec![pods]);
     workloads.budgets = vec![budget(2, 2)];

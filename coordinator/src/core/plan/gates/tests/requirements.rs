@@ -1,4 +1,4 @@
-//! Tests that a machine must meet the requirements of the target version's kubelet.
+//! Tests the checks of whether a machine meets the requirements of the target version's kubelet.
 
 use super::*;
 
@@ -18,7 +18,8 @@ fn unsupported_or_unknown_container_runtime_is_refused() {
     assert(25, "containerd://v1.5.9", &["w1", "v1.5.9", "1.6"], false);
     assert(25, "containerd://built-here", &["it is unknown", "w1", "built-here"], true);
     assert(25, "", &["it is unknown"], true);
-    // From 1.24 on, a runtime named `docker://` is cri-dockerd, which the kubelet supports.
+    // From 1.24 on, a node that reports its runtime as `docker://` uses cri-dockerd, which the
+    // kubelet supports.
     assert_passes(&runtime(24, "docker://20.10.7"));
     // The gate compares only the numbers of the runtime's version, and ignores suffixes such as
     // `~ds1`.
@@ -94,9 +95,9 @@ fn cgroup_v1_gate_depends_on_the_installed_kubelet_version() {
     // configuration allows cgroup v1. The upgrade is refused anyway, because kubeadm checks the
     // cgroup version in every upgrade.
     assert_refused(&on_cgroup_v1(35, true), "cgroup-v1", &["w1", "kubeadm of 1.36"], false);
-    // kubeadm checks the requirements of the minor that follows the installed kubelet's minor. This
-    // kubelet has skipped a stop and still runs 1.33. So kubeadm checks the requirements of 1.34,
-    // which accepts cgroup v1.
+    // kubeadm checks the requirements of the next minor version after that of the installed
+    // kubelet. This kubelet has skipped a stop and still runs 1.33. So kubeadm checks the
+    // requirements of 1.34, which accepts cgroup v1.
     let mut behind = on_cgroup_v1(34, true);
     behind.object_mut("w1").kubelet_version = Some(version(33));
     assert_passes(&behind);

@@ -35,7 +35,7 @@ fn refused(
 }
 
 #[test]
-fn path_stops_at_the_newest_approved_release_that_is_available() {
+fn intermediate_stop_of_a_path_uses_the_newest_approved_and_available_release() {
     let mut report = report(3, 2, minor(19, 7));
     let stops =
         |report: &ClusterReport, entries: &[&str]| stops(report, minor(21, 2), &Policy::default(), entries);
@@ -80,7 +80,7 @@ fn error_for_an_unapproved_version_lists_the_nearest_approved_versions() {
 
 // Invariant: PATH-5
 #[test]
-fn operator_cannot_accept_an_unapproved_version() {
+fn accept_option_cannot_override_the_refusal_of_an_unapproved_version() {
     let report = report(3, 2, minor(19, 2));
     for (rule, on_it) in [("known-bad", "v1.20.2 bad"), ("off-catalogue", "v1.20.7")] {
         let policy = accepting(&[rule]);
@@ -91,7 +91,7 @@ fn operator_cannot_accept_an_unapproved_version() {
 }
 
 #[test]
-fn minor_without_an_approved_release_is_refused() {
+fn path_through_a_minor_version_without_an_approved_release_is_refused() {
     let report = report(3, 2, minor(19, 7));
     let none = refused(&report, minor(21, 2), &["v1.20.7 bad", "v1.21.2"]);
     assert_eq!((none.len(), none[0].0), (1, "off-catalogue"), "{none:?}");

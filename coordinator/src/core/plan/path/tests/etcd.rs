@@ -80,7 +80,7 @@ fn path_is_refused_for_a_cluster_with_external_etcd() {
     assert_eq!(rules(&refusals(&report, minor(35, 2))), ["external-etcd"]);
 }
 
-/// An old agent does not report whether the etcd version is pinned.
+/// The pinned version can be unknown because an old agent does not report whether etcd is pinned.
 #[test]
 fn etcd_upgrade_is_refused_if_the_pinned_etcd_version_is_unknown() {
     let mut report = with_etcd(minor(33, 7), "3.5.24");
@@ -106,7 +106,7 @@ fn pinned_etcd_is_kept_as_long_as_kubeadm_supports_it() {
         assert!(against[0].message.contains(part), "{part}: {against:?}");
     }
 
-    // After the pin is removed, the next upgrade also upgrades etcd.
+    // Without the pinned image tag, the next upgrade also upgrades etcd.
     let mut unpinned = with_etcd(minor(35, 7), "3.5.20");
     assert_eq!(brought(&path(&unpinned, minor(36, 2))), ["3.5.32", "v1.36.2"]);
     pin(&mut unpinned, "3.6.8-0", None);
@@ -114,7 +114,7 @@ fn pinned_etcd_is_kept_as_long_as_kubeadm_supports_it() {
 }
 
 #[test]
-fn unfinished_etcd_upgrade_is_completed_first() {
+fn plan_completes_an_unfinished_etcd_upgrade_before_it_upgrades_kubernetes() {
     let mut report = with_etcd(minor(33, 7), "3.5.24");
     let release = EtcdRelease::new(3, 5, 31);
     pin(&mut report, "", Some(release));
@@ -125,11 +125,11 @@ fn unfinished_etcd_upgrade_is_completed_first() {
 }
 
 proptest! {
-    /// The keeper plans each stop again, one at a time. Each new plan must equal the plan that was
-    /// made for this stop when the whole path was planned. This holds even if an earlier upgrade
-    /// has installed a newer etcd release than expected.
+    /// The keeper plans each stop again when the stop is next. The new plan must equal the original
+    /// plan for this stop. This must be true even if an earlier stop has installed a newer etcd
+    /// release than expected.
     #[test]
-    fn planning_an_etcd_upgrade_again_later_gives_the_same_plan(
+    fn replanning_a_stop_gives_the_same_plan_on_a_path_that_upgrades_etcd(
         from in 30_u16..35, distance in 1_u16..5, skips in any::<bool>(), newer in any::<bool>(),
     ) {
         let mut now = with_etcd(minor(from, 2), if from < 34 { "3.5.12" } else { "3.6.4" });

@@ -102,7 +102,7 @@ fn node_object_of_a_dead_worker_is_deleted_after_its_replacement_has_joined() {
 /// If the machine of a dead node is reinstalled, it can replace that node. The operator does not
 /// need to accept a gate for this.
 #[test]
-fn dead_node_can_be_replaced_by_its_own_reinstalled_machine() {
+fn reinstalled_machine_of_a_dead_node_can_replace_that_node() {
     let mut report = report();
     dead(&mut report, "cp3");
     let agent = report.agent_mut("cp3");
@@ -148,7 +148,7 @@ fn replacement_is_refused_if_etcd_could_lose_its_quorum() {
 }
 
 #[test]
-fn each_cluster_problem_closes_its_own_gate_when_a_node_replacement_is_planned() {
+fn node_replacement_is_refused_by_the_matching_gate_for_each_cluster_problem() {
     let breaks: [(&str, Change); 6] = [
         ("no-such-node", |report| drop(report.nodes.remove(&name("w1")))),
         ("node-not-ready", |report| report.object_mut("w2").ready = false),
@@ -270,7 +270,7 @@ fn no_worker_is_drained_until_the_new_node_can_take_pods() {
     }
 }
 
-/// The path for a replacement has only one plan, because the version stays the same.
+/// A path that replaces a node has only one plan, because the Kubernetes version stays the same.
 #[test]
 fn replacement_of_a_node_cannot_change_the_kubernetes_version() {
     let path = |target| make_path(&report(), target, &policy("w1", &[]), &OPEN);

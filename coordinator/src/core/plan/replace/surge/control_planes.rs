@@ -22,14 +22,15 @@ use crate::core::plan::refusal::Refusal;
 use crate::core::plan::replace::replacement::fresh;
 use crate::core::plan::strategy::{RULE, replaces_control_planes};
 
-/// Makes the plans in which other machines replace control planes, in order. Returns no plans if
-/// the cluster already has the wanted control planes.
+/// Makes the plans that replace control planes with other machines, and returns them in order.
+/// Returns no plans if the cluster already has the wanted control planes.
 ///
 /// `report` describes the cluster after the upgrade. This function updates `report`, so that it
-/// describes the cluster after the last plan.
+/// describes the cluster after the last replacement.
 ///
 /// # Errors
-/// All closed gates.
+///
+/// Returns the refusals of all closed gates.
 pub(in crate::core::plan) fn replacements(
     report: &mut ClusterReport,
     version: KubernetesVersion,

@@ -7,7 +7,8 @@ use crate::core::plan::path::{Path, make_path};
 use crate::core::plan::planning::is_sealed;
 use crate::core::rollout::path_progress::Stop;
 
-/// Three control planes, two workers, and these machines, which have not joined.
+/// Returns a report of a cluster with three control planes and two workers. The report also lists
+/// `machines`, which have not joined the cluster.
 pub(super) fn report(machines: &[&str]) -> ClusterReport {
     let mut report = cluster_at(30);
     for machine in machines {

@@ -77,7 +77,7 @@ fn planning_a_replacement_again_later_gives_the_same_plan() {
 }
 
 #[test]
-fn refusal_to_replace_control_planes_says_what_is_allowed() {
+fn invalid_replacement_of_control_planes_is_refused_with_an_explanation() {
     let mut without = report(&["n1"]);
     without.agent_mut("n1").offered.clear();
     let mut alone = report(&["n1"]);
