@@ -53,9 +53,9 @@ spec:
             description: The target version and the options of the upgrade.
             properties:
               alerts:
-                description: >-
-                  Which alerts block the next node, if a Prometheus is configured for the
-                  coordinator.
+                description: |-
+                  The alerts that delay the upgrade of the next node. Applies only if the coordinator is
+                  configured to query Prometheus.
                 properties:
                   ignore:
                     description: Names of alerts to ignore.
@@ -64,7 +64,9 @@ spec:
                     type: array
                   onlyMatching:
                     additionalProperties:
-                      description: The values of a label, at least one. Without values, no alert would match.
+                      description: >-
+                        The values that an alert's label may have. The list must not be empty, or no
+                        alert would match.
                       items:
                         type: string
                       minItems: 1
@@ -134,8 +136,8 @@ spec:
                     type: array
                   afterPlan:
                     description: |-
-                      Called when every node of the plan is upgraded or its rollout has ended early; on a path, at
-                      each stop.
+                      Called after all nodes of the plan are upgraded, or after the rollout has ended early. In an
+                      upgrade over several minor versions, called at each stop.
                     items:
                       description: A hook with either a `name` or a `url`.
                       properties:
@@ -237,7 +239,9 @@ spec:
                       x-kubernetes-preserve-unknown-fields: true
                     type: array
                   beforePlan:
-                    description: Called before the first node of the plan is upgraded; on a path, at each stop.
+                    description: |-
+                      Called before the first node of the plan is upgraded. An upgrade over several minor versions
+                      calls them for each version.
                     items:
                       description: A hook with either a `name` or a `url`.
                       properties:
@@ -310,7 +314,9 @@ spec:
                 description: Options of the upgrade.
                 properties:
                   accepted:
-                    description: Gates that are accepted although they are closed; `liftlock gates` lists them.
+                    description: |-
+                      Gates that do not prevent the upgrade even if they are closed; `liftlock gates` lists all
+                      gates.
                     items:
                       description: A gate that can be accepted.
                       enum:
@@ -480,15 +486,15 @@ spec:
                   maxUnavailable:
                     description: |-
                       How many workers of a pool may be unavailable at once, such as 2 or "20%" (of the pool,
-                      rounded down, at least one). Workers that failed, are not Ready or were cordoned by someone
-                      else count, too. Workers are upgraded zone by zone.
+                      rounded down, at least one). A worker also counts as unavailable if it failed, is not Ready
+                      or was cordoned by someone else. Workers are upgraded zone by zone.
                     maximum: 4294967295
                     minimum: 1
                     pattern: ^([1-9]|[1-9][0-9]|100)%$
                     x-kubernetes-int-or-string: true
                   nodes:
                     description: >-
-                      Settings for single workers. They override the settings of pools and of the
+                      Settings for individual workers. They override the settings of pools and of the
                       policy.
                     items:
                       description: Settings for one worker.
@@ -608,8 +614,8 @@ spec:
             properties:
               conditions:
                 description: |-
-                  The conditions of the types Accepted, Progressing, Succeeded and Degraded. For tools that
-                  use kstatus, the types Ready, Reconciling and Stalled repeat this information.
+                  The conditions Accepted, Progressing, Succeeded and Degraded. The conditions Ready,
+                  Reconciling and Stalled give the same information to tools that use kstatus.
                 items:
                   description: A condition of the object.
                   properties:
@@ -715,7 +721,7 @@ spec:
                 - Unknown
                 type: string
               planHash:
-                description: The hash of the plan in `planId`.
+                description: The hash of the plan that `planId` names.
                 nullable: true
                 type: string
               planId:
@@ -724,8 +730,8 @@ spec:
                 type: string
               planVersion:
                 description: |-
-                  The version to which the plan in `planId` upgrades. An upgrade over several minor versions
-                  has one plan for each of them.
+                  The target version of the plan in `planId`. An upgrade over several minor versions has one
+                  plan per minor version.
                 nullable: true
                 type: string
               startedAt:

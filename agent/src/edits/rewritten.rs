@@ -52,9 +52,9 @@ fn unknown(why: &str) -> String {
     format!("unknown changes ({why})")
 }
 
-/// Extracts the setting from a line of `kubeadm upgrade diff`. For the line `- - --v=4`, it returns
-/// `--v=4`. If the line starts with `+`, kubeadm would add back a setting that an operator has
-/// removed. The result is then a text such as `--v=4 (removed)`.
+/// Extracts the setting from a line of `kubeadm upgrade diff`. For the line `-    - --v=4`, it
+/// returns `--v=4`. If the line starts with `+`, kubeadm would add back a setting that an operator
+/// has removed. The result is then a text such as `--v=4 (removed)`.
 fn changed(line: &str) -> Option<String> {
     let setting = |line: &str| line.trim().trim_start_matches("- ").to_owned();
     let removed = line.strip_prefix('+').map(|line| format!("{} (removed)", setting(line)));
