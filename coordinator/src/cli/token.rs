@@ -37,7 +37,8 @@ enum TokenVerb {
     List(OutputArgs),
     /// Revoke a token.
     ///
-    /// If the token was used, every certificate of its owner is revoked, too.
+    /// If the token was used, every certificate of its owner is revoked, too. If the owner is
+    /// another operator, so are the unused tokens that this operator has created.
     Revoke(RevokeArgs),
 }
 

@@ -10,7 +10,7 @@ use crate::core::cluster::BACK_WITHIN_S;
 use crate::core::history::{HistoryKind, HistoryRecord};
 use crate::core::lists::listed_if_any;
 use crate::core::rollout::{Event, Lease};
-use crate::identity::authority::IdentityError;
+use crate::identity::authority::{IdentityError, USER_LIFE};
 use crate::identity::scope::Scope;
 use crate::identity::subject::{Role, Subject};
 use crate::identity::token::{MAX_AT_ONCE, MAX_TTL_SECONDS, TokenRecord};
@@ -184,8 +184,8 @@ impl Keeper {
     /// one of them. Exception: if users revoke their own certificates, these tokens stay valid for
     /// their next login.
     ///
-    /// Returns a message that lists the revoked tokens. It also lists the tokens with which `user`
-    /// can still log in.
+    /// Returns a message that lists the revoked tokens. It also lists the tokens through which
+    /// `user` may still have access.
     fn revoke_spare_tokens(
         &self,
         state: &State,
@@ -194,16 +194,18 @@ impl Keeper {
         operator: &str,
     ) -> Option<String> {
         let now_ms = self.clock.unix_ms();
-        let is_other_operator = user.kind == Role::Operator && user.name != operator;
         let (mut revoked, mut valid) = (Vec::new(), Vec::new());
-        for (id, token) in &state.saved.tokens {
-            if token.used_for.is_some() || token.revoked || token.expires_at_ms <= now_ms {
-                continue;
-            }
-            if is_other_operator && token.created_by.as_ref() == Some(&user.name) {
+        for (id, token) in state.saved.tokens.iter().filter(|(_, token)| !token.revoked) {
+            let is_by_user = user.kind == Role::Operator && token.created_by.as_ref() == Some(&user.name);
+            let is_for_user = token.subject == *user;
+            if token.used_for.is_some() {
+                let is_for_another_user = !is_for_user && token.subject.kind != Role::Agent;
+                let ends_ms = token.expires_at_ms.saturating_add(USER_LIFE.unsigned_abs() * 1000);
+                valid.extend((is_by_user && is_for_another_user && now_ms < ends_ms).then_some(id));
+            } else if token.expires_at_ms > now_ms && is_by_user && user.name != operator {
                 self.revoke_unused(change, id, token, operator);
                 revoked.push(id);
-            } else if token.subject == *user {
+            } else if token.expires_at_ms > now_ms && (is_by_user || is_for_user) {
                 valid.push(id);
             }
         }
@@ -211,7 +213,10 @@ impl Keeper {
             format!("These unused tokens are revoked too, because {user} has created them: {ids}.")
         });
         let valid = listed_if_any(valid).map(|ids| {
-            format!("These unused tokens still let {user} log in: {ids}. To prevent this, revoke them too.")
+            format!(
+                "These tokens were created by or for {user}, and still give access: {ids}. Check them with `liftlock token \
+                 list`, and revoke those that you do not trust."
+            )
         });
         revoked.into_iter().chain(valid).reduce(|first, second| format!("{first} {second}"))
     }

@@ -53,6 +53,12 @@ pub(super) fn operator<T>(
     Ok(peer.subject.name)
 }
 
+/// Fails if the client's certificate was revoked while its request waited for the keeper. Call this
+/// before new tokens are sent to the client, because the revocation has missed these tokens.
+pub(super) fn recheck<T>(keeper: &Keeper, request: &Request<T>) -> Result<(), Status> {
+    authenticated(keeper, request).map(drop)
+}
+
 /// Refuses clients without a valid certificate before the server reads their request. This check
 /// allows every role, because every role may use gRPC's health and reflection services. The service
 /// for operators checks the client's role separately.

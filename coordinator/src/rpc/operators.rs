@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::access::{caller, operator};
+use super::access::{caller, operator, recheck};
 use super::{status, store, with_keeper};
 use crate::core::plan::membership::Membership;
 use crate::core::plan::path::Path;
@@ -356,6 +356,7 @@ impl OperatorService for Operators {
         let (token, expires_at_ms) =
             with_keeper(&self.keeper, move |keeper| keeper.create_token(subject, &scope, ttl, &operator))
                 .await?;
+        recheck(&self.keeper, &request)?;
         Ok(Response::new(v1::CreateTokenResponse {
             token: token.to_string(),
             id: token.id,
@@ -370,7 +371,7 @@ impl OperatorService for Operators {
         request: Request<v1::CreateTokensRequest>,
     ) -> Result<Response<v1::CreateTokensResponse>, Status> {
         let operator = operator(&self.keeper, &request, [Right::Tokens])?;
-        let v1::CreateTokensRequest { nodes, ttl_seconds, scope } = request.into_inner();
+        let v1::CreateTokensRequest { nodes, ttl_seconds, scope } = request.get_ref().clone();
         let scope = Scope::parse(&scope).map_err(Status::invalid_argument)?;
         let told_scope = scope.to_string();
         let nodes = nodes.iter().map(|node| node.parse()).collect::<Result<Vec<NodeName>, _>>();
@@ -379,6 +380,7 @@ impl OperatorService for Operators {
             keeper.create_tokens(&nodes, &scope, ttl_seconds, &operator)
         });
         let (tokens, expires_at_ms) = created.await?;
+        recheck(&self.keeper, &request)?;
         let told = |token: JoinToken| v1::CreateTokenResponse {
             token: token.to_string(),
             id: token.id,

@@ -45,3 +45,27 @@ fn first_signature_of_a_plan_is_refused_if_the_signers_clock_is_ahead_of_the_coo
     let signature = Signature { purpose: Purpose::Raise, expires_at_ms: u64::MAX, pem: String::new() };
     assert_fails(coordinator.keeper.approve(terms, signature, "alice"), &["clock is ahead"]);
 }
+
+#[test]
+fn certificate_becomes_valid_a_second_late_if_it_is_issued_right_after_a_revocation() {
+    let coordinator = Coordinator::with_clock(&Watch::at(NOON));
+    let valid_in = |token| coordinator.enroll(&token, "w1").unwrap().valid_in.as_millis();
+    let first = coordinator.token("w1");
+    assert_eq!(valid_in(first.clone()), 0);
+    coordinator.keeper.revoke_token(&first.id, false, "alice").unwrap();
+    assert_eq!(valid_in(coordinator.token("w1")), 1000);
+}
+
+#[test]
+fn revoking_an_operator_names_the_users_that_this_operator_has_let_in() {
+    let coordinator = Coordinator::with_clock(&Watch::at(NOON));
+    let token = |name: &str, creator| {
+        let user = Subject::requested(v1::Subject::Operator, name).unwrap();
+        coordinator.keeper.create_token(user, &Scope::Unset, 3600, creator).unwrap().0
+    };
+    let (dan, other) = (token("dan", "alice"), token("dan2", "dan"));
+    coordinator.enroll(&dan, "").unwrap();
+    coordinator.enroll(&other, "").unwrap();
+    let said = coordinator.keeper.revoke_token(&dan.id, false, "alice").unwrap().unwrap();
+    assert!(said.contains(&format!("still give access: {}.", other.id)), "{said}");
+}

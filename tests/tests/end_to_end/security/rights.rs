@@ -116,7 +116,7 @@ async fn revoked_operator_cannot_log_in_with_a_token_that_they_created() {
     let revoked = fleet.cli(&["token", "revoke", &used]).await.unwrap().success().unwrap();
     revoked.stderr.must_contain(&[
         &format!("operator dan has created them: {}.", id(&own)),
-        &format!("still let operator dan log in: {}.", id(&given)),
+        &format!("still give access: {}.", id(&given)),
     ]);
     let file = fleet.folder().join("spare");
     let log_in_with = async |token: &str| {
@@ -129,6 +129,28 @@ async fn revoked_operator_cannot_log_in_with_a_token_that_they_created() {
     log_in_with(&given).await.success().unwrap();
     fleet.cli_as(&dan, &["nodes"]).await.unwrap().success().unwrap();
     log_in_with(&own).await.stderr.must_contain(&["was revoked"]);
+}
+
+#[tokio::test]
+async fn operator_gets_no_valid_token_while_their_revocation_is_being_stored() {
+    let fleet = fleet(0).await;
+    let mut dan = Operator::connect(&log_in(&fleet, &["--operator", "dan"]).await).await.unwrap();
+    let used = fs::read_to_string(fleet.folder().join("dan")).unwrap();
+    let subject = v1::Subject::Viewer.into();
+    let request =
+        v1::CreateTokenRequest { subject, name: "vera".to_owned(), ttl_seconds: 3600, scope: String::new() };
+    let mut received = vec![dan.client.create_token(request.clone()).await.unwrap().into_inner().id];
+    let creating = async {
+        while let Ok(created) = dan.client.create_token(request.clone()).await {
+            received.push(created.into_inner().id);
+        }
+    };
+    let revoke = ["token", "revoke", used.split('.').nth(1).unwrap()];
+    tokio::join!(creating, run(&fleet, &revoke));
+    let listed = fleet.operator().await.unwrap().client.list_tokens(v1::ListTokensRequest {}).await;
+    let mut valid = listed.unwrap().into_inner().tokens;
+    valid.retain(|token| !token.revoked && received.contains(&token.id));
+    assert_eq!(valid, []);
 }
 
 // Invariant: ACCESS-7
