@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use super::settle::{Stopped, settle};
 use super::{Backup, BackupError};
 use crate::clock::Clock;
-use crate::identity::authority::{read_ca, remove_ca, write_ca};
+use crate::identity::authority::{KeyAndCertificate, ca_fingerprint, read_ca, remove_ca, write_ca};
 use crate::identity::files::{self, FileError};
 use crate::identity::rotation;
 use crate::store::{Batch, Exchange, SledStore, Store as _, StoreError};
@@ -34,7 +34,7 @@ pub struct Restored {
     /// If the backup contains an unfinished rollout, this says how the restore stopped it. `None`
     /// if the restore changed no rollout.
     pub stopped: Option<Stopped>,
-    /// Whether the replaced state had a CA that the backup does not contain.
+    /// Whether the replaced state had a CA that the restored state lacks.
     pub dropped_ca: bool,
 }
 
@@ -58,12 +58,7 @@ pub fn restore(
     // After a restore, the restored CA stays in the store's folder until the coordinator starts.
     let present_folder = if read_ca(&store)?.is_some() { store.clone() } else { state_dir.join(CA) };
     let (present, present_next) = (read_ca(&present_folder)?, rotation::next_ca(&present_folder)?);
-    let saved = [Some(backup.ca()), backup.next_ca()];
-    let known = present.clone().filter(|_| saved.contains(&present));
-    let dropped_ca = present.is_some() && known.is_none();
-    let newer_next = if known.is_some() { rotation::intact_next_ca(&present_folder, clock)? } else { None };
-    let ca = known.unwrap_or_else(|| backup.ca());
-    let next = newer_next.or(backup.next_ca()).filter(|next| *next != ca);
+    let Authorities { ca, next, dropped_ca } = Authorities::choose(backup, &present_folder, clock)?;
     let is_first = exchange.replaces_nothing().map_err(BackupError::NotRestored)?;
     let occupied = !is_first || dropped_ca;
     if occupied && !replace {
@@ -72,13 +67,39 @@ pub fn restore(
     let stopped = fill(exchange.folder(), backup, now_ms).map_err(BackupError::NotRestored)?;
     rotation::set_next(exchange.folder(), next.as_ref())?;
     write_ca(exchange.folder(), &ca)?;
-    if let Some(present) = present.filter(|_| occupied) {
-        // Save the old CA in the folder of the old store. If an operator later puts the old store
-        // back, the coordinator installs the old CA with it.
+    if occupied {
+        // Save the old CAs in the folder of the old store. If an operator later puts the old store
+        // back, the coordinator installs the old CAs with it.
         rotation::set_next(&store, present_next.as_ref())?;
-        write_ca(&store, &present)?;
+        present.map_or(Ok(()), |present| write_ca(&store, &present))?;
     }
     Ok(Restored { earlier: exchange.finish()?, stopped, dropped_ca })
+}
+
+/// The CAs of the restored state.
+struct Authorities {
+    ca: KeyAndCertificate,
+    next: Option<KeyAndCertificate>,
+    /// Whether the replaced state had a CA that is neither `ca` nor `next`.
+    dropped_ca: bool,
+}
+
+impl Authorities {
+    /// Takes the CAs from the backup. But if the backup contains the CA that is now in the folder
+    /// `present`, keeps the progress that the rotation has made since the backup.
+    fn choose(backup: &Backup, present: &Path, clock: &dyn Clock) -> Result<Self, FileError> {
+        let (in_use, present_next) = (ca_fingerprint(present)?, rotation::intact_next_ca(present, clock)?);
+        let used = [in_use.clone(), present_next.as_ref().and_then(KeyAndCertificate::fingerprint)];
+        let mut saved = [Some(backup.ca()), backup.next_ca()].into_iter().flatten();
+        let (ca, next) = match saved.find(|ca| ca.fingerprint() == in_use) {
+            Some(ca) => (ca, present_next.or(backup.next_ca())),
+            None => (backup.ca(), backup.next_ca()),
+        };
+        let next = next.filter(|next| *next != ca);
+        let kept = [ca.fingerprint(), next.as_ref().and_then(KeyAndCertificate::fingerprint)];
+        let dropped_ca = used.iter().any(|used| used.is_some() && !kept.contains(used));
+        Ok(Self { ca, next, dropped_ca })
+    }
 }
 
 /// Returns the name of the folder in which a restore builds the new store. The restore then swaps
@@ -199,15 +220,17 @@ mod tests {
         let (old, new) = (Some(before.ca()), during.next_ca());
         assert!(restored(&before, 1_000) == (old.clone(), new.clone(), false));
 
+        files::remove(&folder.join("ca-key.pem")).unwrap();
+        assert!(restored(&before, 2_000) == (old.clone(), new.clone(), false));
         files::write(&folder.join("next/ca-key.pem"), "damaged").unwrap();
-        assert!(restored(&during, 2_000) == (old.clone(), new.clone(), false));
+        assert!(restored(&during, 3_000) == (old.clone(), new.clone(), false));
 
         rotation::finish(&folder).unwrap();
         started(state.path());
-        assert!(restored(&during, 3_000) == (new, None, false));
+        assert!(restored(&during, 4_000) == (new, None, false));
         // This backup was made before the rotation started, so it does not show that the current CA
         // is the successor of the backup's CA. The restore therefore goes back to the old CA.
-        assert!(restored(&before, 4_000) == (old, None, true));
+        assert!(restored(&before, 5_000) == (old, None, true));
     }
 
     fn swap(one: &Path, other: &Path) {

@@ -93,8 +93,7 @@ impl KeyAndCertificate {
     /// SHA-256 of the certificate's DER form, lower-case hexadecimal. `None` if the certificate is
     /// damaged.
     pub fn fingerprint(&self) -> Option<String> {
-        let der = CertificateDer::from_pem_slice(self.certificate_pem.as_bytes()).ok()?;
-        Some(certificate_sha256(&der))
+        fingerprint_of(&self.certificate_pem)
     }
 }
 
@@ -108,6 +107,16 @@ pub fn read_ca(folder: &Path) -> Result<Option<KeyAndCertificate>, FileError> {
     let (certificate, key) = ca_files(folder);
     let (key, certificate) = (files::read(&key)?, files::read(&certificate)?);
     Ok(key.zip(certificate).map(|(key_pem, certificate_pem)| KeyAndCertificate { key_pem, certificate_pem }))
+}
+
+/// The [fingerprint](KeyAndCertificate::fingerprint) of the CA in this folder, even if the CA's key
+/// is damaged. `None` if the certificate is missing or damaged.
+pub fn ca_fingerprint(folder: &Path) -> Result<Option<String>, FileError> {
+    Ok(files::read(&ca_files(folder).0)?.as_deref().and_then(fingerprint_of))
+}
+
+fn fingerprint_of(certificate_pem: &str) -> Option<String> {
+    CertificateDer::from_pem_slice(certificate_pem.as_bytes()).ok().map(|der| certificate_sha256(&der))
 }
 
 /// Writes a CA into an existing folder. Writes the key last: a folder without a key has no CA.
