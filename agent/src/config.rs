@@ -49,8 +49,9 @@ pub struct Settings {
     /// address that it has stored.
     #[arg(long, value_name = "https://HOST:7443")]
     pub coordinator: Option<CoordinatorUrl>,
-    /// This node's name in the cluster. The default is the kubelet's node name, or the host name
-    /// if the kubelet has none. The agent keeps the name with which it has enrolled.
+    /// This node's name in the cluster. The default is the name in the agent's certificate. Before
+    /// the agent has enrolled, the default is the kubelet's node name, or the host name if the
+    /// kubelet has none.
     #[arg(long)]
     pub node: Option<NodeName>,
     /// The folder for the agent's own data, such as its journal and its certificate. It must

@@ -154,7 +154,7 @@ impl Start {
             // ask the coordinator to replace that certificate without a token.
             Some(expired) => self.enroll(line, clock).await.unwrap_or_else(|error| {
                 let error = format!("{error:#}");
-                tracing::warn!(error, "cannot enrol with the join token; the agent tries to replace its expired certificate without it");
+                tracing::warn!(error, "cannot enrol with the join token; the agent tries to replace its expired certificate without a token");
                 expired
             }),
             None => self.enroll(line, clock).await?,

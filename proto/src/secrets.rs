@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn hook_output_in_a_log_is_masked_until_the_next_entry_starts() {
+    fn all_hook_output_up_to_the_next_log_entry_is_masked() {
         let log = "2026-01-01T12:00:00.000000Z  WARN a hook failed: `/opt/x`; its last output: a\nplain secret\n\
                    2026-01-01T12:00:01.000000Z  INFO next\n";
         let shown = masked_lines(log, starts_entry);

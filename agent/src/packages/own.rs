@@ -206,7 +206,7 @@ mod tests {
         run(&twin, describe(&host, &wanted))
     }
 
-    /// The test also requests specific versions. In that case, no other version may be offered.
+    /// Also checks that a request for a specific version offers no other version.
     #[test]
     fn newest_allowed_agent_version_is_offered_by_default() {
         for (by_dnf, wanted, offered) in [

@@ -60,8 +60,8 @@ impl SigningKey {
                 ))
             }),
             (None, None) => Err(io::Error::other(
-                "a public key, a key with a passphrase or a key on a hardware token needs ssh-agent, but SSH_AUTH_SOCK is not \
-                 set; start ssh-agent, and add the private key with `ssh-add`",
+                "signing with a .pub file, a passphrase or a hardware token needs ssh-agent, but SSH_AUTH_SOCK is not set; \
+                 start ssh-agent, and add the private key with `ssh-add`",
             )),
         };
         let pem = signature.and_then(|signature| signature.to_pem(LineEnding::LF).map_err(io::Error::other));

@@ -50,7 +50,8 @@ struct CreateArgs {
     #[arg(long, value_name = "FILE", default_value = "/etc/kubernetes/admin.conf", requires = "all_nodes")]
     kubeconfig: PathBuf,
     /// The role of the nodes: control-plane or worker. The coordinator accepts facts about the
-    /// cluster only from control planes. [default: the role that each agent reports first]
+    /// cluster only from control planes. [default: the role that the node's agent reports when it
+    /// first connects]
     #[arg(long, value_name = "ROLE", conflicts_with_all = ["operator", "viewer", "all_nodes"])]
     role: Option<NodeRole>,
     /// With --operator: the operator's rights. The right `rollouts` allows upgrades in place and

@@ -121,8 +121,8 @@ impl State {
         if !unsigned.is_empty() {
             tracing::warn!(
                 agents = unsigned.len(),
-                "agents will run this plan without checking a signature, so whoever controls the coordinator controls their \
-                 nodes: `liftlock doctor` shows what to do"
+                "agents will run this plan without checking a signature, so whoever controls the coordinator also controls \
+                 the nodes of these agents: `liftlock doctor` shows what to do"
             );
         }
         (unsigned.len() < self.sessions.len()).then(|| {

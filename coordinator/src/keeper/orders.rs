@@ -165,8 +165,8 @@ impl Keeper {
             && let Some(call) = present.hook_after()
         {
             return Err(KeeperError::NotNow(format!(
-                "the rollout of plan {} has ended, but no other rollout can start until its last hooks have ended too: \
-                 {}; see `liftlock status`. To stop waiting for the hook, remove it from spec.hooks of the document \
+                "the rollout of plan {} has ended, but one of its hooks has not: {}. No other rollout can start \
+                 until this hook ends; see `liftlock status`. To stop waiting for the hook, remove it from spec.hooks of the document \
                  and run `liftlock edit`",
                 present.plan.id,
                 call.waiting()

@@ -60,7 +60,7 @@ impl Prometheus {
         let url = self.address().map_err(|why| format!("[alerts] url = \"{}\": {why}", self.url))?;
         if self.bearer_token_file.is_some() && url.scheme() != Some(&Scheme::HTTPS) {
             return Err(format!(
-                "[alerts] url = \"{}\": http:// would send the token unencrypted: use https://, or remove bearer-token-file",
+                "[alerts] url = \"{}\" would send the token unencrypted: start the URL with https://, or remove bearer-token-file",
                 self.url
             ));
         }

@@ -210,7 +210,7 @@ impl HookTarget {
                 let uri = address(url).map_err(|why| format!("url: {why}"))?;
                 if self.bearer_token_file.is_some() && uri.scheme() != Some(&Scheme::HTTPS) {
                     return Err(
-                        "url: http:// would send the token unencrypted: use https://, or remove bearer-token-file"
+                        "the setting `url` would send the token unencrypted: start the URL with https://, or remove bearer-token-file"
                             .to_owned(),
                     );
                 }

@@ -48,8 +48,8 @@ pub struct NodeView {
     /// The Kubernetes versions for which the node's package repositories offer kubeadm, kubelet and
     /// kubectl, oldest first.
     pub offered_versions: Vec<String>,
-    /// The source of the node's packages, such as `apt`, `dnf, split by minor` or `files in
-    /// /var/lib/liftlock/offline`.
+    /// The source of the node's packages, such as `apt` or `files in /var/lib/liftlock/offline`.
+    /// The text ends with `, split by minor` if each minor version has its own repository.
     pub packages: Option<String>,
     /// The agent's version.
     pub agent_version: Option<String>,

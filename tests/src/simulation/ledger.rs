@@ -1,6 +1,6 @@
 //! Checks the leases in the store against the invariants after every commit. These invariants say
 //! how many nodes may have a lease at the same time, which nodes these may be, and what must happen
-//! before each lease. The checks are derived from the schedule's policy and cluster, and do not use
+//! before each lease. The checks use only the policy and the cluster of the simulated run, and not
 //! the coordinator's code.
 
 use std::collections::{BTreeMap, BTreeSet};

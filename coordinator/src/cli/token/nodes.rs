@@ -129,7 +129,10 @@ async fn revoke(client: &mut Client, created: &[CreateTokenResponse]) {
     match client.revoke_token(RevokeTokenRequest { id, fenced: false, unused: ids }).await {
         Ok(_) => output::note(&format!("Revoked {count} that could not be printed.")),
         Err(status) => {
-            output::note(&format!("Cannot revoke {count} that could not be printed: {}", status.message()));
+            output::note(&format!(
+                "{count} could not be printed. Liftlock tried to revoke them, but that failed too: {}",
+                status.message()
+            ));
         }
     }
 }

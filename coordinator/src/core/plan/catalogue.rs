@@ -15,10 +15,10 @@
 //! release = "3.5.28"
 //! ```
 //!
-//! Some minors of etcd can be installed only if every member already runs a late release of the
-//! previous minor. If a member is too old, Liftlock first installs such a late release. An
-//! `[[etcd]]` entry chooses this release. That is useful if you mirror images. A catalogue that has
-//! only `[[etcd]]` entries allows every Kubernetes version.
+//! Before etcd can be upgraded to some minor versions, every member must run a recent patch release
+//! of the previous minor. If a member is too old, Liftlock first installs such a patch release. An
+//! `[[etcd]]` entry says which one, so you can choose a release that your image mirror has. A
+//! catalogue that has only `[[etcd]]` entries allows every Kubernetes version.
 
 use std::collections::BTreeMap;
 use std::fmt;

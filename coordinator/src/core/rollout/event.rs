@@ -113,7 +113,7 @@ pub enum Event {
         at_ms: u64,
     },
     /// A rollback ended before every node was rolled back. Either an operator aborted the rollback
-    /// while it waited for a lost node, or the coordinator was restored from an older copy.
+    /// while it was stuck, or the coordinator was restored from an older copy.
     RollbackGivenUp {
         /// The time at which the rollback ended, in milliseconds since the Unix epoch.
         at_ms: u64,

@@ -460,7 +460,7 @@ fn at_the_stop() -> Rollout {
 }
 
 #[test]
-fn previous_rollout_of_a_path_is_final_once_the_next_stop_starts() {
+fn rollout_of_a_stop_has_ended_for_good_once_the_next_rollout_begins() {
     let begun = after(&at_the_stop(), &[Event::NextStopBegun { at_ms: 12 }]);
     assert_eq!((begun.phase(), begun.ended_at_ms), (Phase::Raised, Some(12)));
     assert!(matches!(begun.after(&Event::NextStopBegun { at_ms: 13 }), Err(TransitionError::Final { .. })));

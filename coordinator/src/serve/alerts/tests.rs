@@ -52,7 +52,7 @@ fn invalid_prometheus_urls_are_refused() {
     }
     let why = prometheus("https://me:secret@a/").checked().unwrap_err();
     assert!(why.contains("has a user name") && !why.contains("secret"), "{why}");
-    assert_fails(with_token("http://prometheus.example"), &["http:// would send the token unencrypted"]);
+    assert_fails(with_token("http://prometheus.example"), &["would send the token unencrypted"]);
 }
 
 /// The error shows only the name of the token file, not its content.

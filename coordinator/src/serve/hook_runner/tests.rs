@@ -183,10 +183,7 @@ fn invalid_hooks_in_the_configuration_are_refused_when_the_coordinator_starts() 
         ("[x]\ncommand = ['/x']\nca-file = '/y'", "work only with url"),
         ("[x]\nurl = 'ftp://a/s3cret'", "use https://"),
         ("[x]\nurl = 'https://me:s3cret@a/'", "without a user name"),
-        (
-            "[x]\nurl = 'http://a/s3cret'\nbearer-token-file = '/y'",
-            "http:// would send the token unencrypted",
-        ),
+        ("[x]\nurl = 'http://a/s3cret'\nbearer-token-file = '/y'", "would send the token unencrypted"),
         ("[X]\ncommand = ['/x']", "is not a hook name"),
     ] {
         let why = why(text);

@@ -85,6 +85,7 @@ async fn rollback_of_upgraded_nodes_waits_until_an_operator_signs_the_rollback()
     );
 }
 
+// Invariant: BACK-4
 #[tokio::test]
 async fn rollback_can_be_aborted_while_it_waits_for_a_signature() {
     let fleet = fleet(1).await;
