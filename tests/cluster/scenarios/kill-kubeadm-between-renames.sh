@@ -1,5 +1,7 @@
 # shellcheck shell=bash disable=SC2034
 ABOUT="kubeadm upgrade apply is killed on the only control plane, after it has moved the API server's manifest away and before the new one is there"
+SIGNED=yes
+
 fault() {
   kubeadm_upgrades cp1 kubeadm-upgrade-apply
   kill_between_renames cp1 kube-apiserver
