@@ -41,6 +41,12 @@ pub fn finish(ca: &Path) -> Result<(), FileError> {
     files::write(&finished_mark(ca), "")
 }
 
+/// Whether an operator has marked the rotation as finished. The mark exists until the coordinator
+/// restarts.
+pub fn is_finished(ca: &Path) -> Result<bool, FileError> {
+    Ok(files::found(&finished_mark(ca))?.is_some())
+}
+
 /// Stores `next` as the next CA, or removes the next CA if `next` is `None`. In both cases, also
 /// removes the file that marks the rotation as finished. The restore of a backup uses this
 /// function.
@@ -61,7 +67,7 @@ pub fn set_next(ca: &Path, next: Option<&KeyAndCertificate>) -> Result<(), FileE
 /// Replaces the CA with the next CA if the rotation is marked as finished. If a crash interrupts
 /// the replacement, the next call completes it.
 pub(super) fn complete(ca: &Path) -> Result<(), FileError> {
-    if files::found(&finished_mark(ca))?.is_none() {
+    if !is_finished(ca)? {
         return Ok(());
     }
     if let Some(next) = next_ca(ca)? {

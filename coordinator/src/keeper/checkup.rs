@@ -9,7 +9,8 @@ use liftlock_proto::v1::{self, Check};
 
 use super::Keeper;
 use crate::identity::authority::now_s;
-use crate::identity::files;
+use crate::identity::files::{self, FileError};
+use crate::identity::rotation;
 use crate::identity::subject::Peer;
 
 const MIB: u64 = 1 << 20;
@@ -50,8 +51,8 @@ impl Keeper {
             let now_s = now_s(self.clock.as_ref());
             checks.push(check_disk(state_dir));
             checks.push(check_server_certificate(&state_dir.join("server/cert.pem"), now_s));
-            let ca = || check_ca(&state_dir.join("ca/ca.pem"), now_s);
-            checks.push(rotation.as_ref().map_or_else(ca, check_rotation));
+            let ca = check_ca(&state_dir.join("ca"), rotation.as_ref(), now_s);
+            checks.push(ca.unwrap_or_else(|error| Check::failed("ca", error.to_string(), "")));
             checks.extend(check_secrecy(config));
             configuration = describe(config);
         }
@@ -131,9 +132,27 @@ fn check_server_certificate(path: &Path, now_s: i64) -> Check {
     check_certificate("certificate", "the coordinator's certificate", path, now_s, fix)
 }
 
-fn check_ca(path: &Path, now_s: i64) -> Check {
-    let fix = "replace the CA with `liftlock ca rotate` on the coordinator's machine";
-    check_certificate("ca", "the coordinator's CA", path, now_s, fix)
+/// Checks the CA in `folder`. `running` is the rotation that the coordinator found when it started.
+fn check_ca(folder: &Path, running: Option<&v1::CaRotation>, now_s: i64) -> Result<Check, FileError> {
+    let restart = "run `systemctl restart liftlock` on the coordinator's machine";
+    Ok(if rotation::is_finished(folder)? {
+        Check::warning(
+            "ca",
+            "`liftlock ca finish` has run, but the coordinator still trusts the old CA",
+            restart,
+        )
+    } else if let Some(running) = running {
+        check_rotation(running)
+    } else if rotation::next_ca(folder)?.is_some() {
+        Check::warning(
+            "ca",
+            "`liftlock ca rotate` has run, but the coordinator does not use the next CA yet",
+            restart,
+        )
+    } else {
+        let fix = "replace the CA with `liftlock ca rotate` on the coordinator's machine";
+        check_certificate("ca", "the coordinator's CA", &folder.join("ca.pem"), now_s, fix)
+    })
 }
 
 fn check_rotation(rotation: &v1::CaRotation) -> Check {
