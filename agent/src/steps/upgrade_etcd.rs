@@ -52,14 +52,21 @@ impl UpgradeEtcd {
     async fn require_same_version(&self, cx: &Context) -> Result<(), StepFailure> {
         let cluster = patiently(cx, || cx.host.kube.kubeadm_config_version()).await?;
         let kubeadm = cx.host.packages.binary_version("kubeadm").await?;
-        if cluster == self.version && kubeadm.minor == cluster.minor {
+        let (planned, node) = (self.version, &cx.node);
+        let why = if cluster != planned {
+            format!(
+                "the plan is for Kubernetes {planned}, but kubeadm-config has {cluster}. Run `liftlock abort`, and make \
+                 a new plan"
+            )
+        } else if kubeadm.minor != planned.minor {
+            format!(
+                "the plan is for Kubernetes {planned}, but on {node}, kubeadm is {kubeadm}. Install kubeadm \
+                 {planned}, then run `liftlock retry {node}`"
+            )
+        } else {
             return Ok(());
-        }
-        Err(StepFailure::Refused(format!(
-            "to upgrade only etcd, kubeadm and kubeadm-config must both be at {}, but on {}, kubeadm is {kubeadm}, and \
-             kubeadm-config has {cluster}: install kubeadm {}, then run `liftlock retry {}`",
-            self.version, cx.node, self.version, cx.node
-        )))
+        };
+        Err(StepFailure::Refused(format!("refusing to upgrade etcd: {why}")))
     }
 }
 

@@ -124,8 +124,17 @@ fn etcd_upgrade_is_refused_if_kubeadm_has_the_wrong_minor_version() {
         "1.31.2-1.1".clone_into(&mut machine.packages.get_mut("kubeadm").unwrap().version);
     });
     let why = leased.fail("upgrade-etcd");
-    assert!(why.contains("kubeadm is v1.31.2") && why.contains("install kubeadm v1.30.4"), "{why}");
+    assert!(why.contains("kubeadm is v1.31.2") && why.contains("Install kubeadm v1.30.4"), "{why}");
     assert_eq!(leased.twin.world().cluster.etcd_pin.replaced_by, None);
+}
+
+#[test]
+fn etcd_upgrade_asks_for_a_new_plan_if_kubeadm_config_has_another_version() {
+    let mut leased = leased(3, "cp2");
+    leased.carry_until("upgrade-etcd");
+    leased.twin.world().cluster.version = "v1.30.5".parse().unwrap();
+    let why = leased.fail("upgrade-etcd");
+    assert!(why.contains("kubeadm-config has v1.30.5") && why.contains("make a new plan"), "{why}");
 }
 
 #[test]
