@@ -8,6 +8,7 @@ use liftlock_proto::join_token::JoinToken;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use super::authority::{OLD_LIFE, USER_LIFE};
 use super::scope::Scope;
 use super::subject::{Role, Subject};
 
@@ -161,6 +162,26 @@ impl TokenRecord {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Whether `user` has created this token.
+    pub fn was_created_by(&self, user: &Subject) -> bool {
+        user.kind == Role::Operator && self.created_by.as_ref() == Some(&user.name)
+    }
+
+    /// Whether a client can still exchange this token for its first certificate. `now_ms` is in
+    /// milliseconds since the Unix epoch.
+    pub fn is_spare(&self, now_ms: u64) -> bool {
+        !self.revoked && self.used_for.is_none() && now_ms < self.expires_at_ms
+    }
+
+    /// Whether an operator or a viewer has logged in with this token, and their certificate may
+    /// still be valid. `now_ms` is in milliseconds since the Unix epoch.
+    pub fn has_logged_in_user(&self, now_ms: u64) -> bool {
+        let life_s = if self.signed_by.is_some() { USER_LIFE } else { OLD_LIFE };
+        // The time of the login is not stored. The latest possible time is the token's expiry.
+        let ends_ms = self.expires_at_ms.saturating_add(life_s.unsigned_abs() * 1000);
+        !self.revoked && self.used_for.is_some() && self.subject.kind != Role::Agent && now_ms < ends_ms
     }
 }
 

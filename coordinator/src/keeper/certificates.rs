@@ -274,7 +274,7 @@ impl Keeper {
     /// The state of the rotation of the CA; `None` if no rotation has started.
     pub(super) fn rotation(&self) -> Option<v1::CaRotation> {
         let next = self.authority.is_rotating().then(|| self.authority.signer().fingerprint())?;
-        let (state, now_s) = (self.lock(), now_s(self.clock.as_ref()));
+        let (state, now_ms) = (self.lock(), self.clock.unix_ms());
         let has_moved = |enrolled: &Enrolled| {
             enrolled.certificate.as_ref().is_some_and(|issued| issued.signed_by == next)
         };
@@ -284,20 +284,7 @@ impl Keeper {
             .iter()
             .filter(|(node, enrolled)| !has_moved(enrolled) && !state.dismissed(node));
         let mut behind: BTreeSet<Subject> = agents.map(|(node, _)| Subject::agent(node)).collect();
-        // Checks whether the certificate that a user got for this token may still be valid. The
-        // certificate was issued before the token expired. So the certificate is invalid after the
-        // token's expiry time plus the lifetime of a certificate.
-        let may_be_valid = |token: &&TokenRecord| {
-            let life_s = if token.signed_by.is_some() { USER_LIFE } else { OLD_LIFE };
-            let expired_s = i64::try_from(token.expires_at_ms / 1000).unwrap_or(i64::MAX);
-            token.used_for.is_some() && !token.revoked && now_s < expired_s.saturating_add(life_s)
-        };
-        let users = state
-            .saved
-            .tokens
-            .values()
-            .filter(|token| token.subject.kind != Role::Agent)
-            .filter(may_be_valid);
+        let users = state.saved.tokens.values().filter(|token| token.has_logged_in_user(now_ms));
         let (moved, old): (Vec<_>, Vec<_>) =
             users.partition(|token| token.signed_by.as_deref() == Some(next));
         let moved: BTreeSet<&Subject> = moved.into_iter().map(|token| &token.subject).collect();

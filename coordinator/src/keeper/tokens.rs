@@ -10,7 +10,7 @@ use crate::core::cluster::BACK_WITHIN_S;
 use crate::core::history::{HistoryKind, HistoryRecord};
 use crate::core::lists::listed_if_any;
 use crate::core::rollout::{Event, Lease};
-use crate::identity::authority::{IdentityError, USER_LIFE};
+use crate::identity::authority::IdentityError;
 use crate::identity::scope::Scope;
 use crate::identity::subject::{Role, Subject};
 use crate::identity::token::{MAX_AT_ONCE, MAX_TTL_SECONDS, TokenRecord};
@@ -195,17 +195,14 @@ impl Keeper {
     ) -> Option<String> {
         let now_ms = self.clock.unix_ms();
         let (mut revoked, mut valid) = (Vec::new(), Vec::new());
-        for (id, token) in state.saved.tokens.iter().filter(|(_, token)| !token.revoked) {
-            let is_by_user = user.kind == Role::Operator && token.created_by.as_ref() == Some(&user.name);
-            let is_for_user = token.subject == *user;
-            if token.used_for.is_some() {
-                let is_for_another_user = !is_for_user && token.subject.kind != Role::Agent;
-                let ends_ms = token.expires_at_ms.saturating_add(USER_LIFE.unsigned_abs() * 1000);
-                valid.extend((is_by_user && is_for_another_user && now_ms < ends_ms).then_some(id));
-            } else if token.expires_at_ms > now_ms && is_by_user && user.name != operator {
+        for (id, token) in &state.saved.tokens {
+            let (is_by_user, is_for_user) = (token.was_created_by(user), token.subject == *user);
+            let is_spare = token.is_spare(now_ms) && (is_by_user || is_for_user);
+            let is_other_login = token.has_logged_in_user(now_ms) && is_by_user && !is_for_user;
+            if is_spare && is_by_user && user.name != operator {
                 self.revoke_unused(change, id, token, operator);
                 revoked.push(id);
-            } else if token.expires_at_ms > now_ms && (is_by_user || is_for_user) {
+            } else if is_spare || is_other_login {
                 valid.push(id);
             }
         }
