@@ -52,7 +52,7 @@ impl Rollout {
             let why = match half {
                 Half::Emptied => format!("{were} being drained"),
                 Half::NotDrained => format!("could not be drained and {were} not rolled back yet"),
-                Half::GoingBack => format!("{were} not completely rolled back"),
+                Half::GoingBack => format!("{were} not rolled back, or only partly"),
                 Half::Begun => format!("{were} only partly upgraded"),
             };
             let goes_on = if half == Half::Emptied {

@@ -40,8 +40,8 @@ pub enum Cause {
     /// refuses the data. A rollback is impossible as soon as the step starts.
     EtcdMinor,
     /// The upgrade changes the minor version of the API servers, which then store objects
-    /// differently. A rollback is impossible after the step `verify-control-plane` has ended on the
-    /// first control plane.
+    /// differently. After the step `verify-control-plane` has ended on the first control plane, a
+    /// rollback still works, but kubeadm does not support it.
     ApiMinor,
     /// The operating system is replaced as a whole, and the earlier one no longer exists. A
     /// rollback is impossible as soon as the step starts.

@@ -134,7 +134,7 @@ fn rollback_that_waits_for_a_node_can_be_aborted_only_once_the_node_is_lost() {
     assert!(may_abort());
     coordinator.order(&Order::Abort);
     assert_eq!(coordinator.rollout().phase(), v1::RolloutPhase::Aborted);
-    assert_has(&coordinator.rollout().left_behind[0], &["cp1, cp2 were not completely rolled back"]);
+    assert_has(&coordinator.rollout().left_behind[0], &["cp1, cp2 were not rolled back, or only partly"]);
 }
 
 #[test]
