@@ -2,10 +2,10 @@
 //! Compares both times with the shortest possible times on this machine. Each result is the ratio
 //! of two times from the same run.
 //!
-//! `cargo bench -p liftlock-agent --bench protect -- [FILES [MEBIBYTES]]`. The default is 50,000
-//! files with 1,800 MiB in total. The files are created in the folder for temporary files
-//! (`TMPDIR`) and removed at the end. All of them are in the page cache, because otherwise the disk
-//! would be measured.
+//! Run it with `cargo bench -p liftlock-agent --bench protect -- [FILES [MEBIBYTES]]`. The default
+//! is 50,000 files with 1,800 MiB in total. The files are created in the folder for temporary files
+//! (`TMPDIR`) and removed at the end. All files are in the page cache, so that the disk's speed
+//! does not affect the results.
 
 #![expect(clippy::disallowed_methods, reason = "the benchmark measures the machine")]
 #![expect(clippy::print_stdout, reason = "the benchmark prints its results")]

@@ -33,11 +33,11 @@ pub struct Certificate {
     pub path: Utf8PathBuf,
     /// The time at which the certificate expires.
     pub ends: ASN1Time,
-    /// The expected path of the CA's key, if that key is missing. `None` if the key exists.
+    /// The path at which the CA's key is expected but missing. `None` if the key exists.
     pub missing_key: Option<Utf8PathBuf>,
 }
 
-/// All certificates on this node that kubeadm creates, without the CAs.
+/// The certificates that kubeadm creates on this node, except the CA certificates.
 pub async fn leaves(host: &Host) -> HostResult<Vec<Certificate>> {
     let folder = places::certificates(host.files.as_ref(), &host.layout).await?;
     let kubernetes = Utf8Path::new("/etc/kubernetes");
@@ -78,7 +78,8 @@ pub async fn end(host: &Host, path: &Utf8Path) -> HostResult<Option<ASN1Time>> {
     Ok(content.and_then(|content| match path.extension() {
         Some("conf") => match client_certificate(&content)? {
             ClientCertificate::Inside(pem) => not_after(&pem),
-            // This kubeconfig refers to a separate certificate file, so kubeadm did not create it.
+            // The kubeconfig refers to a separate certificate file, so kubeadm did not create it.
+            // kubeadm puts the certificate inside the kubeconfig.
             ClientCertificate::File(_) => None,
         },
         _ => not_after(&content),

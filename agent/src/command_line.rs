@@ -34,18 +34,19 @@ pub enum Verb {
     /// Connects to the coordinator and carries out its orders until SIGTERM. Enrols the node first
     /// if it is not enrolled yet.
     Run {
-        /// The socket of `liftlock-agent network`. Without this option, this process connects to
-        /// the coordinator itself, with the rights of root.
+        /// The socket of `liftlock-agent network`. Without this option, `liftlock-agent run`
+        /// connects directly to the coordinator, as root.
         #[arg(long, value_name = "SOCKET")]
         network_socket: Option<Utf8PathBuf>,
-        /// Options of every verb that works on this node.
+        /// Options of every subcommand that works on this node.
         #[command(flatten)]
         node: NodeArgs,
     },
-    /// Runs the unprivileged half of the agent, which connects to the coordinator and serves
-    /// metrics. The service liftlock-agent-network starts it.
+    /// Runs the agent's unprivileged network half. This process connects to the coordinator and
+    /// serves metrics. It is started by the service liftlock-agent-network.
     Network {
-        /// The Unix socket to create. By default, standard input is the listening socket.
+        /// The Unix socket to create. By default, the process listens on the socket that it gets as
+        /// standard input.
         #[arg(long, value_name = "SOCKET")]
         listen: Option<Utf8PathBuf>,
     },
@@ -56,11 +57,11 @@ pub enum Verb {
     /// token create --nodes NAMES` prints this command with its options. Without --token-file, the
     /// join token comes from standard input.
     Join(JoinArgs),
-    /// Prints what this node reports about itself and, on a control plane, about its cluster, as
-    /// JSON. Changes nothing and needs no coordinator.
+    /// Prints the facts about this node as JSON. On a control plane, also prints the facts about
+    /// the cluster. Changes nothing and needs no coordinator.
     Facts(NodeArgs),
-    /// Prints three values that you should check before you sign a plan: this machine's public key
-    /// for joining a cluster, the hash of its cluster's CA, and the operators' keys that it
+    /// Prints what you should check before you sign a plan: the public key with which this machine
+    /// joins a cluster, the hash of the cluster's CA, and the operators' keys that this agent
     /// accepts.
     Keys(NodeArgs),
     /// Restores this node's saved files after its operating system was replaced.
@@ -77,9 +78,9 @@ pub enum Verb {
 /// The subcommands of `redeploy`.
 #[derive(Debug, Subcommand)]
 pub enum RedeployVerb {
-    /// Restores this node's files after its operating system was replaced, from the last copy that
-    /// the node saved. Does nothing if they are already restored. Run this command before the
-    /// kubelet and the agent start. If the command is interrupted, run it again.
+    /// Restores this node's files from the last copy that the node saved. Run this command after
+    /// the operating system was replaced, and before the kubelet and the agent start. Does nothing
+    /// if the files are already restored. If the command is interrupted, run it again.
     Import {
         /// The folder with the saved files. Without this option, the command uses the setting
         /// `store` under [redeploy] in the configuration file. If that setting is missing too, the
@@ -90,7 +91,7 @@ pub enum RedeployVerb {
         /// command uses the setting `key-file` under [redeploy] in the configuration file.
         #[arg(long, value_name = "FILE")]
         key_file: Option<Utf8PathBuf>,
-        /// Options of every verb that works on this node.
+        /// Options of every subcommand that works on this node.
         #[command(flatten)]
         node: NodeArgs,
     },
@@ -103,7 +104,7 @@ pub struct JoinArgs {
     /// name, the command fails and changes nothing. Without NODE, this check is skipped.
     #[arg(value_name = "NODE")]
     pub expected: Option<NodeName>,
-    /// The options that all subcommands for this node share.
+    /// Options shared by all subcommands that act on the local node.
     #[command(flatten)]
     pub node: NodeArgs,
 }

@@ -30,14 +30,15 @@ use crate::signing::Signing;
 /// The default configuration file.
 pub const DEFAULT_FILE: &str = "/etc/liftlock/agent.toml";
 
-/// The default file for a join token. The path is below the node's root folder.
+/// The default file for a join token. The agent resolves this path below the node's root folder.
 const TOKEN_FILE: &str = "/etc/liftlock/join-token";
 
-/// The default folder for the agent's state. The path is below the node's root folder.
+/// The default folder for the agent's state. The agent resolves this path under the node's root
+/// folder.
 const STATE_DIR: &str = "/var/lib/liftlock";
 
-/// The default limits for backups. A backup is kept for at most half a year. The other limits allow
-/// the backups of several minor upgrades to be kept.
+/// The default limits for backups. A backup is kept for at most half a year. The limits on number
+/// and size leave room for the backups of several minor upgrades.
 const KEEP: Retention =
     Retention { keep: Some(3), age: Some(Age(Duration::from_hours(180 * 24))), size: Some(Size(10 << 30)) };
 
@@ -83,23 +84,23 @@ pub struct Settings {
     #[arg(long, value_name = "BOOL")]
     pub end_useless_api_server: Option<bool>,
     /// During an upgrade, delete the mirror pods of the old kube-controller-manager and the old
-    /// kube-scheduler. The kubelet then starts the new ones about 10 s earlier. The default is
-    /// true.
+    /// kube-scheduler. The kubelet then starts the new versions of both components about 10 s
+    /// earlier. The default is true.
     #[arg(long, value_name = "BOOL")]
     pub delete_outdated_mirror_pods: Option<bool>,
     /// During an upgrade, set the phase of a new static pod to Running as soon as its containers
-    /// run. kubeadm then need not wait for the kubelet's report. The default is true.
+    /// run. kubeadm then need not wait until the kubelet reports this phase. The default is true.
     #[arg(long, value_name = "BOOL")]
     pub report_running_static_pods: Option<bool>,
     /// After a successful rollout, keep at most this many complete backups. The default is 3.
     #[arg(long, value_name = "NUMBER")]
     pub keep_backups: Option<u32>,
-    /// After a successful rollout, remove backups that are older than this, such as 90d. The newest
-    /// complete one always stays. The default is 180d.
+    /// After a successful rollout, remove backups that exceed this age, such as 90d. The newest
+    /// complete backup is always kept. The default is 180d.
     #[arg(long, value_name = "AGE")]
     pub keep_backups_for: Option<Age>,
-    /// After a successful rollout, remove the oldest backups until the others fit into this size,
-    /// such as 5GiB. The newest complete one always stays. The default is 10GiB.
+    /// After a successful rollout, remove the oldest backups until the total size is within this
+    /// limit, such as 5GiB. The newest complete backup is always kept. The default is 10GiB.
     #[arg(long, value_name = "SIZE")]
     pub keep_backups_within: Option<Size>,
     /// The address and port at which Prometheus reads the agent's metrics. This can be set only in
@@ -123,7 +124,7 @@ pub struct Settings {
     /// configuration file.
     #[arg(skip)]
     pub hooks: Option<HookCommands>,
-    /// The operators who must sign a plan. They can be set only in the configuration file.
+    /// The operators who must sign a plan. This setting is allowed only in the configuration file.
     #[arg(skip)]
     pub signing: Option<Signing>,
 }
@@ -184,7 +185,7 @@ impl Config {
         self.settings.coordinator.as_ref()
     }
 
-    /// The node's name, if it is configured.
+    /// The node's name from the configuration. `None` if the configuration sets no name.
     pub fn node(&self) -> Option<&NodeName> {
         self.settings.node.as_ref()
     }
@@ -230,7 +231,7 @@ impl Config {
         }
     }
 
-    /// The address at which the agent serves its metrics, if it is configured.
+    /// The address at which the agent serves its metrics. `None` if no address is configured.
     pub fn metrics_listen(&self) -> Option<SocketAddr> {
         self.settings.metrics_listen
     }
@@ -329,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn configuration_can_disable_each_speedup_of_kubeadm_upgrade() {
+    fn each_optimization_that_speeds_up_kubeadm_can_be_disabled_in_the_agent_configuration() {
         let allowed = |text| {
             let shortcuts = load(text, Settings::default()).unwrap().host("cp1".parse().unwrap()).shortcuts;
             (

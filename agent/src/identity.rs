@@ -35,9 +35,9 @@ const NEXT_KEY: &str = "next-key.pem";
 const RENEWED_KEY: &str = "renewed-key.pem";
 
 /// The longest time for which the agent uses one key, in milliseconds: 12 hours. Without this
-/// limit, the agent would renew a certificate and its key only halfway through the certificate's
-/// validity. That would be after 15 days with older coordinators, whose certificates are valid for
-/// 30 days.
+/// limit, the agent would keep a certificate and its key until half of the certificate's validity
+/// has passed. Older coordinators issue certificates for 30 days, so the agent would use one key
+/// for 15 days.
 const LONGEST_USE_MS: u64 = 12 * 3600 * 1000;
 
 /// Asks the coordinator for a certificate, on a connection without a client certificate.
@@ -52,7 +52,7 @@ pub trait Issuer: Send + Sync {
     ) -> Result<EnrollResponse, EnrollmentError>;
 }
 
-/// The folder with the identity.
+/// The folder that stores the agent's identity (key and certificate).
 #[derive(Clone)]
 pub struct IdentityStore {
     disk: Arc<dyn Disk>,
@@ -223,8 +223,8 @@ impl IdentityStore {
         Ok(new)
     }
 
-    /// Completes a renewal: if the stored certificate matches the new key in [`RENEWED_KEY`],
-    /// renames this file to [`KEY`].
+    /// Completes a renewal. If the stored certificate matches the new key, renames the key file
+    /// from [`RENEWED_KEY`] to [`KEY`].
     fn finish_renewal(&self, enrolled: &Enrolled) -> Result<(), IdentityError> {
         if self.read(RENEWED_KEY)?.as_ref() != Some(&enrolled.identity.key_pem) {
             return Ok(());
@@ -245,10 +245,12 @@ impl IdentityStore {
         Ok(Enrolled { identity: Identity { ca_pem, ..old.identity.clone() }, ..old.clone() })
     }
 
-    /// Gets a new certificate after the agent's certificate has expired. The coordinator accepts
-    /// the request only for the key that it has certified most recently. So this function tries the
-    /// current key first. Then it tries the key of an unfinished renewal, because the coordinator's
-    /// answer to that renewal may have been lost.
+    /// Gets a new certificate after the agent's certificate has expired.
+    ///
+    /// The coordinator accepts the request only for the key that it has certified most recently.
+    /// This function tries the current key first. If that key is refused, it tries the new key from
+    /// an unfinished renewal. The coordinator may have certified the new key even though the agent
+    /// never got the answer.
     pub async fn replace_expired(
         &self,
         issuer: &dyn Issuer,
@@ -386,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn agent_certificate_for_another_key_is_refused() {
+    fn agent_refuses_a_certificate_that_does_not_match_its_private_key() {
         let (disk, store, ..) = stored();
         let (_, other) = identity("cp1");
         disk.put("/identity/cert.pem".into(), other.certificate_pem.as_bytes());

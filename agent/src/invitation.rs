@@ -3,13 +3,15 @@
 //! lease at that moment.
 //!
 //! The data is secret and exists only during the join. It passes through the coordinator, encrypted
-//! with the public key of the joining machine. An old agent may have no such key. If the plan is
-//! signed, such an agent's join is refused. If the plan is not signed, the data is sent
-//! unencrypted. The joining agent keeps the data in a file while kubeadm reads it.
+//! with the public key of the joining machine. The joining agent keeps the data in a file while
+//! kubeadm reads it.
+//!
+//! An old agent may have no public key. With a signed plan, such an agent cannot join. With an
+//! unsigned plan, it gets the data unencrypted.
 //!
 //! The control plane's agent creates the bootstrap token through the API, because `kubeadm token
-//! create` would print the token. It uses kubeadm to upload the certificates, because only kubeadm
-//! knows their format.
+//! create` would print the token. The agent uses kubeadm to upload the certificates, because only
+//! kubeadm knows their format.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -89,7 +91,7 @@ pub enum NotInvited {
     /// The machine may not join now. The text says why, and what to do.
     #[error("{0}")]
     Refused(String),
-    /// An error occurred on the control plane while it was creating the join data.
+    /// The control plane failed to create the credentials that a machine needs to join the cluster.
     #[error(transparent)]
     Host(#[from] HostError),
 }
@@ -187,8 +189,8 @@ impl Invitation {
     }
 }
 
-/// Returns this machine's key for decrypting join credentials. Creates the key in the agent's state
-/// folder if it is missing or damaged.
+/// Returns this machine's key for decrypting join credentials. If the key is missing or damaged,
+/// creates a new key in the agent's state folder.
 pub fn own_key(disk: &dyn Disk, state_dir: &Utf8Path) -> io::Result<SecretKey> {
     let path = state_dir.join("invitation-key");
     if let Some(key) = disk.read(&path)?.and_then(|text| str::from_utf8(&text).ok()?.parse().ok()) {
@@ -275,8 +277,8 @@ async fn api_server(host: &Host) -> HostResult<String> {
     })
 }
 
-/// Adds the default port to a `controlPlaneEndpoint` that has no port. An endpoint without a port
-/// may be an IPv6 address that is not in brackets.
+/// Adds the default port to a `controlPlaneEndpoint` that has no port. Also handles an IPv6 address
+/// without brackets.
 fn with_port(endpoint: &str) -> Result<String, http::uri::InvalidUri> {
     if let Ok(address) = endpoint.parse::<IpAddr>() {
         return Ok(SocketAddr::new(address, PORT).to_string());

@@ -1,4 +1,4 @@
-//! Finds the certificates in a kubeconfig that kubeadm created.
+//! Finds the certificates in a kubeconfig. The kubeconfig is expected to come from kubeadm.
 
 use camino::Utf8PathBuf;
 use k8s_openapi::ByteString;

@@ -40,8 +40,8 @@ const LAST_MOMENTS: Duration = Duration::from_secs(3);
 
 fn main() -> ExitCode {
     let Cli { log_format, verb } = Cli::parse();
-    // An error can only mean that a TLS provider is already installed. That must be this provider,
-    // because no other is compiled in.
+    // Ignore the error: it can only mean that a TLS provider is already installed. That provider
+    // must be `ring`, because no other provider is compiled in.
     let _ = rustls::crypto::ring::default_provider().install_default();
     log(log_format);
     let result = match verb {
@@ -186,8 +186,8 @@ async fn run(relay: Option<Relay>, args: NodeArgs) -> Result<()> {
         Arc::new(relay)
     } else {
         tracing::warn!(
-            "this process runs as root and connects to the coordinator itself, because it was started without \
-             --network-socket"
+            "this process was started without --network-socket, so it connects to the coordinator \
+             directly, as root"
         );
         Arc::new(TlsLine)
     };
@@ -204,7 +204,8 @@ async fn run(relay: Option<Relay>, args: NodeArgs) -> Result<()> {
     match invitation::own_key(start.disk.as_ref(), &config.layout.state_dir) {
         Ok(key) => resources.invitation_key = Some(key),
         Err(error) => {
-            tracing::warn!(%error, "cannot store this machine's key for decrypting join credentials, so no signed plan can add this machine to a cluster");
+            tracing::warn!(%error, "cannot store the key that decrypts this machine's join credentials; \
+                without this key, the machine cannot join a cluster under a signed plan");
         }
     }
     let place = Workplace {
@@ -229,7 +230,8 @@ async fn run(relay: Option<Relay>, args: NodeArgs) -> Result<()> {
     Ok(result?)
 }
 
-/// Runs the network half. Without `listen`, systemd passes the socket as standard input.
+/// Runs the agent's network half. If `listen` is `None`, it uses the socket that systemd passes as
+/// standard input.
 async fn network(listen: Option<Utf8PathBuf>) -> Result<()> {
     let listener = match &listen {
         Some(path) => UnixListener::bind(path).with_context(|| {
@@ -298,7 +300,8 @@ async fn join(args: JoinArgs) -> Result<()> {
         enrolled => enrolled,
     };
     if from_input {
-        // Remove the token file. It still exists if the coordinator has refused the token.
+        // Remove the temporary file with the join token. The file may still exist here, for example
+        // if the coordinator has refused the token.
         start
             .disk
             .remove(&start.token_file)
@@ -311,7 +314,8 @@ async fn join(args: JoinArgs) -> Result<()> {
         .with_context(|| format!("{node} has enrolled, but its service liftlock-agent has not started"))?;
     tracing::info!(
         %node, %coordinator,
-        "this node has enrolled and its agent has started; `liftlock nodes` shows when the agent is connected"
+        "this node has enrolled, and its agent has started; to see whether the agent has connected, run \
+         `liftlock nodes`"
     );
     Ok(())
 }
@@ -413,8 +417,8 @@ fn stop_signal() -> Result<watch::Receiver<bool>> {
             _ = interrupt.recv() => {}
         }
         tracing::info!(
-            "the agent is stopping; any running command of a step continues, and the agent will wait for \
-             that command after a restart"
+            "the agent is stopping; if a step's command is running, it continues, and the restarted agent \
+             will wait for it"
         );
         let _ = stop.send(true);
     });
@@ -443,7 +447,7 @@ fn log(format: LogFormat) {
     tracing_subscriber::registry().with(log.with_filter(filter)).init();
 }
 
-#[expect(clippy::disallowed_methods, reason = "manual pages are public and can be written again")]
+#[expect(clippy::disallowed_methods, reason = "manual pages contain no secrets and can be generated again")]
 fn manual(dir: &Utf8Path) -> Result<()> {
     std::fs::create_dir_all(dir).with_context(|| format!("cannot create {dir}"))?;
     let mut command = command().disable_help_subcommand(true);

@@ -74,7 +74,7 @@ async fn metrics(source: &Source) -> Metrics {
     metrics
 }
 
-/// Converts a time in milliseconds to a metric's value in seconds, without labels.
+/// Returns a metric sample without labels. The sample's value is `ms` converted to seconds.
 fn unlabelled(ms: u64) -> (Labels, f64) {
     (Labels::new(), Duration::from_millis(ms).as_secs_f64())
 }

@@ -1,5 +1,5 @@
-//! `[hooks.NAME]` in the agent's configuration: the commands on this node that a plan may call.
-//! They cannot be set over the network.
+//! The hooks of this node: commands that a plan may call. Each hook is a section `[hooks.NAME]` in
+//! the agent's configuration. Hooks cannot be configured over the network.
 
 use std::collections::BTreeMap;
 
@@ -91,8 +91,8 @@ impl Hooks {
         }
     }
 
-    /// Describes the hooks for the coordinator: the name of each hook, and the reason if the agent
-    /// refuses to run it.
+    /// Lists the hooks for the coordinator. Each entry has the hook's name. If the agent refuses to
+    /// run the hook, the entry also says why.
     pub async fn facts(&self, host: &Host) -> HostResult<Vec<HookFacts>> {
         let mut facts = Vec::new();
         for name in self.commands.names() {

@@ -1,6 +1,7 @@
-//! Finds the name of this machine's Node. It can differ from the host's name, because
-//! `--hostname-override` or `nodeRegistration.name` in kubeadm's configuration can set another one,
-//! such as the FQDN. The kubelet's certificate contains the name that the cluster uses.
+//! Finds the name of this machine's Node. The Node's name can differ from the host name: it may be
+//! the FQDN, for example. The flag `--hostname-override` can set the Node's name, and so can
+//! `nodeRegistration.name` in kubeadm's configuration. The kubelet's certificate contains the name
+//! that the cluster uses.
 
 use liftlock_proto::name::NodeName;
 use x509_parser::pem::Pem;

@@ -15,19 +15,19 @@ const ETCD_DATA: &str = "/var/lib/etcd";
 
 /// The two static pods whose flags show where kubeadm's certificate folder is. Each entry has the
 /// pod's name, a flag that contains the path of a certificate, and this certificate's file name.
-/// During an upgrade, one of the two manifests may be missing. The other one then exists, because
-/// kubeadm replaces only one manifest at a time.
+/// During an upgrade, at least one of the two manifests exists, because kubeadm replaces only one
+/// manifest at a time.
 const WITNESSES: [(&str, &str, &str); 2] = [
     ("kube-apiserver", "kubelet-client-certificate", "apiserver-kubelet-client.crt"),
     ("kube-controller-manager", "root-ca-file", "ca.crt"),
 ];
 
 /// The absolute path of the folder with this node's certificates. On a simulated node, the path
-/// does not have the node's root folder as a prefix.
+/// does not start with the folder that holds the node's files.
 ///
 /// On a worker, the result is always kubeadm's default folder, even if the kubelet's CA is in
-/// another folder. The reason is that `kubeadm reset` empties the returned folder, and the other
-/// folder may contain files that must stay.
+/// another folder. That other folder may contain files that must stay, and `kubeadm reset` would
+/// delete them: it empties the folder that this function returns.
 pub async fn certificates(files: &dyn Files, layout: &Layout) -> HostResult<Utf8PathBuf> {
     for (pod, flag, name) in WITNESSES {
         let pod = manifest(files, layout, pod).await?;
@@ -41,8 +41,8 @@ pub async fn certificates(files: &dyn Files, layout: &Layout) -> HostResult<Utf8
     Ok(CERTIFICATES.into())
 }
 
-/// The path of this node's etcd data folder. The folder may be a symbolic link. The path is
-/// absolute and does not include the root folder of a simulated node.
+/// The absolute path of this node's etcd data folder. The data folder may be a symbolic link. On a
+/// simulated node, the path does not start with the folder that holds the node's files.
 pub async fn etcd_data(files: &dyn Files, layout: &Layout) -> HostResult<Utf8PathBuf> {
     let etcd = manifest(files, layout, "etcd").await?;
     let folder = etcd.as_ref().and_then(|etcd| etcd.flag("data-dir")).map(Utf8Path::new);

@@ -16,9 +16,8 @@ use crate::runtime::RealRuntime;
 /// The folders that are searched for programs, unless the configuration names other folders.
 pub const PATH: [&str; 6] = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
 
-/// The default time for which a step keeps asking an API server that does not answer. The API can
-/// be unavailable for this long if a slow control plane is upgraded and the load balancer reacts
-/// late.
+/// How long a step retries requests by default if the API server does not answer. An outage can
+/// last this long if a control plane upgrades slowly and the load balancer reacts late.
 pub const API_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// The part of the agent's configuration that describes the machine.
@@ -26,7 +25,7 @@ pub const API_TIMEOUT: Duration = Duration::from_mins(3);
 pub struct RealConfig {
     /// This node's name in the cluster.
     pub node: NodeName,
-    /// The node's folders and files that have fixed paths.
+    /// The fixed paths of the node's folders and files.
     pub layout: Layout,
     /// Folders that are searched for programs; [`PATH`] on a real node.
     pub path: Vec<Utf8PathBuf>,

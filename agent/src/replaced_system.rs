@@ -14,9 +14,12 @@ use crate::host::{Host, HostError, HostResult, Layout};
 /// The file in the agent's state folder that records the replacement of the system.
 const NAME: &str = "redeployed.json";
 
-/// The record that this node's whole system was replaced. The agent writes it on the new system,
-/// near the end of restoring the saved files. Only the kubelet's kubeconfig and the fencing token
-/// are restored later.
+/// The record that this node's operating system was replaced. On the new system, the agent works in
+/// this order:
+///
+/// 1. It restores all saved files except the kubelet's kubeconfig and the fencing token.
+/// 2. It writes this record.
+/// 3. It restores the kubeconfig and the fencing token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Record {
@@ -24,8 +27,8 @@ pub struct Record {
     pub plan: PlanId,
     /// The fencing token of the lease under which the system was replaced.
     pub token: FencingToken,
-    /// The absolute paths that were restored from the saved files. On a simulated node, the paths
-    /// do not include the node's root folder as a prefix.
+    /// The absolute paths of the saved files that were restored. On a simulated node, the paths do
+    /// not begin with the node's root folder.
     pub paths: Vec<Utf8PathBuf>,
 }
 

@@ -1,5 +1,5 @@
-//! Values that only some steps need: the settings of this node, and the source from which a new
-//! machine gets the credentials to join the cluster.
+//! Values that only some steps need. They include this node's settings and a source of join
+//! credentials. A new machine needs these credentials to join the cluster.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::node_hooks::Hooks;
 use crate::redeploy::replacement::Replacement;
 use crate::signing::Signing;
 
-/// Settings of this node and other values that only some steps need.
+/// The values that only some steps need, such as this node's settings for hooks and add-ons.
 #[derive(Clone)]
 pub struct Resources {
     /// The settings for replacing this node's whole system. `None` if the configuration has none.
@@ -22,10 +22,10 @@ pub struct Resources {
     pub hooks: Arc<Hooks>,
     /// The source from which a new machine gets the credentials to join the cluster.
     pub invitations: Arc<dyn Invitations>,
-    /// This machine's key for decrypting the credentials with which it joins the cluster. `None` if
+    /// The key with which this machine decrypts its credentials for joining the cluster. `None` if
     /// the agent could not store a key.
     pub invitation_key: Option<SecretKey>,
-    /// The settings under `[signing]`. They say who must sign a plan, and which cluster this
+    /// The settings under `[signing]`. They say who must sign a plan, and which cluster the agent's
     /// machine may belong to.
     pub signing: Arc<Signing>,
     /// The SHA-256 of each package that the current plan may install. An empty list allows all

@@ -9,8 +9,8 @@ use liftlock_proto::lists::list_setting;
 use serde::Deserialize;
 use ssh_key::PublicKey;
 
-/// The settings under `[signing]`: who must sign a plan, and to which cluster this machine may
-/// belong. By default, the node accepts unsigned plans.
+/// The settings under `[signing]`. They say who must sign a plan, and which cluster the agent's
+/// machine may belong to. By default, the node accepts unsigned plans.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "Words")]
 pub struct Signing {

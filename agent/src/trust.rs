@@ -8,8 +8,9 @@ use crate::host::{HostResult, Layout, Trees};
 /// Checks whether a file can be trusted. If not, returns a message that gives the reason and says
 /// what to do.
 ///
-/// Only the owner of `/` may have write access to the file and to the folders above it. And the
-/// file's path must not contain a symbolic link.
+/// The file and the folders above it must have the same owner as `/`. Only the owner and the group
+/// of `/` may have write access to them. This limit on write access does not apply to folders with
+/// the sticky bit. The file's path must not contain a symbolic link.
 pub async fn distrust(trees: &dyn Trees, layout: &Layout, place: &Utf8Path) -> HostResult<Option<String>> {
     let look = async |path: &Utf8Path| HostResult::Ok(trees.survey(Survey::at(path)).await?.root);
     // Find the owner of the node's root folder. If that folder is `/`, the lookup returns nothing,
@@ -47,7 +48,7 @@ mod tests {
     use crate::host::real::RealTrees;
 
     // Invariant: PKG-3
-    /// A file whose path contains a symbolic link is not trusted either.
+    /// The test also checks that a file is not trusted if its path contains a symbolic link.
     #[tokio::test]
     async fn file_that_other_users_can_change_is_not_trusted() {
         let folder = TempDir::new().unwrap();

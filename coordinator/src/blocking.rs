@@ -1,4 +1,4 @@
-//! Separate threads for work that waits for the disk.
+//! Runs blocking work, such as disk access, on separate threads.
 
 use std::future::pending;
 use std::panic::resume_unwind;

@@ -5,7 +5,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use jiff::Timestamp;
 
-/// The moment from which [`SystemClock`] counts the milliseconds that [`Clock::steady_ms`] returns.
+/// The moment at which [`Clock::steady_ms`] of [`SystemClock`] starts counting.
 #[expect(clippy::disallowed_methods, reason = "this is the clock that all other code uses")]
 static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
 
@@ -14,7 +14,7 @@ pub trait Clock: Send + Sync {
     /// Milliseconds since the Unix epoch.
     fn unix_ms(&self) -> u64;
 
-    /// Returns the current time, but at most [`Timestamp::MAX`].
+    /// Returns the current time. A time later than [`Timestamp::MAX`] is clamped to that value.
     fn now(&self) -> Timestamp {
         let ms = i64::try_from(self.unix_ms()).ok();
         ms.and_then(|ms| Timestamp::from_millisecond(ms).ok()).unwrap_or(Timestamp::MAX)

@@ -60,14 +60,15 @@ pub(crate) enum HttpsError {
 /// Parses a URL to which the coordinator will send requests. The error does not show the URL, which
 /// can contain a secret.
 pub(crate) fn address(url: &str) -> Result<Uri, String> {
-    let allowed = "use https://… (or http://…, which others on the network can read), without a user name";
+    let allowed = "use an https:// URL without a user name (http:// also works, but others on the network \
+        can read the requests)";
     let uri = url.parse::<Uri>().map_err(|error| format!("{error}; {allowed}"))?;
     let known = uri.scheme().is_some_and(|scheme| *scheme == Scheme::HTTPS || *scheme == Scheme::HTTP);
     if known && !url.contains('@') { Ok(uri) } else { Err(allowed.to_owned()) }
 }
 
-/// Creates a client for a URL. For https it trusts only the CAs in `ca_file`, or those of this
-/// machine if `ca_file` is `None`. It does not follow redirects.
+/// Creates a client for a URL. For https, the client trusts only the CAs in `ca_file`. If `ca_file`
+/// is `None`, the client uses this machine's trust store. The client does not follow redirects.
 pub(crate) fn client(url: &Uri, ca_file: Option<&Path>) -> Result<HttpsClient, HttpsError> {
     let builder = HttpsConnectorBuilder::new();
     let builder = match ca_file {
@@ -130,9 +131,9 @@ pub(crate) async fn exchange(
     tokio::time::timeout(limit, exchange).await.map_err(|_| HttpsError::Slow(limit))?
 }
 
-/// Sends a request. Returns `None` if the server answers with a status 2xx. Otherwise returns the
-/// status and the start of the answer's first line. If the answer repeats secrets from the request,
-/// they are replaced with `…`.
+/// Sends a request. Returns `None` if the server answers with a 2xx status. Otherwise returns the
+/// status and the start of the answer's first line. Any secret from the request is replaced with
+/// `…` in this text.
 pub(crate) async fn refusal(
     client: &HttpsClient,
     request: Request<String>,

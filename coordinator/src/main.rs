@@ -15,7 +15,8 @@ use tracing_subscriber::prelude::*;
 
 fn main() -> ExitCode {
     let Cli { globals, verb } = cli::hints::parse();
-    // This fails only if a TLS provider is already installed. No other provider is compiled in.
+    // Ignore the error. It only means that a TLS provider is already installed, and ring is the
+    // only provider that is compiled in.
     let _ = rustls::crypto::ring::default_provider().install_default();
     match verb {
         Some(Verb::Serve(options)) => serve(options),

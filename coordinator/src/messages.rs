@@ -67,9 +67,9 @@ pub fn gate((gate, verdict, findings): (&Gate, Verdict, Vec<String>)) -> v1::Gat
     }
 }
 
-/// Converts a rollout to the message for operators. `obstacle` is the reason why the rollout does
-/// not continue now. It is `None` if the rollout only waits for the end of a lease or for an
-/// operator's command.
+/// Converts a rollout to the gRPC message that operators receive. `obstacle` is the reason why the
+/// rollout cannot continue now. `obstacle` is `None` if the rollout only waits for the end of a
+/// lease or for an operator's command.
 pub fn rollout(
     rollout: &Rollout,
     live: &dyn Fn(&NodeName, Option<Lease>) -> Live,
@@ -227,7 +227,7 @@ fn purpose(state: &NodeState) -> v1::Purpose {
     }
 }
 
-/// The last lease of a node and its progress.
+/// A node's last lease, and how far the work under this lease has progressed.
 #[derive(Default)]
 struct Last {
     lease: Option<Lease>,
@@ -369,7 +369,7 @@ pub fn history_event(sequence: u64, record: HistoryRecord) -> v1::HistoryEvent {
 }
 
 /// Converts a join token to its entry in the list of tokens. The entry shows a revoked token as
-/// used, because neither a revoked nor a used token can be used again.
+/// used: like a used token, it is no longer valid.
 pub fn token_entry(id: String, token: TokenRecord) -> v1::TokenEntry {
     v1::TokenEntry {
         id,

@@ -8,7 +8,8 @@ use tokio::process::Command;
 /// The unit of `liftlock serve`.
 const UNIT: &str = "liftlock.service";
 
-/// The reason why the service does not run. The text says what to do.
+/// The reason why the coordinator's systemd service is not running. The error message tells the
+/// user what to do.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ServiceError {
     #[error(

@@ -1,9 +1,10 @@
-//! Tests that an acknowledged commit survives a power cut and a kill.
+//! Tests that an acknowledged commit survives if the power fails or the process is killed.
 //!
-//! The tests do not cut the power. A child process makes commits and acknowledges each of them, and
-//! the test traces all its threads with ptrace. At each acknowledgement, every file of the store
-//! must have been synced since it was last written. Another test uses a store that calls only
-//! sled's `flush` and never fsync. That test shows that the trace detects the missing fsync.
+//! The tests do not really cut the power. A child process makes commits and acknowledges each of
+//! them. The test traces all threads of the child with ptrace. At each acknowledgement, every file
+//! of the store must have been synced since it was last written. Another test uses a store that
+//! calls only sled's `flush` and never fsync. That test shows that the trace detects the missing
+//! fsync.
 
 #![allow(
     clippy::unwrap_used,
@@ -40,9 +41,9 @@ fn batch(number: u32) -> Batch {
     batch
 }
 
-/// Opens a store and returns a function that commits one number to it. The child process
-/// acknowledges each number after its commit. If `kind` is `flush-only`, the store relies only on
-/// sled's `flush`.
+/// Opens a store and returns a function that commits one number to the store. The child process of
+/// these tests calls that function, and acknowledges each number once it is committed. If `kind` is
+/// `flush-only`, the store relies only on sled's `flush`.
 fn open(kind: &str, folder: &Path) -> Box<dyn Fn(u32)> {
     if kind == "flush-only" {
         let db = sled::Config::new().path(folder).flush_every_ms(None).open().unwrap();
@@ -182,8 +183,8 @@ struct Trace {
     acknowledgements: u32,
     /// All files of the store that were written.
     written: BTreeSet<String>,
-    /// The files of the store that had unsynced writes when a commit was acknowledged. The value
-    /// says how often this happened to the file.
+    /// Counts, for each file of the store, the commits that were acknowledged before the file's
+    /// writes were synced. A file with a count of 0 has no entry.
     unsynced: BTreeMap<String, u32>,
     dirty: BTreeSet<String>,
 }
@@ -209,8 +210,8 @@ fn follow(kind: &str) -> Trace {
     let store = folder.path().join("store");
     let process = Pid::from_raw(start(kind, &store, Stdio::null()).id().cast_signed());
     let mut trace = Trace::default();
-    // System calls that a thread has entered but not left. The thread stops when it enters a call,
-    // and again when it leaves it.
+    // For each thread, the system call that it is currently in. A traced thread stops twice for
+    // each call: at the call's entry and at its exit.
     let mut entered: BTreeMap<Pid, (u64, PathBuf)> = BTreeMap::new();
     let mut known = BTreeSet::new();
     loop {

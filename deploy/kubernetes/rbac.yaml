@@ -1,15 +1,16 @@
-# Permissions of the coordinator if it follows UpgradePlan objects: read them, write their status
-# and create events. It needs no other permissions, because the agents upgrade the nodes.
+# The permissions that the coordinator needs to watch UpgradePlan objects: it reads them, writes
+# their status and creates events. It needs no other permissions, because the agents upgrade the
+# nodes.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  # In kube-system, only administrators can start pods with this account.
+  # The account is in kube-system, where only administrators can start pods that use it.
   name: liftlock-plans
   namespace: kube-system
 automountServiceAccountToken: false
 ---
-# The account's token, which the cluster fills in. Since Kubernetes 1.24, it is not created
-# automatically.
+# The Secret for the service account's token. The cluster fills in the token. Since Kubernetes 1.24,
+# the cluster no longer creates this Secret automatically.
 apiVersion: v1
 kind: Secret
 metadata:
@@ -44,8 +45,8 @@ subjects:
     name: liftlock-plans
     namespace: kube-system
 ---
-# Events about cluster-scoped objects are in this namespace. Without this role there are no events;
-# everything else works.
+# Kubernetes stores events about cluster-scoped objects in the namespace `default`. Without this
+# role, Liftlock cannot create events, but everything else works.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:

@@ -64,16 +64,16 @@ spec:
                     type: array
                   onlyMatching:
                     additionalProperties:
-                      description: >-
-                        The values that an alert's label may have. The list must not be empty, or no
-                        alert would match.
+                      description: |-
+                        The values that an alert's label may have. Give at least one value, because an empty list would
+                        match no alert.
                       items:
                         type: string
                       minItems: 1
                       type: array
                     description: |-
-                      Only alerts with all of these labels block the next node. Each label must have one of its
-                      listed values.
+                      Only alerts with all of these labels delay the upgrade of the next node. Each label must
+                      have one of its listed values.
                     type: object
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
@@ -82,15 +82,17 @@ spec:
                 properties:
                   nodes:
                     description: |-
-                      With `surge`: the names of all control planes after the upgrade; their number stays the
-                      same. New machines replace the control planes that are not named here.
+                      With `surge`: the names of all control planes that the cluster will have after the upgrade.
+                      The number of control planes cannot change. New machines replace the current control planes
+                      that are not in this list.
                     items:
                       type: string
                     type: array
                   strategy:
                     description: |-
-                      `in-place`: control planes are upgraded and stay. `surge`: after the upgrade, new machines
-                      replace control planes, one at a time. Control planes that are listed in `nodes` stay.
+                      `in-place`: the control planes are upgraded and stay in the cluster. `surge`: the control
+                      planes are upgraded first. Then new machines replace the control planes that are not listed
+                      in `nodes`, one at a time.
                     enum:
                     - in-place
                     - surge
@@ -98,10 +100,12 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               hooks:
-                description: Hooks before and after plans, pools and nodes.
+                description: Hooks that are called before and after each plan, pool and node.
                 properties:
                   afterNode:
-                    description: "Called after each node is upgraded: first by the node itself, then by the coordinator."
+                    description: |-
+                      Called after each node is upgraded. The node's own hooks run first, then the coordinator's
+                      hooks.
                     items:
                       description: A hook with either a `name` or a `url`.
                       properties:
@@ -137,7 +141,7 @@ spec:
                   afterPlan:
                     description: |-
                       Called after all nodes of the plan are upgraded, or after the rollout has ended early. In an
-                      upgrade over several minor versions, called at each stop.
+                      upgrade over several minor versions, these hooks are called for each version.
                     items:
                       description: A hook with either a `name` or a `url`.
                       properties:
@@ -171,7 +175,7 @@ spec:
                       x-kubernetes-preserve-unknown-fields: true
                     type: array
                   afterPool:
-                    description: Called after each pool, when none of its workers is left to upgrade.
+                    description: Called after each pool, when all of its workers are upgraded or skipped.
                     items:
                       description: A hook with either a `name` or a `url`.
                       properties:
@@ -205,7 +209,9 @@ spec:
                       x-kubernetes-preserve-unknown-fields: true
                     type: array
                   beforeNode:
-                    description: "Called before each node is upgraded: first by the coordinator, then by the node itself."
+                    description: |-
+                      Called before each node is upgraded. The coordinator's hooks run first, then the node's own
+                      hooks.
                     items:
                       description: A hook with either a `name` or a `url`.
                       properties:
@@ -240,8 +246,8 @@ spec:
                     type: array
                   beforePlan:
                     description: |-
-                      Called before the first node of the plan is upgraded. An upgrade over several minor versions
-                      calls them for each version.
+                      Called before the first node of the plan is upgraded. In an upgrade over several minor
+                      versions, these hooks are called for each version.
                     items:
                       description: A hook with either a `name` or a `url`.
                       properties:
@@ -314,9 +320,9 @@ spec:
                 description: Options of the upgrade.
                 properties:
                   accepted:
-                    description: |-
-                      Gates that do not prevent the upgrade even if they are closed; `liftlock gates` lists all
-                      gates.
+                    description: >-
+                      The upgrade may start even if these gates are closed. `liftlock gates` lists
+                      all gates.
                     items:
                       description: A gate that can be accepted.
                       enum:
@@ -374,14 +380,14 @@ spec:
                   onBlocked:
                     description: |-
                       What to do when disruption budgets block the drain of a worker. Pools and single workers can
-                      override it.
+                      override this setting.
                     enum:
                     - pause
                     - skip
                     - force
                     type: string
                   onFailure:
-                    description: What to do when a node has failed after all attempts.
+                    description: What to do when the upgrade of a node has failed in all attempts.
                     enum:
                     - halt
                     - roll-back-node
@@ -389,26 +395,26 @@ spec:
                     type: string
                   redeploy:
                     description: |-
-                      Replace the whole system of each host, with the command in its /etc/liftlock/agent.toml.
-                      Protected paths are kept.
+                      Replace the whole system of each host by running the command that is set in the host's
+                      /etc/liftlock/agent.toml. Protected paths are kept.
                     type: boolean
                   workersSkipStops:
                     description: |-
-                      In an upgrade over several minor versions, upgrade workers only to the last version. Workers
-                      whose kubelet would become too old are upgraded earlier.
+                      In an upgrade over several minor versions, upgrade workers directly to the final version. A
+                      worker is upgraded earlier if its kubelet would otherwise become too old.
                     type: boolean
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               toVersion:
-                description: >-
-                  The version to upgrade to, such as v1.36.2. Each minor version on the way is a
-                  stop.
+                description: |-
+                  The version to upgrade to, such as v1.36.2. An upgrade over several minor versions goes
+                  through each of them in turn.
                 pattern: ^v?1\.(0|[1-9][0-9]*)\.(0|[1-9][0-9]*)$
                 type: string
               windows:
-                description: >-
-                  Upgrades of nodes start only in these windows. Without windows, they start at
-                  any time.
+                description: |-
+                  The upgrade of a node starts only during one of these maintenance windows. If there are
+                  none, it can start at any time.
                 items:
                   description: A weekly time window in which upgrades of nodes may start.
                   properties:
@@ -455,14 +461,14 @@ spec:
                     nullable: true
                     properties:
                       nodes:
-                        description: How many workers; 0 means none.
+                        description: The number of canary workers; 0 means none.
                         maximum: 4294967295
                         minimum: 0
                         type: integer
                       soakSeconds:
-                        description: >-
-                          How long to observe these workers before the other workers of the pool start,
-                          in seconds.
+                        description: |-
+                          How long to observe the canary workers before the pool's other workers are upgraded, in
+                          seconds.
                         maximum: 4294967295
                         minimum: 0
                         type: integer
@@ -477,17 +483,18 @@ spec:
                     type: integer
                   maxSurge:
                     description: |-
-                      With `surge`: how many machines join at a time, such as 2 or "20%" (of the workers, rounded
-                      down, at least one). Then the same number of workers leaves. Default: 1.
+                      With `surge`: how many machines join at a time, such as 2 or "20%" of the workers (rounded
+                      down, at least one). After they have joined, the same number of old workers leaves. Default:
+                      1.
                     maximum: 4294967295
                     minimum: 1
                     pattern: ^([1-9]|[1-9][0-9]|100)%$
                     x-kubernetes-int-or-string: true
                   maxUnavailable:
                     description: |-
-                      How many workers of a pool may be unavailable at once, such as 2 or "20%" (of the pool,
-                      rounded down, at least one). A worker also counts as unavailable if it failed, is not Ready
-                      or was cordoned by someone else. Workers are upgraded zone by zone.
+                      How many workers of a pool may be unavailable at once, such as 2 or "20%". A percentage of
+                      the pool is rounded down, but is at least one worker. A worker also counts as unavailable if
+                      it failed, is not Ready or was cordoned by someone else. Workers are upgraded zone by zone.
                     maximum: 4294967295
                     minimum: 1
                     pattern: ^([1-9]|[1-9][0-9]|100)%$
@@ -522,21 +529,21 @@ spec:
                       The pools, in the order of the upgrade. A worker belongs to the first pool that selects it.
                       Workers that no pool selects are in the last pool, `others`.
                     items:
-                      description: Workers that are upgraded together.
+                      description: "A pool: a group of workers that share their upgrade settings."
                       properties:
                         canary:
-                          description: Overrides `canary` of `workers` for this pool.
+                          description: Overrides `workers.canary` for this pool.
                           nullable: true
                           properties:
                             nodes:
-                              description: How many workers; 0 means none.
+                              description: The number of canary workers; 0 means none.
                               maximum: 4294967295
                               minimum: 0
                               type: integer
                             soakSeconds:
-                              description: >-
-                                How long to observe these workers before the other workers of the pool start,
-                                in seconds.
+                              description: |-
+                                How long to observe the canary workers before the pool's other workers are upgraded, in
+                                seconds.
                               maximum: 4294967295
                               minimum: 0
                               type: integer
@@ -545,7 +552,7 @@ spec:
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                         maxUnavailable:
-                          description: Overrides `maxUnavailable` of `workers` for this pool.
+                          description: Overrides `workers.maxUnavailable` for this pool.
                           maximum: 4294967295
                           minimum: 1
                           pattern: ^([1-9]|[1-9][0-9]|100)%$
@@ -556,7 +563,7 @@ spec:
                           pattern: ^[a-z0-9-]+$
                           type: string
                         onBlocked:
-                          description: Overrides `onBlocked` of `policy` for the workers of this pool.
+                          description: Overrides `policy.onBlocked` for the workers of this pool.
                           enum:
                           - pause
                           - skip
@@ -566,7 +573,9 @@ spec:
                           description: Pause the rollout after this pool, until `liftlock resume`.
                           type: boolean
                         selector:
-                          description: "The label selector of its workers, as for `kubectl -l`: `pool=gpu,tier in (a,b),!legacy`."
+                          description: |-
+                            The label selector for the pool's workers, in the syntax of `kubectl -l`, such as
+                            `pool=gpu,tier in (a,b),!legacy`.
                           type: string
                       required:
                       - name
@@ -584,9 +593,9 @@ spec:
                     type: integer
                   strategy:
                     description: |-
-                      `in-place`: workers are upgraded and stay. `surge`: new machines replace the workers, a few
-                      at a time. `blue-green`: all new machines join first and are observed; then all workers
-                      leave.
+                      `in-place`: the workers are upgraded and stay in the cluster. `surge`: new machines replace
+                      the workers, a few at a time. `blue-green`: all new machines join first and are observed;
+                      then all old workers leave.
                     enum:
                     - in-place
                     - surge
@@ -631,7 +640,7 @@ spec:
                       format: int64
                       type: integer
                     reason:
-                      description: "The reason in one word: a phase, or the gate that refuses the plan."
+                      description: "The reason in one word: the name of a phase, or the name of the gate that refuses the plan."
                       type: string
                     status:
                       description: Whether the condition holds.
@@ -669,7 +678,7 @@ spec:
                 nullable: true
                 type: string
               nodes:
-                description: How many nodes are upgraded, and which node is being upgraded.
+                description: How many nodes have been upgraded, and which node is being upgraded now.
                 nullable: true
                 properties:
                   current:
@@ -725,7 +734,9 @@ spec:
                 nullable: true
                 type: string
               planId:
-                description: The id of the plan that is or was rolled out, for `liftlock get PLAN`.
+                description: >-
+                  The id of the plan that is or was rolled out. You can pass this id to `liftlock
+                  get`.
                 nullable: true
                 type: string
               planVersion:

@@ -1,5 +1,5 @@
-//! The address of a coordinator, as agents and operators write it: `https://host:7443`. Also the
-//! addresses on which servers listen.
+//! Network addresses: the coordinator's address as agents and operators write it
+//! (`https://host:7443`), and the addresses on which servers listen.
 
 use std::fmt;
 use std::net::SocketAddr;

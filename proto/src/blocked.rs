@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use crate::convert::same_variants;
 use crate::{named, same_fields};
 
-/// The annotation with which an operator sets what happens if this Node cannot be drained: `pause`,
-/// `skip` or `force`.
+/// The key of a Node annotation that operators can set. Its value says what happens if the Node
+/// cannot be drained: `pause`, `skip` or `force`.
 pub const ON_BLOCKED: &str = "liftlock.dev/on-blocked";
 
 /// Part of the message with which a drain reports pods that it cannot evict now. `liftlock status`
@@ -18,7 +18,7 @@ named! {
     /// refused.
     #[derive(Default)]
     pub enum OnBlocked {
-        /// The node counts as failed. The plan's `on_failure` decides what follows.
+        /// The node counts as failed. The plan's setting `on_failure` decides what happens next.
         #[default]
         Pause = "pause",
         /// The node is rolled back, and the rollout continues without it.

@@ -53,12 +53,12 @@ mod tests {
     }
 
     #[test]
-    fn cause_inside_an_io_error_is_found() {
+    fn find_cause_finds_an_error_that_is_wrapped_in_an_io_error() {
         assert!(matches!(find_cause(&wrapped()), Some(rustls::Error::InvalidCertificate(_))));
     }
 
     #[test]
-    fn error_causes_are_printed_once_and_outermost_first() {
+    fn chain_of_error_causes_is_printed_from_outermost_to_innermost_without_duplicates() {
         assert_eq!(causes(&wrapped()), "transport error: invalid peer certificate: Expired");
     }
 }

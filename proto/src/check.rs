@@ -9,13 +9,13 @@ impl Check {
         Self::new(name, CheckResult::Passed, finding.into(), String::new())
     }
 
-    /// A check that found a problem, but the problem does not stop Liftlock from working.
+    /// A check that found a problem. The problem does not stop Liftlock from working.
     pub fn warning(name: &str, finding: impl Into<String>, fix: impl Into<String>) -> Self {
         Self::new(name, CheckResult::Warning, finding.into(), fix.into())
     }
 
-    /// Creates the result of a failed check. The problem stops Liftlock from working now, or will
-    /// stop the next upgrade.
+    /// Creates the result of a failed check. Use it for a problem that stops Liftlock from working
+    /// now, or that will stop the next upgrade.
     pub fn failed(name: &str, finding: impl Into<String>, fix: impl Into<String>) -> Self {
         Self::new(name, CheckResult::Failed, finding.into(), fix.into())
     }

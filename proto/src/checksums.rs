@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path};
 
-/// Parses a list with one file on each line: `DIGEST  NAME` or `DIGEST *NAME`. Returns the digest
-/// of each name, in lower case. Every name is a relative path without `..`. An error gives the
-/// number of the invalid line.
+/// Parses a list with one file on each line: `DIGEST NAME` or `DIGEST *NAME`. Returns a map from
+/// each file name to the file's lower-case digest. Every name must be a relative path without `..`.
+/// An error gives the number of the invalid line.
 pub fn parse(text: &str) -> Result<BTreeMap<String, String>, String> {
     let mut listed = BTreeMap::new();
     for (number, line) in (1..).zip(text.lines()) {
@@ -13,9 +13,12 @@ pub fn parse(text: &str) -> Result<BTreeMap<String, String>, String> {
             continue;
         }
         let refuse = |why: &str| format!("line {number}, {line:?}: {why}");
-        let (sum, name) = line
-            .split_once(' ')
-            .ok_or_else(|| refuse("it does not have sha256sum's format `SHA-256  name`"))?;
+        let (sum, name) = line.split_once(' ').ok_or_else(|| {
+            refuse(
+                "the line does not have sha256sum's format (checksum, two spaces, file \
+                name)",
+            )
+        })?;
         let name = name.strip_prefix([' ', '*']).unwrap_or(name);
         let name = name.strip_prefix("./").unwrap_or(name);
         if !is_sha256(sum) {

@@ -6,8 +6,7 @@ use crate::convert::is_default;
 use crate::same_fields;
 use crate::strategy::Strategy;
 
-/// How control planes reach the target version. By default they are upgraded in place and are not
-/// replaced.
+/// Whether control planes are upgraded in place (the default) or replaced.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct ControlPlanes {

@@ -36,7 +36,8 @@ pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 /// changes that:
 /// - `option` and `list`: the values in an `Option` or a `Vec` are converted.
 /// - `nested`: the field is a message. It is left out if it has its default value.
-/// - `oneof`: like `option`, but a value becomes `None` if only later versions know its kind.
+/// - `oneof`: like `option`, but a variant that only later versions of Liftlock know becomes
+///   `None`.
 #[macro_export]
 macro_rules! same_fields {
     ($($Type:ident { $($field:ident $(: $word:ident)?),+ $(,)? })+) => {$(
@@ -111,10 +112,11 @@ macro_rules! read_field {
     };
 }
 
-/// Converts enumerations to and from the gRPC enumerations with the same names and values. A gRPC
-/// message stores each value as a number. An unknown number is treated as 0. If the Rust
-/// enumeration has no value for 0, the conversion fails. In the macro call, write the error message
-/// for this case after the word `or`.
+/// Generates conversions between a Rust enum and the gRPC enum that has the same name and variants.
+///
+/// A gRPC message stores a variant as a number, and an unknown number is treated as 0. If the Rust
+/// enum has no variant for 0, converting 0 fails. For such an enum, add `or` and an error message
+/// to the macro call.
 macro_rules! same_variants {
     ($($Type:ident { $($Value:ident),+ } $(, or $why:tt)?)+) => {$(
         impl From<$Type> for $crate::v1::$Type {
@@ -145,7 +147,8 @@ macro_rules! same_variants {
 }
 pub(crate) use same_variants;
 
-/// Converts types to and from their text form, which messages, documents and stored JSON use.
+/// Implements the conversions between each given type and `String`. Messages, documents and stored
+/// JSON contain these types as text.
 macro_rules! as_text {
     ($($Type:ident),+) => {$(
         impl TryFrom<String> for $Type {

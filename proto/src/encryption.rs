@@ -1,6 +1,10 @@
 //! Encryption with age (<https://age-encryption.org>), for secrets that leave a machine.
 
-#![expect(deprecated, reason = "age prefers post-quantum keys, but most keys of users are X25519 keys")]
+#![expect(
+    deprecated,
+    reason = "age deprecates X25519 keys in favour of post-quantum keys, but most users \
+    have X25519 keys"
+)]
 
 use std::fmt;
 use std::io::{self, BufReader, Read, Write};
@@ -68,7 +72,7 @@ impl FromStr for SecretKey {
         line.parse()
             .map(Self::Classic)
             .or_else(post_quantum)
-            .map_err(|_| "it contains no age private key: `age-keygen -o FILE` makes such a file")
+            .map_err(|_| "it contains no age private key: to create a key file, run `age-keygen -o FILE`")
     }
 }
 
@@ -103,7 +107,7 @@ impl SecretKey {
         }
     }
 
-    /// The public key that belongs to this key.
+    /// Returns the public key of this private key.
     pub fn recipient(&self) -> Recipient {
         match self {
             Self::Classic(key) => Recipient::Classic(key.to_public()),

@@ -18,12 +18,12 @@ use crate::pinned::{ForeignCa, PinnedCa, certificate_sha256};
 use crate::v1::agent_service_client::AgentServiceClient;
 use crate::v1::{EnrollRequest, EnrollResponse};
 
-/// The time limit for a connection, including TLS.
+/// The time limit for opening a connection, including the TLS handshake.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The time between two keep-alive pings on an idle connection, and also the time limit for the
-/// answer. If the coordinator hangs or loses power, a client notices this within two such periods.
-/// That is well before a lease expires.
+/// The time between two keep-alive pings on an idle connection. The time limit for the answer to a
+/// ping has the same value. So if the coordinator hangs or loses power, a client notices within 2 ×
+/// `KEEP_ALIVE`, well before a lease expires.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
 /// Why a connection could not be made.
@@ -58,9 +58,9 @@ pub fn new_key() -> Result<String, rcgen::Error> {
 
 /// A private key and the request to certify it.
 pub struct CertificateRequest {
-    /// The private key, PEM. It never leaves this machine.
+    /// The private key in PEM format. It never leaves the machine that requests the certificate.
     pub key_pem: String,
-    /// The request to certify the key: PKCS#10, DER.
+    /// The certificate signing request for the key, as DER-encoded PKCS#10.
     pub csr_der: Vec<u8>,
 }
 

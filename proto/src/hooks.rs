@@ -1,5 +1,5 @@
-//! Hooks that a node's agent calls. A plan has only the names of these hooks. The agent's own
-//! configuration has the command for each name.
+//! Hooks that a node's agent calls. A plan contains only the names of these hooks. The agent's own
+//! configuration maps each name to a command.
 
 use serde::{Deserialize, Serialize};
 

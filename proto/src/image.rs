@@ -25,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn registry_port_and_digest_are_not_mistaken_for_the_tag() {
+    fn image_tag_is_not_confused_with_a_registry_port_or_a_digest() {
         for (image, expected) in [
             ("etcd", ("etcd", None)),
             ("registry.k8s.io/etcd:3.6.8-0", ("registry.k8s.io/etcd", Some("3.6.8-0"))),

@@ -3,10 +3,10 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// A join token, which works once. Its `Debug` form omits the secret.
+/// A join token. It can be used only once. Its `Debug` output omits the secret.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
-    /// Identifies the token in lists: 8 lower-case hexadecimal digits.
+    /// The token's id: 8 lower-case hexadecimal digits. Lists of tokens show this id.
     pub id: String,
     /// The secret that the coordinator checks: 64 lower-case hexadecimal digits.
     pub secret: String,
@@ -14,8 +14,8 @@ pub struct JoinToken {
     pub ca_sha256: String,
 }
 
-/// The text is not a join token. The error does not repeat the text, because it can contain a
-/// secret.
+/// The input is not a join token. The error message does not quote the input, because the input may
+/// contain a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "this is not a join token: a join token has the form liftlock1.ID.SECRET.HASH; create one with `liftlock token create --node NAME`"

@@ -33,10 +33,11 @@ where
     list(value, "a list, such as [\"a\", \"b\"]")
 }
 
-/// Reads a list of values into an `Option`, for serde's `deserialize_with` on a setting that may be
-/// missing.
+/// Deserializes an optional setting that is a list of values. Use it with serde's
+/// `deserialize_with`.
 ///
 /// # Errors
+///
 /// If the value is not a list, or one of its items is invalid.
 pub fn optional_list<'de, D, T>(value: D) -> Result<Option<Vec<T>>, D::Error>
 where

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::convert::as_text;
 
-/// The name of a Kubernetes Node: a DNS-1123 subdomain. It can safely be the name of a file.
+/// The name of a Kubernetes Node: a DNS-1123 subdomain. It is safe to use as a file name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct NodeName(String);
@@ -18,8 +18,8 @@ pub struct NodeName(String);
 #[serde(try_from = "String", into = "String")]
 pub struct PlanId(String);
 
-/// The number of a lease. It is higher than the number of every earlier lease, also after the
-/// coordinator was restarted. 0 means that there is no lease.
+/// The number of a lease. Each lease has a higher number than every earlier lease, even across
+/// restarts of the coordinator. 0 means that there is no lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct FencingToken(pub u64);

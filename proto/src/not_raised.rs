@@ -1,5 +1,6 @@
-//! The taint that Liftlock sets on nodes that are not upgraded yet. Because of this taint, the
-//! scheduler moves evicted pods to upgraded nodes if these have room. So most pods move only once.
+//! The taint that Liftlock sets on nodes that are not upgraded yet. The taint makes the scheduler
+//! place evicted pods on upgraded nodes, as long as those nodes have room. So most pods move only
+//! once.
 
 /// The taint's key.
 pub const KEY: &str = "liftlock.dev/not-raised";

@@ -52,7 +52,8 @@ pub fn is_version(package_version: &str, wanted: &str) -> bool {
     package_version == wanted || bare == Some(wanted)
 }
 
-/// Where a node's packages come from. The default is apt with repositories that offer all minors.
+/// Where a node's packages come from. The default is apt, with repositories that offer all
+/// Kubernetes minor versions.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct PackageSource {
@@ -62,13 +63,15 @@ pub struct PackageSource {
     /// and images from registries.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub directory: Option<String>,
-    /// Whether each of the node's repositories offers only one minor, like those of pkgs.k8s.io.
+    /// Whether each of the node's repositories offers only one minor version of Kubernetes, as the
+    /// repositories of pkgs.k8s.io do.
     #[serde(skip_serializing_if = "is_default")]
     pub split_by_minor: bool,
 }
 
 impl PackageSource {
-    /// Whether this is the default: apt, with repositories that offer all minors.
+    /// Whether this is the default package source: apt, with repositories that offer all Kubernetes
+    /// minor versions.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
@@ -116,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn package_version_matches_with_and_without_its_revision() {
+    fn requested_package_version_may_omit_the_revision() {
         for (wanted, expected) in [("0.2.0+7-1", true), ("0.2.0+7", true), ("0.2.0", false), ("", false)] {
             assert_eq!(is_version("0.2.0+7-1", wanted), expected, "{wanted:?}");
         }

@@ -13,7 +13,8 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, DigitallySignedStruct, OtherError, RootCertStore, SignatureScheme};
 use sha2::{Digest, Sha256};
 
-/// SHA-256 of a certificate's DER form in lower-case hexadecimal, as in join tokens.
+/// Computes the SHA-256 of a DER-encoded certificate. Returns the hash in lower-case hexadecimal,
+/// the format that join tokens use.
 pub fn certificate_sha256(der: &[u8]) -> String {
     use std::fmt::Write as _;
     Sha256::digest(der).iter().fold(String::with_capacity(64), |mut text, byte| {
@@ -33,8 +34,8 @@ pub struct ForeignCa {
     pub expected: String,
 }
 
-/// Accepts a coordinator only if the CA with the expected hash has signed its certificate, and the
-/// certificate is valid for the host in the coordinator's address.
+/// Verifies the coordinator's certificate. The certificate must be signed by the CA with the
+/// expected hash. It must also be valid for the host in the coordinator's address.
 #[derive(Debug)]
 pub struct PinnedCa {
     ca_sha256: String,

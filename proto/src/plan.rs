@@ -1,4 +1,5 @@
-//! A plan: the nodes in their order, each with its steps.
+//! Defines a plan. A plan lists the nodes in the order of their upgrade, and the steps for each
+//! node.
 
 use serde::{Deserialize, Serialize};
 
@@ -48,7 +49,7 @@ named! {
         Halt = "halt",
         /// The failed node is rolled back. Then the rollout waits for an operator.
         RollBackNode = "roll-back-node",
-        /// Every changed node is rolled back, the last one first.
+        /// All changed nodes are rolled back, in the reverse order of their upgrade.
         RollBackCluster = "roll-back-cluster",
     }
 }
@@ -75,9 +76,9 @@ pub struct Policy {
     /// then does not install the kubelet and kubectl packages.
     #[serde(skip_serializing_if = "is_default")]
     pub redeploy: bool,
-    /// In an upgrade over several minor versions, upgrade workers only at the last stop. The
-    /// exception is an earlier stop at which their kubelets would become too old for the control
-    /// plane: workers are upgraded there too.
+    /// In an upgrade over several minor versions, upgrade workers only at the last stop. A worker
+    /// is also upgraded at an earlier stop if its kubelet would otherwise become too old for the
+    /// control plane.
     #[serde(skip_serializing_if = "is_default")]
     pub workers_skip_stops: bool,
     /// How workers are upgraded.
@@ -189,7 +190,7 @@ impl Role {
 
 same_variants! {
     Role { FirstControlPlane, ControlPlane, Worker }, or "the gRPC message gives a node an unknown role"
-    Purpose { Raise, RollBack }, or "the gRPC message gives a lease an unknown purpose"
+    Purpose { Raise, RollBack }, or "the purpose of a lease in the gRPC message is unknown"
     OnFailure { Halt, RollBackNode, RollBackCluster }
 }
 
@@ -204,7 +205,8 @@ same_fields! {
     Replacement { old, with }
 }
 
-/// Converts the steps of a message. Fails if this version of Liftlock does not know one of them.
+/// Converts steps from their protobuf messages. Fails if this version of Liftlock does not know one
+/// of the steps.
 pub fn steps(messages: Vec<v1::Step>) -> Result<Vec<Step>, MessageError> {
     messages.into_iter().map(TryInto::try_into).collect()
 }

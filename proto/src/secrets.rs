@@ -10,22 +10,24 @@ use serde_json::Value;
 /// What is shown instead of a secret.
 pub const MASK: &str = "***";
 
-/// If the name of a setting contains one of these words, its value is a secret. The words are in
-/// lower case.
+/// A setting's value is a secret if the setting's name contains one of these words. The words are
+/// in lower case.
 const SECRETS: [&str; 8] =
     ["password", "passwd", "passphrase", "secret", "token", "credential", "private", "cookie"];
 
-/// If the name of a setting ends with one of these words, its value is a path and not a secret.
+/// A setting's value is a path, not a secret, if the setting's name ends with one of these words.
 const PATHS: [&str; 4] = ["file", "path", "dir", "folder"];
 
-/// The names of the JSON fields that report the values of an operator's settings, such as a flag in
-/// a static pod manifest. Any such value can be a secret, so these fields are always masked.
+/// The names of the JSON fields that are always masked. These fields contain values that an
+/// operator has set, such as the value of a flag in a static pod manifest. Any such value can be a
+/// secret.
 const VALUES: [&str; 2] = ["value", "instead"];
 
 /// In an error message, this prefix comes before the output of a failed command.
 const OUTPUT: &str = "last output: ";
 
-/// The start of every JSON Web Token: the first characters of a JSON object in Base64.
+/// Every JSON Web Token starts with this text. It is the Base64 encoding of the start of a JSON
+/// object.
 const JSON_WEB_TOKEN: &str = "eyJ";
 
 /// The start of a TOML error message. Such a message quotes lines of the configuration file.
@@ -63,12 +65,13 @@ pub fn cleaned(name: &str, value: Value) -> Value {
     }
 }
 
-/// Returns whether `words` is an operator's command with at least one argument. `words` is the
-/// value of the JSON field `name`.
+/// Returns whether `words` is an operator's command with at least one argument. An operator's
+/// command is a command that an operator has configured. `words` is the value of a JSON field, and
+/// `name` is that field's name.
 ///
-/// The field `command` always holds a command that an operator has configured. The field `commands`
-/// can also contain Liftlock's own commands. Liftlock's commands start with the bare name of a
-/// program, whereas an operator's command starts with an absolute path.
+/// The field `command` always holds an operator's command. The field `commands` can also contain
+/// Liftlock's own commands. Liftlock's commands start with the bare name of a program, whereas an
+/// operator's command starts with an absolute path.
 fn is_own_command(name: &str, words: &[Value]) -> bool {
     let Some(program) = words.first().and_then(Value::as_str) else { return false };
     words.len() > 1 && (name == "command" || (name == "commands" && is_operators_own(program)))
@@ -89,8 +92,9 @@ pub fn masked_command(command: &str) -> String {
     }
 }
 
-/// Masks the secrets in the output of a command. If an operator has configured the command, the
-/// whole output is masked, because it can contain any secret.
+/// Masks the secrets in the output of a command. If the command comes from an operator's
+/// configuration, the whole output is masked, because such a command could print any kind of
+/// secret.
 pub fn masked_output(command: &str, output: &str) -> String {
     if is_operators_own(command) { format!("{MASK}\n") } else { masked_lines(output, |_| true) }
 }
@@ -101,8 +105,8 @@ pub fn is_operators_own(command: &str) -> bool {
     command.starts_with('/')
 }
 
-/// Masks the secrets in a text with many messages, such as a log. The function `starts` returns
-/// true for the first line of each message.
+/// Masks the secrets in a text with many messages, such as a log. The predicate `starts` must
+/// return true for the first line of each message.
 pub fn masked_lines(text: &str, starts: impl Fn(&str) -> bool) -> String {
     let text = without_private_keys(text);
     let mut messages: Vec<String> = Vec::new();
@@ -175,8 +179,8 @@ fn masked_line(line: &str) -> String {
     if hidden.is_empty() { shown } else { shown + MASK }
 }
 
-/// Returns the position in a line at which the value of the first secret setting starts. Returns
-/// `None` if the line has no secret setting.
+/// Finds the first secret setting in `line`, and returns the position at which its value starts.
+/// Returns `None` if the line has no secret setting.
 fn secret_begins(line: &str) -> Option<usize> {
     let is_separator = |c: char| matches!(c, '=' | ':' | ' ');
     let found = line.match_indices(is_separator).find(|&(at, separator)| {
@@ -271,8 +275,8 @@ fn without_random_words(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for part in text.split_inclusive(|c: char| !is_code(c)) {
         let word = part.trim_end_matches(|c: char| !is_code(c));
-        // Also mask a word that follows a masked word and a dot. It may be the next part of a JSON
-        // Web Token, whose parts are separated by dots.
+        // If a masked word is followed by a dot and another word, mask that word too. It may be the
+        // next part of a JSON Web Token, because dots separate the parts of such a token.
         let follows = shown.strip_suffix('.').is_some_and(|before| before.ends_with(MASK));
         if (is_random(word) || (follows && !word.is_empty())) && !shown.ends_with("sha256:") {
             shown.push_str(MASK);
@@ -358,9 +362,10 @@ mod tests {
         }
     }
 
-    /// If an operator has configured a command, both its arguments and its output are masked.
+    /// If a command comes from an operator's configuration, its arguments and its output are
+    /// masked.
     #[test]
-    fn operator_commands_have_their_arguments_and_output_masked() {
+    fn masking_hides_both_the_arguments_and_the_output_of_a_custom_command() {
         assert_eq!(masked_command("/opt/lb --pin 1234"), "/opt/lb ***");
         assert_eq!(masked_command("/opt/lb"), "/opt/lb");
         assert_eq!(masked_command("kubeadm upgrade node"), "kubeadm upgrade node");
@@ -369,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn all_hook_output_up_to_the_next_log_entry_is_masked() {
+    fn hook_output_in_a_log_is_masked_up_to_the_next_log_entry() {
         let log = "2026-01-01T12:00:00.000000Z  WARN a hook failed: `/opt/x`; its last output: a\nplain secret\n\
                    2026-01-01T12:00:01.000000Z  INFO next\n";
         let shown = masked_lines(log, starts_entry);
@@ -383,7 +388,7 @@ mod tests {
     /// The arguments of a command are masked. File paths and host names in the settings stay
     /// visible.
     #[test]
-    fn command_arguments_in_settings_are_masked() {
+    fn secret_masking_hides_the_arguments_of_custom_commands_in_the_settings() {
         let settings = json!({
             "names": ["lift.example"],
             "hooks": {

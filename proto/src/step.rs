@@ -12,9 +12,9 @@ use crate::v1::step::Kind;
 use crate::version::KubernetesVersion;
 use crate::{convert_field, read_field, v1};
 
-/// The version of the list of steps. Increase this number whenever the meaning of a step changes.
-/// The coordinator refuses an agent whose version of the list differs from its own. In the same
-/// way, an agent refuses a journal with a different version.
+/// The version number of the list of steps. Increase it whenever the meaning of a step changes. The
+/// coordinator and an agent must have the same number, or the coordinator refuses the agent. In the
+/// same way, an agent refuses a journal with a different number.
 pub const STEP_LIST_VERSION: u32 = 5;
 
 /// A step of a plan, with its arguments. No step runs an arbitrary command.
@@ -40,8 +40,8 @@ pub enum Step {
     /// Pulls an etcd image from the registry that kubeadm-config names. The step does not disrupt
     /// the node.
     PullEtcdImage {
-        /// The Kubernetes version that the cluster runs. It is needed because it is part of the
-        /// file names of image archives.
+        /// The Kubernetes version that the cluster runs. The step needs it because the file names
+        /// of image archives contain this version.
         version: KubernetesVersion,
         /// The release of etcd, which determines the image's tag.
         release: EtcdRelease,
@@ -63,11 +63,12 @@ pub enum Step {
     /// Saves manifests, pki, kubeconfigs, kubelet files, `ConfigMap`s and package versions in the
     /// backup folder.
     BackUpNode {
-        /// The role of the node. Only control planes have manifests and pki.
+        /// The role of the node. Only control planes have static pod manifests and the control
+        /// plane's certificates (`pki`).
         role: Role,
     },
-    /// Saves a list of the protected paths, and copies of the small files in them, in the node's
-    /// backup folder.
+    /// Saves two things in the node's backup folder: a list of the protected paths, and copies of
+    /// the small files under these paths.
     SealProtectedPaths {},
     /// Switches the node's package repositories to the minor of the target version. This step is
     /// needed only if each minor version has its own repository.
@@ -105,8 +106,8 @@ pub enum Step {
         /// release.
         release: EtcdRelease,
     },
-    /// Checks that this node's control plane runs the target version: its containers, its endpoint
-    /// `readyz` and kubeadm-config.
+    /// Checks that this node's control plane runs the target version. The step looks at the
+    /// containers, the API server's `readyz` endpoint and kubeadm-config.
     VerifyControlPlane {
         /// The target version.
         version: KubernetesVersion,
@@ -131,16 +132,16 @@ pub enum Step {
         /// The target version.
         version: KubernetesVersion,
     },
-    /// Replaces the node's whole system by running a command from the node's configuration. Before
-    /// that, the step copies the protected paths to a folder that survives the replacement. The
-    /// step is complete when the protected paths are restored, and kubeadm and the kubelet have the
-    /// target version.
+    /// Replaces the node's whole operating system. First, the step copies the protected paths to a
+    /// folder that survives the replacement. Then it runs a command from the node's configuration.
+    /// The step is complete when both conditions hold: the protected paths are restored, and
+    /// kubeadm and the kubelet have the target version.
     Redeploy {
         /// The target version.
         version: KubernetesVersion,
-        /// The command that replaces the whole system, copied from the node's configuration. The
-        /// plan shows this command. An agent refuses the step if its configuration has another
-        /// command.
+        /// The command that replaces the node's operating system. The plan copies this command from
+        /// the node's configuration and shows it. The agent refuses the step if the configuration
+        /// now has a different command.
         command: Vec<String>,
         /// If true, the operator accepts an outage of the Kubernetes API. An outage cannot be
         /// avoided if etcd has only one or two members.
@@ -192,9 +193,9 @@ pub enum Step {
     /// Compares the protected paths with the list that [`Step::SealProtectedPaths`] saved, and
     /// restores changed files from the saved copies. Fails if something cannot be restored.
     VerifyProtectedPaths {},
-    /// Applies the add-on manifests for the target version that are stored on this node. Runs after
-    /// the node's control plane was upgraded. Deletes objects that Liftlock applied earlier and
-    /// that the manifests no longer contain.
+    /// Applies the add-on manifests for the target version. The manifests are stored on this node.
+    /// The step runs after the node's control plane was upgraded. It also deletes each object that
+    /// Liftlock applied earlier, if the manifests no longer contain the object.
     ApplyAddons {
         /// The target version.
         version: KubernetesVersion,
@@ -228,8 +229,8 @@ pub enum Reversal {
     /// To undo the step, the agent runs `kubeadm upgrade apply --force` with the earlier version.
     /// This works only if the upgrade did not change etcd's minor version.
     KubeadmForce,
-    /// The agent cannot undo the step, because the earlier state is lost. Only an operator can undo
-    /// it.
+    /// The step destroys the earlier state, so the agent cannot undo the step. Only an operator can
+    /// undo the step.
     Never,
 }
 
@@ -291,7 +292,7 @@ impl Step {
     }
 }
 
-/// The error if a message has a step that only a newer version of Liftlock knows.
+/// The error text for a gRPC message that contains a step from a newer version of Liftlock.
 pub(crate) const UNKNOWN_STEP: &str =
     "the gRPC message contains a step that this version of Liftlock does not know";
 

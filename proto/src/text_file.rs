@@ -1,10 +1,12 @@
-//! Decodes files that people write: UTF-8, or UTF-16 as some editors on Windows save it.
+//! Decodes hand-written text files. Accepts UTF-8 and also UTF-16, because some editors on Windows
+//! save files as UTF-16.
 
 use std::borrow::Cow;
 
 use encoding_rs::UTF_8;
 
-/// The error if a file is not valid text in its encoding. Lines and columns are counted from 1.
+/// An error: a file contains bytes that are invalid in its encoding. Lines and columns are counted
+/// from 1.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}, column {column}: this is not {encoding} text")]
 pub struct NotText {

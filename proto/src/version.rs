@@ -14,7 +14,8 @@ use crate::convert::as_text;
 pub struct KubernetesVersion {
     /// The major release, which is always 1 so far.
     pub major: u16,
-    /// The minor release. An upgrade increases it by at most one.
+    /// The minor version. On an upgrade path, it increases by at most one from each stop to the
+    /// next.
     pub minor: u16,
     /// The patch release.
     pub patch: u16,

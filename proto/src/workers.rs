@@ -22,15 +22,15 @@ pub const SOAK_SECONDS: u32 = 600;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Workers {
-    /// How many workers of a pool may be unavailable at once. Workers that failed, that are not
-    /// Ready or that are cordoned count as unavailable too. If this is `None`, workers are upgraded
+    /// How many workers of a pool may be unavailable at once. A worker also counts as unavailable
+    /// if it has failed, is not Ready or is cordoned. If this field is `None`, workers are upgraded
     /// one at a time, no matter how many other workers are unavailable.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_unavailable: Option<Share>,
-    /// The number of workers that may fail while the rollout continues. If more workers fail, no
-    /// further node is upgraded.
+    /// How many workers may fail without stopping the rollout. If more workers fail, no further
+    /// node is upgraded.
     pub failure_budget: u32,
-    /// The canaries of each pool that does not set [`Pool::canary`].
+    /// The default canary settings. They apply to every pool that does not set [`Pool::canary`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub canary: Option<Canary>,
     /// The pools in the order of their upgrade. Workers that no pool selects come last.
@@ -42,7 +42,7 @@ pub struct Workers {
     /// Whether workers are upgraded in place or replaced with other machines.
     #[serde(skip_serializing_if = "is_default")]
     pub strategy: Strategy,
-    /// The number of machines that join the cluster at once with [`Strategy::Surge`]. The same
+    /// For [`Strategy::Surge`]: the number of machines that join the cluster at once. The same
     /// number of old workers then leave. `None` means one machine.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_surge: Option<Share>,
@@ -58,7 +58,7 @@ pub struct Workers {
     pub soak_seconds: Option<u32>,
 }
 
-/// A number or a percentage of a pool's workers.
+/// A number of workers, given either as an absolute count or as a percentage of a pool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Share {
     /// A number of workers.
@@ -67,8 +67,8 @@ pub enum Share {
     Percent(u32),
 }
 
-/// The settings for canaries, the workers that are upgraded first and one at a time. The other
-/// workers follow after a waiting period, the soak time.
+/// The settings for canaries. Canaries are the workers that are upgraded first, one at a time. The
+/// other workers follow after a waiting period, which is called the soak time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Canary {
@@ -290,7 +290,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn share_of_workers_is_a_number_or_a_percentage() {
+    fn worker_count_can_be_given_as_a_number_or_a_percentage() {
         assert_eq!("2".parse(), Ok(Share::Nodes(2)));
         assert_eq!("20%".parse(), Ok(Share::Percent(20)));
         for refused in ["", "0", "0%", "101%", "-1", "+1", "1.5", "20 %", "%", "two", "99999999999"] {

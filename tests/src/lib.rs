@@ -1,5 +1,4 @@
-//! Stand-in nodes, on which Liftlock's real programs run unchanged, and the fleet that starts these
-//! programs.
+//! Test support for running Liftlock's real programs, unchanged, on simulated ("stand-in") nodes.
 //!
 //! [`standin`] simulates the machines and their cluster: folders, programs and servers. [`fleet`]
 //! runs Liftlock itself: the processes of a coordinator, of agents and of the command line. The

@@ -1,4 +1,5 @@
-//! docs/reference.md, made from the code: verbs, options, gates, exit codes and settings.
+//! Generates docs/reference.md from the code. The page lists subcommands, options, gates, exit
+//! codes and settings.
 
 use std::fmt::Write as _;
 
@@ -80,7 +81,7 @@ pub fn reference() -> String {
     page
 }
 
-/// Adds a program to the page: a heading, its shared options, and every verb.
+/// Adds a program to the page: a heading, the program's shared options, and its subcommands.
 fn program(page: &mut String, command: Command) {
     let mut command =
         command.disable_help_subcommand(true).disable_help_flag(true).disable_version_flag(true);
@@ -119,8 +120,8 @@ fn verbs(page: &mut String, command: &Command) {
     }
 }
 
-/// If the subcommand `verb` has all options of `liftlock plan`, returns the subcommand `plan`.
-/// Returns `None` for `plan` itself.
+/// Returns the definition of `liftlock plan` if the subcommand `verb` has all options of `liftlock
+/// plan`. Returns `None` otherwise, or if `verb` is `plan` itself.
 fn extended<'a>(verb: &Command, command: &'a Command) -> Option<&'a Command> {
     let plan = command.find_subcommand("plan").filter(|plan| plan.get_name() != verb.get_name())?;
     plan.get_arguments().all(|argument| has(verb, argument)).then_some(plan)

@@ -37,7 +37,7 @@ const REDACTIONS: [(&str, &str); 16] = [
     (r"(\S)  +", "${1}  "),
 ];
 
-/// Compares a text with the golden file of this name.
+/// Compares `text` with the golden file `name`.
 #[track_caller]
 fn golden(name: &str, text: &str) {
     let mut settings = insta::Settings::clone_current();
@@ -76,7 +76,7 @@ async fn help(name: &str, program: &Utf8Path, verbs: &[&str]) {
 }
 
 #[tokio::test]
-async fn every_verb_prints_the_expected_help() {
+async fn every_subcommand_prints_the_expected_help() {
     let binaries = Binaries::find().unwrap();
     let verbs = [
         "",
@@ -195,9 +195,9 @@ fn write_document(path: &Utf8Path) {
 }
 
 /// Makes the printed history independent of timing. Sorts the events of nodes that work in
-/// parallel, and removes the number of each event. Also replaces `step-adopted` with
-/// `step-succeeded`, because timing decides whether the agent finds a step complete or waits for
-/// its end.
+/// parallel, and removes each event's sequence number. Also replaces `step-adopted` with
+/// `step-succeeded`, because timing decides whether a step is already complete when the agent
+/// checks it.
 fn ordered(history: &str) -> String {
     let mut lines: Vec<String> = history
         .lines()

@@ -1,6 +1,6 @@
-//! Checks that there are no circular imports between folders. Circular imports are allowed only
-//! between files in the same folder. So a reader can understand a folder without reading the code
-//! that uses it.
+//! Checks that there are no circular imports between folders. This rule lets a reader understand a
+//! folder without reading the code that uses the folder. Files in the same folder may import each
+//! other.
 
 #![expect(clippy::disallowed_methods, reason = "tests use files directly")]
 
@@ -96,9 +96,9 @@ fn follow(path: Utf8PathBuf, name: &Ident) -> Utf8PathBuf {
     }
 }
 
-/// Returns the two sibling modules that contain the modules `user` and `target`. For `a/x` and
-/// `b/y`, the siblings are `a` and `b`. Returns `None` if one module is inside the other, because
-/// the file `a.rs` counts as part of the folder `a`.
+/// Finds two sibling modules: one contains the module `user`, and the other contains the module
+/// `target`. For `a/x` and `b/y`, the siblings are `a` and `b`. The file `a.rs` counts as part of
+/// the folder `a`. Returns `None` if `user` is inside `target`, or `target` is inside `user`.
 fn neighbours<'a>(user: &'a Utf8Path, target: &'a Utf8Path) -> Option<(&'a Utf8Path, &'a Utf8Path)> {
     let folder = user.ancestors().find(|folder| target.starts_with(folder))?;
     let inside = |path: &'a Utf8Path| path.ancestors().find(|part| part.parent() == Some(folder));
@@ -145,8 +145,8 @@ fn circle_through(module: &Utf8Path, imports: &Imports) -> Option<Vec<String>> {
     None
 }
 
-/// Finds circular imports that involve a folder. Returns one line for each import in the circle, or
-/// no lines if there is no circle.
+/// Finds an import cycle in which at least one module is a folder of submodules. Returns one line
+/// for each import in the cycle, or no lines if there is no such cycle.
 fn circle(source: &Utf8Path) -> Result<Vec<String>> {
     let imports = imports(source)?;
     let mut folders = imports.keys().filter(|module| source.join(module).is_dir());

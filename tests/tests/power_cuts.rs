@@ -1,8 +1,11 @@
-//! Power cuts while the agent writes its journal, its fencing token or a backup of its node, or
-//! while the coordinator writes its store. A power cut may follow any of the writes. For each of
-//! these moments, the tests build the states that the disk may be in, and open each state with the
-//! code that wrote it. No acknowledged record may be lost, no partial record may be accepted, and
-//! no partial backup may have the name of a complete one.
+//! Tests power cuts during writes to disk. The agent writes its journal, its fencing token and the
+//! backups of its node. The coordinator writes its store.
+//!
+//! A power cut may follow any write. For each such moment, the tests build the possible states of
+//! the disk. They open each state with the code that wrote the data, and check these rules:
+//! - No acknowledged record is lost.
+//! - No partial record is accepted.
+//! - No partial backup has the name of a complete backup.
 //!
 //! The tests record real system calls: a child process of the test makes the writes on a real file
 //! system.
@@ -88,7 +91,7 @@ fn utf8(path: &Path) -> &Utf8Path {
 
 // Tests of the agent's journal and fencing token.
 
-/// The fencing tokens of two leases, one after the other.
+/// The fencing tokens of two consecutive leases.
 const TOKENS: [u64; 2] = [7, 8];
 
 fn header(token: u64) -> Header {
@@ -100,8 +103,8 @@ fn header(token: u64) -> Header {
 fn events() -> Vec<Event> {
     let spent = Spent::default();
     let started = |index, attempt| Event::Started { index, attempt, pre: json!("as it was") };
-    // Make these records longer than one disk block, to test a disk that writes a record's later
-    // blocks before its first one.
+    // Make these records longer than one disk block. The test can then simulate a disk that writes
+    // the later blocks of a record before the first block.
     let ended = Event::Ended(End { failure: Some("no".repeat(900)), lease_ms: 1, spent, blocked: false });
     let failed = |index| Event::Failed { index, failure: "no room".repeat(200), spent };
     vec![
@@ -245,7 +248,8 @@ fn write_store(folder: &Path, acknowledge: &mut dyn FnMut(&str)) {
 }
 
 /// Writes commits to the store, and reopens the store before each commit. sled writes the most data
-/// when it opens a store that has changed, so each reopening adds many points for a power cut.
+/// when it opens a store that has changed. So each reopening gives the test many more points at
+/// which to simulate a power cut.
 fn write_restarted_store(folder: &Path, acknowledge: &mut dyn FnMut(&str)) {
     wait_to_be_followed().unwrap();
     for number in 1..=4 {
@@ -254,9 +258,9 @@ fn write_restarted_store(folder: &Path, acknowledge: &mut dyn FnMut(&str)) {
     }
 }
 
-/// Writes commits, and calls only sled's `flush` after each of them. This does not make the commits
-/// durable, so the test for power cuts must find a problem. The coordinator's store does more than
-/// `flush`.
+/// Writes commits, and calls only sled's `flush` after each commit. Unlike the coordinator's store,
+/// this function does not make the commits durable. So the power cut test must find a problem in
+/// the result.
 fn write_unsynced_store(folder: &Path, acknowledge: &mut dyn FnMut(&str)) {
     wait_to_be_followed().unwrap();
     let db = sled::Config::new().path(folder).flush_every_ms(None).open().unwrap();
@@ -387,8 +391,8 @@ fn furnish(root: &Path) {
     }
 }
 
-/// Returns the root folder of the simulated node, which is a sibling of `folder`. The node keeps
-/// its backups in `folder`, where the test records all changes.
+/// Returns the root folder of the simulated node. This root folder is a sibling of `folder`. The
+/// node keeps its backups in `folder`, and the test records all changes to `folder`.
 fn node_of(folder: &Path) -> Utf8PathBuf {
     utf8(folder).with_file_name("node")
 }

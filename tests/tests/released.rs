@@ -44,7 +44,7 @@ async fn apply(fleet: &Fleet) -> Result<()> {
     fleet.operator().await?.apply(&TO.to_string(), policy).await.map(drop)
 }
 
-/// Waits for the end of the upgrade. Every node must run the target version.
+/// Waits for the end of the upgrade, and then checks that every node runs the target version.
 async fn upgraded(fleet: &Fleet) -> Result<()> {
     let rollout = fleet.operator().await?.watch_to_the_end(LIMIT).await;
     let rollout = rollout.with_context(|| fleet.last_words())?;
@@ -82,9 +82,9 @@ async fn new_coordinator_continues_an_upgrade_started_by_the_last_release() -> R
     upgraded(&fleet).await
 }
 
-/// The agents and an operator get their certificates from the last release. Then the test upgrades
-/// the coordinator and the agents, and makes the agents require signed plans. No agent has to enrol
-/// again, and the operator does not have to log in again.
+/// The agents and an operator get their certificates while Liftlock's previous release is running.
+/// Then the test upgrades the coordinator and the agents, and makes the agents require signed
+/// plans. No agent has to enrol again, and the operator does not have to log in again.
 #[tokio::test]
 #[ignore = "it needs the programs of the last release: run tests/released/run"]
 async fn agents_and_operators_keep_their_access_after_liftlock_is_upgraded() -> Result<()> {

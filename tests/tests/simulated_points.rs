@@ -1,6 +1,9 @@
-//! Simulated rollouts that are repeated with a crash at each possible point. During the replacement
-//! of a node, an agent or its machine crashes after each journal record in turn. During a parallel
-//! upgrade of workers, the coordinator crashes before or after each commit in turn.
+//! Tests that repeat a simulated rollout, with a crash at a different point in each run.
+//!
+//! In the tests that replace a node, an agent or its machine crashes. The first run crashes after
+//! the first journal record, the second run after the second record, and so on. In the tests that
+//! upgrade workers in parallel, the coordinator crashes before or after a different commit in each
+//! run.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -13,8 +16,8 @@ use liftlock_tests::simulation::schedule::{Arrives, Commit, End, Misfortune, Mom
 use liftlock_tests::simulation::workload::{PoolTerms, Pools, Standing, Wanted};
 
 /// Runs the rollout repeatedly, first with the fault at point 1, then at point 2, and so on. Stops
-/// when a rollout ends before it reaches the fault. Every rollout must succeed without an operator.
-/// Returns the number of points that were reached.
+/// after the first run in which the fault does not occur. Every rollout must succeed without an
+/// operator's help. Returns the number of points at which the fault occurred.
 fn strike_each(quiet: &Schedule, misfortune: impl Fn(u64) -> Misfortune) -> u64 {
     let authority = authority().unwrap();
     let mut number = 1;

@@ -52,7 +52,7 @@ fn rollout_recovers_automatically_from_a_crash_at_any_point() {
 const LESSONS: [u64; 4] = [7_009_532, 19_330, 36_574, 2_432];
 
 #[test]
-fn seeds_of_earlier_simulation_failures_now_break_no_invariant() {
+fn simulation_breaks_no_invariant_when_it_replays_previously_failing_seeds() {
     let authority = authority().unwrap();
     for seed in LESSONS {
         let ended = run(&Schedule::of(seed), None, &authority, false);
@@ -104,7 +104,7 @@ const FAULTY: [(Sabotage, &[Law], u64); 15] = [
 /// Each deliberate bug must make a simulated rollout fail. The same rollout must pass without the
 /// bug.
 #[test]
-fn simulation_detects_every_deliberate_fault_in_the_code() {
+fn simulation_detects_every_deliberately_injected_bug() {
     let authority = authority().unwrap();
     for (sabotage, laws, schedules) in FAULTY {
         let report = simulate(1, schedules, JOBS, Some(sabotage), &authority);

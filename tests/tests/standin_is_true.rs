@@ -57,7 +57,8 @@ struct RealShape {
     cluster: Cluster,
 }
 
-/// The releases of the cluster that was recorded: v1.19.7 runs, and v1.20.2 is available.
+/// The Kubernetes releases in the transcripts from a real cluster. That cluster ran v1.19.7, and
+/// v1.20.2 was available.
 const RECORDED: [(u16, u16); 2] = [(19, 7), (20, 2)];
 
 /// Starts a stand-in cluster like the one on which the transcripts were recorded.
@@ -95,8 +96,8 @@ impl RealShape {
         similar(&format!("{name}: standard error"), &stderr, &transcript.stderr);
     }
 
-    /// Like [`Self::compare`], but runs the program in `folder`. From the standard error, only the
-    /// lines that start with `Error: ` are compared, because the other lines are log messages.
+    /// Like [`Self::compare`], but runs the program in `folder`. On stderr, compares only the lines
+    /// that start with `Error: `. The other lines on stderr are log messages.
     async fn compare_in(&self, folder: &Utf8Path, node: &str, transcript: &str) {
         let Transcript { name, argv, status, stdout, stderr } = Transcript::read(transcript).unwrap();
         let (code, printed, said) = self.run_in(folder, node, &argv).await;
@@ -130,8 +131,8 @@ impl RealShape {
     }
 }
 
-/// Compares the output of a stand-in with that of the real program, line by line, without the parts
-/// that differ from run to run.
+/// Compares the output of a fake program with the output of the real program, line by line. Ignores
+/// the parts that differ from run to run.
 #[track_caller]
 fn similar(what: &str, standin: &str, real: &str) {
     if let (Ok(standin), Ok(real)) =
@@ -379,9 +380,9 @@ async fn fake_apt_handles_packages_like_the_real_one() {
     );
 }
 
-/// Extracts the lines that a test compares from the output of dnf or rpm. These are the errors and
-/// the table rows with package names and versions. All other lines only report progress. Removes
-/// the build number `150500.` from versions, because only the real packages have it.
+/// Filters the output of dnf or rpm for comparison in a test. Keeps the errors and the table rows
+/// with package names and versions. All other lines only report progress. Removes the build number
+/// `150500.` from versions, because only the real packages have this number.
 fn said_by_dnf(stdout: &str, stderr: &str) -> Vec<String> {
     let rows = stdout.lines().filter(|line| line.contains('\t'));
     let mut said: Vec<String> = rows
@@ -535,8 +536,8 @@ async fn fake_systemd_handles_units_like_the_real_one() {
     let real = recorded_shape().await;
     let root = real.cluster.machine("cp1").unwrap().tree.root();
     let path = std::env::var("PATH").unwrap();
-    // The transcripts run ordinary system programs, which a stand-in node does not have. So look
-    // for each program on this machine's `PATH`.
+    // The recorded commands use ordinary system programs, which a stand-in node does not have. So
+    // look for each program in the test process's `PATH`.
     let start = |name: &str, command: &[&str]| -> Vec<String> {
         let program = path
             .split(':')
@@ -725,8 +726,9 @@ async fn fake_kubelet_starts_the_new_api_server_even_while_etcd_cannot_start() {
 
 // Invariant: TEST-1
 #[tokio::test]
-async fn fake_api_server_answers_a_kubelet_like_the_real_one() {
-    // The evicted pod must still be terminating at the second eviction, even on a slow machine.
+async fn fake_and_real_api_server_give_a_kubelet_the_same_answers() {
+    // Use a long grace period, so that the evicted pod is still terminating at the second eviction,
+    // even on a slow machine.
     let tempo = Tempo { pod_grace: Duration::from_hours(1), ..Tempo::default() };
     let real = started(Shape { tempo, ..Shape::new(3, 1) }, RECORDED).await;
     let (w1, cp2) = (as_kubelet(&real.cluster, "w1").await, as_kubelet(&real.cluster, "cp2").await);

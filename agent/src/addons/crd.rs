@@ -1,5 +1,5 @@
-//! Reads from a `CustomResourceDefinition` which kind of object it defines, and whether the API
-//! server already serves this kind.
+//! Reads two facts from a `CustomResourceDefinition`: which kind of object it defines, and whether
+//! the API server already serves that kind.
 
 use serde_json::{Value, json};
 
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn crd_matches_only_objects_with_its_group_its_kind_and_one_of_its_versions() {
+    fn crd_matches_an_object_only_if_group_kind_and_version_match() {
         let definition = json!({
             "kind": "CustomResourceDefinition",
             "spec": {"group": "example.com", "names": {"kind": "Widget"}, "versions": [{"name": "v1"}, {"name": "v2"}]},

@@ -16,7 +16,8 @@ use crate::engine::context::Context;
 use crate::host::objects::ObjectName;
 use crate::host::{HostError, HostResult};
 
-/// The objects that add-ons may change, as they were before the plan applied its first add-on.
+/// A record of the objects that the add-ons may change. It describes these objects as they were
+/// before the plan applied its first add-on.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Earlier {
@@ -27,7 +28,7 @@ pub struct Earlier {
     pub objects: Vec<EarlierObject>,
 }
 
-/// An object as it was before the plan applied its first add-on.
+/// The state of a Kubernetes object before the plan applied any add-on.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EarlierObject {

@@ -1,4 +1,4 @@
-//! Collects the facts about add-ons that a control plane reports to the coordinator.
+//! Collects facts about add-ons. A control plane reports these facts to the coordinator.
 
 use liftlock_proto::v1::{AddonFacts, AddonSet};
 
@@ -6,8 +6,8 @@ use super::Addons;
 use super::set::{Set, names};
 use crate::host::{Host, HostResult};
 
-/// The maximum number of add-on sets that the agent reports. There is one set per Kubernetes
-/// version, and every upgrade passes through fewer versions than this limit.
+/// The maximum number of add-on sets that the agent reports. This is enough for any upgrade,
+/// because each Kubernetes version on the upgrade path needs only one set.
 const MOST: usize = 32;
 
 /// The add-on sets on this node; `None` if there are none.

@@ -1,5 +1,5 @@
-//! Parses a file with manifests. It contains YAML documents, and each one is an object or a list of
-//! objects.
+//! Parses a manifest file. The file contains YAML documents, and each document is an object or a
+//! list of objects.
 
 use serde_json::{Map, Value, json};
 
@@ -110,7 +110,7 @@ mod tests {
     /// The parser labels every object in a manifest file, whether the object is a separate YAML
     /// document or an item of a `List`.
     #[test]
-    fn parser_adds_the_liftlock_label_to_every_object() {
+    fn every_object_in_an_addon_manifest_gets_the_liftlock_label() {
         let text = "# a comment\n---\napiVersion: v1\nkind: ConfigMap\nmetadata: {name: a, namespace: kube-system}\n\
                     ---\n---\napiVersion: v1\nkind: List\nitems:\n- apiVersion: apps/v1\n  kind: Deployment\n  \
                     metadata: {name: b, uid: 7, labels: {app: b}}\n  status: {replicas: 1}\n";

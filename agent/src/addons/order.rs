@@ -1,4 +1,5 @@
-//! The order in which kinds are applied. Objects that other objects need come first.
+//! The order in which add-on objects are applied, by Kubernetes kind. Dependencies are applied
+//! before the objects that need them.
 
 /// The kinds that are applied first, in this order. All other kinds follow.
 const FIRST: [&str; 20] = [

@@ -18,7 +18,8 @@ use crate::host::{Host, HostResult};
 /// The preview lists at most this many changed fields for each object.
 const FIELDS: usize = 6;
 /// The largest number of characters in a field's path (`LONGEST_FIELD`) and in a message
-/// (`LONGEST_MESSAGE`). Longer texts are cut, because all changes are sent in one gRPC message.
+/// (`LONGEST_MESSAGE`). Longer texts are cut, because all changes in the preview must fit into one
+/// gRPC message.
 const LONGEST_FIELD: usize = 120;
 const LONGEST_MESSAGE: usize = 600;
 
@@ -56,7 +57,7 @@ pub async fn preview(
 }
 
 /// Returns the error message for an add-on set that has changed since the plan was made. `digest`
-/// is the digest of the set in the plan.
+/// is the digest that the plan records for this set.
 pub fn changed_since(set: &Set, digest: &str) -> String {
     format!(
         "the add-ons in the folder {} have changed since the plan was made (SHA-256 {} instead of {digest}); \

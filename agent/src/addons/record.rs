@@ -30,7 +30,7 @@ pub struct Record {
     pub objects: Vec<ObjectName>,
 }
 
-/// Whether an object is the `ConfigMap` that contains the record.
+/// Whether an object is the `ConfigMap` in which Liftlock records the add-ons that it has applied.
 pub fn is_record(name: &ObjectName) -> bool {
     name.kind == "ConfigMap" && name.namespace == NAMESPACE && name.name == NAME
 }

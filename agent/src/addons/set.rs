@@ -14,11 +14,12 @@ use crate::host::trees::{Kind, Survey};
 use crate::host::{Host, HostResult};
 use crate::trust::distrust;
 
-/// The largest total size of the files for one version, in bytes. It is limited because all objects
-/// are kept in memory.
+/// The maximum total size of the add-on manifest files for one Kubernetes version, in bytes. The
+/// size is limited because the agent keeps all objects from these files in memory.
 const LARGEST: u64 = 8 << 20;
-/// The largest number of objects in the manifests for one version. The number is limited because
-/// the names of all objects must fit into one `ConfigMap`, and their changes into one gRPC message.
+/// The maximum number of objects in the add-on manifests for one Kubernetes version. There are two
+/// reasons for this limit. The names of all objects must fit into one `ConfigMap`. The list of
+/// changes to the objects must fit into one gRPC message.
 const MOST: usize = 500;
 /// The extensions of manifest files. Files with other extensions are ignored.
 const ENDINGS: [&str; 3] = [".yaml", ".yml", ".json"];
@@ -28,8 +29,8 @@ const ENDINGS: [&str; 3] = [".yaml", ".yml", ".json"];
 pub struct Set {
     /// The folder's name: `v1.20.2`, or `v1.20` for all releases of a minor.
     pub name: String,
-    /// SHA-256 of the file names, their contents and the setting `take-over`, in lower-case
-    /// hexadecimal.
+    /// The SHA-256 of the add-ons, in lower-case hexadecimal. The hash covers the files' names,
+    /// their contents and the setting `take-over`.
     pub digest: String,
     /// Whether these add-ons may also change fields that other field managers own.
     pub take_over: bool,
@@ -37,7 +38,7 @@ pub struct Set {
     pub manifests: Vec<Manifest>,
 }
 
-/// An add-on set, or a text that says why the set is not applied and what to do.
+/// An add-on set, or an error message that says why the set cannot be applied and what to do.
 pub type Trusted = Result<Set, String>;
 
 impl Set {
@@ -60,8 +61,8 @@ impl Set {
         Ok(Self::of(name, &files, addons.take_over).map_err(|why| format!("{folder}/{why}")))
     }
 
-    /// Reads the add-on set for a version: the set for exactly this release, or else the set for
-    /// all releases of its minor. `None` if neither exists.
+    /// Reads the add-ons for a Kubernetes version. Prefers the add-on set for exactly this version,
+    /// and falls back to the set for its minor version. Returns `None` if neither set exists.
     pub async fn of_version(
         host: &Host,
         addons: &Addons,
@@ -148,9 +149,9 @@ fn is_name(name: &str) -> bool {
     [version, minor].into_iter().flatten().any(|read| read == name)
 }
 
-/// Reads a manifest file. `room` is the number of bytes that the add-on set may still use, and the
-/// file's size is subtracted from it. Refuses a file that is larger than `room`, or that users
-/// other than root can write to.
+/// Reads a manifest file. `room` is the remaining size limit of the add-on set, in bytes. The
+/// function subtracts the file's size from `room`. It refuses the file if the file is larger than
+/// `room`, or if users other than root can write to it.
 async fn file(host: &Host, path: &Utf8Path, room: &mut u64) -> HostResult<Result<String, String>> {
     if let Some(why) = distrust(host.trees.as_ref(), &host.layout, path).await? {
         return Ok(Err(why));
@@ -165,8 +166,7 @@ async fn file(host: &Host, path: &Utf8Path, room: &mut u64) -> HostResult<Result
     }
     let Some(left) = room.checked_sub(entry.stamp.size) else {
         return Ok(Err(format!(
-            "{path} makes the add-ons too large; all files of one version together may have at most \
-             {LARGEST} bytes"
+            "with {path}, the add-on files for one version exceed their total size limit of {LARGEST} bytes"
         )));
     };
     *room = left;
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn addon_folder_without_objects_or_with_duplicates_is_refused() {
+    fn addon_folder_is_refused_if_it_has_no_objects_or_duplicate_objects() {
         let twice = set(&[("a.yaml", MAP), ("b.yaml", MAP)], false).unwrap_err();
         assert!(twice.contains("ConfigMap x/a is also in a.yaml"), "{twice}");
         let none = set(&[("a.yaml", "# nothing\n")], false).unwrap_err();

@@ -1,10 +1,10 @@
-//! Reads an etcd database directly from bbolt's file, because many nodes have neither etcdutl nor
+//! Reads an etcd database directly from its bbolt file, because many nodes have neither etcdutl nor
 //! etcdctl.
 //!
-//! Reads every page that the newest valid meta page refers to. All page numbers, types, offsets and
-//! the order of keys are checked before they are used. The file format is that of bbolt
-//! (go.etcd.io/bbolt, page.go, db.go and bucket.go, file format version 2). The content of the
-//! buckets is that of etcd (server/storage/mvcc).
+//! Reads every page that the newest valid meta page refers to. Page numbers, types and offsets are
+//! checked before they are used. The order of the keys is checked too. bbolt defines the file
+//! format (go.etcd.io/bbolt, page.go, db.go and bucket.go, file format version 2). etcd defines the
+//! content of the buckets (server/storage/mvcc).
 
 use std::collections::{HashMap, HashSet};
 
@@ -20,7 +20,7 @@ const VERSION: u32 = 2;
 /// pages (4).
 const PAGE_HEADER: usize = 16;
 const ELEMENT: usize = 16;
-/// The size of a meta page's fields before its checksum.
+/// The total size, in bytes, of the fields that precede the checksum in a meta page.
 const META: usize = 56;
 /// The size of a bucket's header: root page (8 bytes) and sequence (8).
 const BUCKET_HEADER: usize = 16;
@@ -66,13 +66,13 @@ pub fn contents(file: &mut dyn RandomAccess) -> Result<Contents, String> {
     Ok(store.contents())
 }
 
-/// The latest revision and the keys of an etcd database. Both fields are computed from the changes
-/// that the database has recorded. These changes must be read in the order of their revisions.
+/// The latest revision and the keys of an etcd database. Both are computed from the database's
+/// history of changes, which must be read in revision order.
 #[derive(Default)]
 struct Store {
     last: u64,
-    /// The digest of each key, and whether that key still exists. A key no longer exists if its
-    /// last change was a deletion.
+    /// Maps the digest of each key to whether that key still exists. The value is false if the
+    /// key's last change was a deletion.
     keys: HashMap<[u8; 16], bool>,
 }
 
@@ -107,8 +107,8 @@ impl Store {
     }
 
     /// Reads the revision of the last compaction from an entry of etcd's bucket `meta`. A
-    /// compaction may remove the newest change from the database. In that case only this entry
-    /// shows the database's highest revision.
+    /// compaction may remove the newest change from the database. This entry is then the only
+    /// record of the database's highest revision.
     fn meta(&mut self, key: &[u8], value: &[u8]) -> Result<(), String> {
         if key == b"scheduledCompactRev" || key == b"finishedCompactRev" {
             self.last = self.last.max(u64::from_be_bytes(array(value, 0)?));
@@ -148,7 +148,8 @@ struct Database<'a> {
     file: &'a mut dyn RandomAccess,
     page_size: u64,
     root: u64,
-    /// The number of pages that the database has ever used. All page numbers are lower.
+    /// The number of pages that the database has ever used. Every page number is less than this
+    /// value.
     end: u64,
     seen: HashSet<u64>,
 }
@@ -240,7 +241,7 @@ impl<'a> Database<'a> {
         };
         let first = read(self.file, self.page_size)?;
         if u64::from_le_bytes(array(&first, 0)?) != id {
-            return Err(flaw("its header contains the number of another page"));
+            return Err(flaw("its header contains the wrong page number"));
         }
         let further = u64::from(u32::from_le_bytes(array(&first, 12)?));
         if further == 0 {
@@ -385,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn key_count_is_correct_after_an_etcd_revision_bump() {
+    fn keys_are_counted_correctly_after_a_restore_has_bumped_the_etcd_revision() {
         let objects = [("a".to_owned(), vec![1]), ("b".to_owned(), vec![2])];
         let mut restored = bolt::with_skipped_revisions(7, &objects, 1_000_000_007);
         assert_eq!(contents(&mut restored), Ok(Contents { revision: 1_000_000_007, keys: 2 }));

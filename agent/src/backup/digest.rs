@@ -10,8 +10,8 @@ use crate::host::{ChunkSink, Host, HostError, HostResult, NewFile};
 /// The size of the SHA-256 that etcd appends to a snapshot.
 const TRAILER: usize = 32;
 
-/// The size of a snapshot without its digest is a multiple of this number of bytes, because bbolt
-/// writes whole pages.
+/// Without the SHA-256 that etcd appends, a snapshot's size in bytes is a multiple of this number.
+/// The reason is that bbolt writes whole pages.
 const SECTOR: u64 = 512;
 
 /// The size and SHA-256 of a file.
@@ -83,7 +83,8 @@ impl ChunkSink for FileHasher {
 }
 
 /// Checks an etcd snapshot while it is streamed: the last 32 bytes must be the SHA-256 of
-/// everything before them. etcdctl checks this only when a snapshot is restored, which is too late.
+/// everything before them. etcdctl checks this hash only during a restore, and by then it is too
+/// late to replace a damaged snapshot.
 #[derive(Default)]
 pub struct SnapshotProof {
     size: u64,
@@ -104,8 +105,8 @@ impl SnapshotProof {
         let Self { size, body, tail } = self;
         if size <= TRAILER as u64 || size % SECTOR != TRAILER as u64 {
             return Err(format!(
-                "it has {size} bytes, but the size of a complete snapshot is a multiple of {SECTOR} bytes, plus 32 \
-                 bytes for the digest"
+                "it has {size} bytes, but a complete snapshot consists of whole {SECTOR}-byte blocks \
+                 followed by a 32-byte digest"
             ));
         }
         let found = hex(&body.finalize());

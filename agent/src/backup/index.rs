@@ -34,8 +34,8 @@ pub struct Index {
     pub taken_at_ms: u64,
     /// The Kubernetes version in kubeadm-config; only on control planes.
     pub cluster_version: Option<KubernetesVersion>,
-    /// The names of the folders in /etc/kubernetes/tmp in which kubeadm has backed up manifests
-    /// during earlier upgrades.
+    /// During earlier upgrades, kubeadm has backed up manifests to folders in /etc/kubernetes/tmp.
+    /// These are the names of those folders.
     pub earlier_kubeadm_backups: Vec<String>,
     /// The size and the SHA-256 of the etcd snapshot. The SHA-256 covers everything except the
     /// digest that etcd appends. `None` if the node has no local etcd.
@@ -59,8 +59,8 @@ pub struct Entry {
     pub digest: FileDigest,
 }
 
-/// The content of the index file. `sha256` is the digest of `index`, serialized as compact JSON.
-/// The digest is reproducible, because the same index always produces the same JSON.
+/// The content of the index file. `sha256` is the digest of the compact JSON of `index`. The digest
+/// is reproducible, because the same index always produces the same JSON.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Sealed {

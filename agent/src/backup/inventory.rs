@@ -1,4 +1,4 @@
-//! Lists the backups on a node, and the folders that kubeadm left beside them.
+//! Lists the backups on a node, and kubeadm's leftover folders in /etc/kubernetes/tmp.
 
 use std::cmp::Reverse;
 
@@ -41,7 +41,8 @@ pub struct Stored {
     pub index: Result<Index, String>,
     /// Whether the backup contains a snapshot of etcd.
     pub snapshot: bool,
-    /// Whether the node was rolled back with this backup. Later leases do not use such a backup.
+    /// Whether this backup was used to roll back the node. If so, later leases do not use the
+    /// backup.
     pub closed: bool,
 }
 
@@ -80,7 +81,8 @@ fn removed_name(name: &str) -> Option<&str> {
 }
 
 impl Stored {
-    /// The newest complete backup of this node. `None` if there is none. Reads no older backup.
+    /// The newest complete backup of this node. `None` if there is none. Backups that are older
+    /// than the returned backup are not read.
     pub async fn newest(host: &Host, node: &NodeName) -> HostResult<Option<Self>> {
         let names = host.files.list(&host.layout.backups()).await?;
         let names = names.iter().filter_map(|name| name.parse::<BackupName>().ok());

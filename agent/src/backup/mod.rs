@@ -63,8 +63,9 @@ pub const PATCHES: &str = "patches";
 
 const CLOSED: &str = "closed";
 
-/// The name of the file with saved copies of the Kubernetes objects that applying the add-ons may
-/// change. This file is written after the backup's index.
+/// The name of a file in the backup folder. In this file, the agent saves the Kubernetes objects
+/// that the add-ons may change. The agent writes the backup's index first, then writes this file,
+/// and then applies the add-ons.
 pub const ADDONS: &str = "addons.json";
 
 /// The prefix of the folders that preserve changes to protected files. Before the agent restores a
@@ -108,10 +109,10 @@ impl Folder {
         Ok(names.iter().map(|name| Self { path: backups.join(name) }).collect())
     }
 
-    /// Returns the name of the backup folder for this node and this plan. Reuses the newest such
-    /// folder that no rollback has marked as closed. If there is none, returns a new name that
-    /// contains the current time. If that name already exists, increases the time until the name is
-    /// unused.
+    /// Returns the name of the backup folder for this node and this plan. Reuses the newest
+    /// existing folder for both, but ignores folders that a rollback has marked as closed. If no
+    /// folder can be reused, returns a new name that contains the current time. If that name is
+    /// taken, increases the time in the name until the name is unique.
     pub async fn choose(cx: &Context) -> HostResult<String> {
         if let Some(folder) = Self::newest(cx).await? {
             return Ok(folder.name().to_owned());
@@ -159,7 +160,8 @@ impl Folder {
         self.path.join("files").join(path.trim_start_matches('/'))
     }
 
-    /// Reads a JSON file of the folder; `None` if it does not exist.
+    /// Reads the JSON file `name` in the backup's folder. Returns `None` if the file does not
+    /// exist.
     async fn read_json<T: DeserializeOwned>(&self, host: &Host, name: &str) -> HostResult<Option<T>> {
         let path = self.path.join(name);
         let json = host.files.read(&path).await?;
@@ -167,7 +169,8 @@ impl Folder {
         parsed.map_err(|error| malformed(&path, error.to_string()))
     }
 
-    /// Writes a JSON file to the folder, and returns its content.
+    /// Writes `value` as JSON to the file `name` in the backup folder. Returns the bytes that were
+    /// written.
     async fn write_json(&self, cx: &Context, name: &str, value: &impl Serialize) -> HostResult<Vec<u8>> {
         let path = self.path.join(name);
         let json = serde_json::to_vec_pretty(value).map_err(|error| malformed(&path, error.to_string()))?;
@@ -215,10 +218,10 @@ impl Backup {
     pub async fn require(cx: &Context) -> Result<Self, StepFailure> {
         Self::find(cx).await?.ok_or_else(|| {
             StepFailure::Refused(format!(
-                "{0} has no complete backup for plan {1} in {2}, so the agent cannot run this step. Restore the \
-                 folder of the backup, then run `liftlock retry {0}`. If the folder is lost and no rollback of {0} \
-                 has started, `liftlock retry {0}` makes a new backup. But the new backup cannot be used for a \
-                 rollback if the upgrade has already changed {0}",
+                "{0} has no complete backup for plan {1} in {2}, so the agent cannot run this step. \
+                 Restore the backup's folder if you can. In either case, run `liftlock retry {0}`. If the \
+                 folder is still missing, the retry makes a new backup, but not after a rollback of {0} \
+                 has started. The new backup allows a rollback only if the upgrade has not changed {0} yet",
                 cx.node,
                 cx.plan,
                 cx.host.layout.backups()
@@ -268,8 +271,9 @@ impl Backup {
         })
     }
 
-    /// Reads one of the backup's own files, such as `node.json`. Do not use this function for files
-    /// that were copied from the node. Returns `None` if the backup does not contain the file.
+    /// Reads a file that the agent generated for the backup, such as `node.json`. Do not use this
+    /// function for files that were copied from the node. Returns `None` if the backup does not
+    /// contain the file.
     pub async fn read(&self, cx: &Context, path: &str) -> Result<Option<Vec<u8>>, StepFailure> {
         let Some(entry) = self.index.entries.iter().find(|entry| entry.path == path) else { return Ok(None) };
         let file = self.folder.path.join(path);

@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn node_name_may_contain_dashes_and_dots() {
+    fn backup_name_can_contain_a_node_name_with_dashes_and_dots() {
         let node: NodeName = "ip-10-0-0-1.eu-west-1.compute.internal".parse().unwrap();
         let name = BackupName::at(&cp1().0, &node, 1_795_273_207_000);
         assert_eq!(name.to_string().parse::<BackupName>().unwrap().node, node);

@@ -15,15 +15,15 @@ use crate::host::{Host, HostResult};
 pub struct Wish {
     /// The limits that determine which backups are kept.
     pub retention: Retention,
-    /// Whether the folders that kubeadm left beside the backups are removed too.
+    /// Whether to also remove kubeadm's own backup folders, which are next to Liftlock's backups.
     pub kubeadm_leftovers: bool,
     /// Whether the folders are only listed and not removed.
     pub dry_run: bool,
 }
 
-/// Removes the backups that `wish` selects, the oldest first. If `wish.kubeadm_leftovers` is set,
-/// also removes the folders that kubeadm left behind. Returns the removed folders and the number of
-/// remaining backups.
+/// Removes the backups that `wish.retention` does not keep, the oldest first. If
+/// `wish.kubeadm_leftovers` is set, also removes the folders that kubeadm left behind. Returns the
+/// removed folders and the number of remaining backups.
 pub async fn prune(
     host: &Host,
     node: &NodeName,
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn pruning_never_removes_a_complete_backup_to_keep_an_unfinished_one() {
+    fn pruning_prefers_complete_backups_to_unfinished_backups() {
         assert_eq!(left(&[(9, true), (5, false), (1, false)], limits(Some(1), Some(2), Some(0)), false), [9]);
         assert_eq!(left(&[(9, false), (5, true), (1, true)], limits(Some(2), None, None), false), [5, 1]);
         assert_eq!(left(&[(9, false), (5, false)], limits(Some(1), Some(2), Some(0)), false), [9, 5]);
@@ -180,7 +180,7 @@ mod tests {
     proptest! {
         // Invariant: BACKUP-3
         #[test]
-        fn newest_complete_backup_always_stays(
+        fn pruning_never_removes_the_newest_complete_backup(
             backups in prop::collection::btree_map(0_u64..400, any::<bool>(), 0..7),
             keep in prop::option::of(0_u32..4),
             days in prop::option::of(0_u64..400),
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn inventory_finds_folders_whose_removal_was_interrupted() {
+    fn backup_inventory_finds_half_removed_folders() {
         let twin = node_with_backups(&[(1, true)]);
         let half: Utf8PathBuf =
             "/etc/kubernetes/tmp/.kubeadm-backup-etcd-1.liftlock-removed/etcd.yaml".into();

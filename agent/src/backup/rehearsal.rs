@@ -1,14 +1,15 @@
 //! Tests an etcd snapshot with a trial restore. The agent first reads the snapshot as a database.
-//! If the node has a suitable etcdutl or etcdctl, this tool then restores the snapshot to a
-//! temporary folder (0700) inside the backup. The agent removes this folder afterwards.
+//! If the node has a suitable etcdutl or etcdctl, the agent then uses that tool to restore the
+//! snapshot to a temporary folder (mode 0700) inside the backup. The agent removes this folder
+//! afterwards.
 //!
-//! Not every node has these tools. etcd's running container has them, but the container cannot read
-//! the backup. If the node has neither tool, only [`bolt`] reads the snapshot. That module checks
-//! the pages, the trees, the revisions and the number of keys. These checks do not prove that
-//! etcd's own code can restore the snapshot.
+//! Not every node has these tools. The running etcd container has them, but it cannot read the
+//! backup. If the node has neither tool, only the module [`bolt`] reads the snapshot. It checks the
+//! database's pages, B+ trees, revisions and number of keys. These checks do not prove that etcd's
+//! own code can restore the snapshot.
 //!
-//! The trial restore cannot detect a value that was already damaged on etcd's disk, because etcd
-//! has computed the snapshot's checksum from the damaged value.
+//! The trial restore cannot detect a value that was already damaged on etcd's disk. etcd computes
+//! the snapshot's checksum from the damaged value, so the checksum is valid.
 
 use std::time::Duration;
 
@@ -19,12 +20,13 @@ use super::bolt::{self, Contents};
 use super::{Folder, snapshot};
 use crate::host::{Clearance, Host, HostError, HostResult, Limits, Lines, inspected};
 
-/// The name of the temporary folder for a trial restore, inside a backup.
+/// The name of the temporary folder for a trial restore. The folder is created inside the backup's
+/// folder.
 pub const SCRATCH: &str = "rehearsal";
 /// The time limit for asking a tool for its version.
 const VERSION: Duration = Duration::from_secs(10);
-/// The time limits of a trial restore. They are long enough for a database of 8 GB, etcd's
-/// recommended maximum, on a slow disk.
+/// The time limits of a trial restore. They are long enough to restore an 8 GB database on a slow
+/// disk. 8 GB is the maximum size that etcd recommends.
 const RESTORE: Limits = Limits { time: Duration::from_mins(15), silence: Duration::from_mins(15) };
 
 /// A snapshot that passed its trial restore.
@@ -60,12 +62,13 @@ pub async fn rehearse<C: Clearance>(
     let scratch = folder.path().join(SCRATCH);
     let restore = argv::etcd_rehearse(tool.program, path.as_str(), scratch.as_str());
     if host.files.exists(&scratch).await? {
-        // An interrupted trial restore has left the temporary folder behind, and its restore
-        // command may still be running. If so, `run_undisturbing` waits for that command, so that
-        // the folder can then be removed. Otherwise it starts the command again, which fails at
-        // once because the folder exists.
+        // An interrupted trial restore has left the temporary folder behind. The restore command of
+        // that trial may still be running, and the folder must not be removed until the command
+        // ends. `run_undisturbing` waits for the command. If the command has already ended,
+        // `run_undisturbing` starts it again, but the new run fails at once because the folder
+        // exists.
         if let Err(error) = host.commands.run_undisturbing(unit, &restore, RESTORE, lines).await {
-            tracing::debug!(%error, "could not complete an interrupted trial restore of a snapshot; starting a new one");
+            tracing::debug!(%error, "a trial restore was interrupted and cannot be completed; the agent starts the trial again");
         }
     }
     host.files.remove_tree(&clear()?, &scratch).await?;
@@ -121,9 +124,9 @@ struct Tool {
 }
 
 impl Tool {
-    /// Finds an etcdutl or etcdctl on this node that can restore etcd's snapshots. The parameter
-    /// `etcd` is etcd's version. etcdctl is suitable only in versions 3.4 and 3.5: later versions
-    /// cannot restore snapshots, and earlier versions use another API.
+    /// Looks on this node for a tool that can restore etcd's snapshots: etcdutl or etcdctl. The
+    /// parameter `etcd` is etcd's version. Only versions 3.4 and 3.5 of etcdctl are suitable: later
+    /// versions cannot restore snapshots, and earlier versions use another API.
     async fn find(host: &Host, etcd: Option<&str>) -> Option<Self> {
         for (program, from, to) in [("etcdutl", 5, u32::MAX), ("etcdctl", 4, 5)] {
             let Ok(said) = host.commands.read(&argv::etcd_tool_version(program), VERSION).await else {

@@ -10,7 +10,7 @@ use super::{Folder, SNAPSHOT};
 use crate::engine::context::Context;
 use crate::host::{Host, HostResult};
 
-/// The name of the file that describes the etcd snapshot, in a backup folder.
+/// The name of the file in a backup folder that describes the backup's etcd snapshot.
 pub const FACTS: &str = "etcd-snapshot.json";
 
 /// A snapshot that passed its trial restore.
@@ -32,8 +32,8 @@ pub struct SnapshotFacts {
 }
 
 impl SnapshotFacts {
-    /// Reads the description of the snapshot in a backup folder. `None` if there is no snapshot, or
-    /// no trial restore succeeded.
+    /// Reads the description of the snapshot in a backup folder. Returns `None` if the folder has
+    /// no snapshot that has passed a trial restore.
     pub async fn read(host: &Host, folder: &Folder) -> HostResult<Option<Self>> {
         folder.read_json(host, FACTS).await
     }

@@ -114,12 +114,12 @@ mod tests {
     const COPY: &str = "files/etc/kubernetes/admin.conf";
 
     #[test]
-    fn intact_backup_has_no_findings() {
+    fn verification_finds_no_problem_in_an_intact_backup() {
         assert_eq!(findings(|_, _| ()), [""; 0]);
     }
 
     #[test]
-    fn verification_allows_files_that_liftlock_adds_after_the_backup() {
+    fn verification_accepts_files_that_liftlock_later_adds_to_the_backup_folder() {
         for name in [ADDONS, CLOSED, "found-1766476800000/etc/hosts"] {
             let later = findings(|disk, folder| disk.put(folder.join(name), "{}", 0o600));
             assert_eq!(later, [""; 0], "{name}");

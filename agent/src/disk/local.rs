@@ -2,7 +2,7 @@
 
 #![expect(
     clippy::disallowed_methods,
-    reason = "the agent's own files are written without a lease, so host::Files with its permits cannot be used"
+    reason = "host::Files needs a permit, but the agent writes its own files without a lease"
 )]
 
 use std::fs::{DirBuilder, File, OpenOptions, Permissions};
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn replacing_a_file_leaves_only_the_new_file_and_allows_appending_to_it() {
+    fn replacing_a_file_leaves_no_temporary_file_behind() {
         let folder = NodeFolder::new();
         let path = folder.at("journal");
         LocalDisk.replace(&path, b"1").unwrap();

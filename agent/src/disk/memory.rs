@@ -15,7 +15,7 @@ pub struct MemoryDisk(Arc<Mutex<State>>);
 /// How an append to a file fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AppendFault {
-    /// The append that fails writes none of its bytes.
+    /// The failing append writes none of its bytes.
     Lost,
     /// The append that fails writes only a part of its bytes.
     Torn,
@@ -54,7 +54,7 @@ impl MemoryDisk {
         self.state().room = room;
     }
 
-    /// Makes one append fail, after `after` successful ones.
+    /// Lets the next `after` appends succeed. The append that follows them fails with `fault`.
     pub fn fail_append(&self, after: usize, fault: AppendFault) {
         self.state().fault = Some((after, fault));
     }

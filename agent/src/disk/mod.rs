@@ -20,7 +20,7 @@ pub trait Disk: Send + Sync {
     fn read(&self, path: &Utf8Path) -> io::Result<Option<Vec<u8>>>;
     /// The names in a folder, sorted; empty if the folder does not exist.
     fn list(&self, folder: &Utf8Path) -> io::Result<Vec<String>>;
-    /// Creates a folder and its parents, accessible only to the agent's user.
+    /// Creates a folder and its parents. Only the agent's user can access the new folders.
     fn create_folder(&self, folder: &Utf8Path) -> io::Result<()>;
     /// Creates or replaces a whole file (0600). After a power cut, either the old or the new file
     /// exists, never a partly written one.

@@ -178,8 +178,8 @@ async fn api_server(host: &Host, node: &NodeName) -> Check {
     }
 }
 
-/// Asks the API server on this control plane whether it is ready, with the credentials of the
-/// administrator.
+/// Uses the administrator's credentials to ask the API server on this control plane whether it is
+/// ready.
 async fn own_api_server(host: &Host, node: &NodeName) -> Check {
     const NAME: &str = "own-api-server";
     let fix =

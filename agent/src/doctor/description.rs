@@ -13,12 +13,12 @@ use crate::host::Host;
 /// The time limit of `journalctl`, which needs a long time for a large journal on a slow disk.
 const READING: Duration = Duration::from_mins(1);
 
-/// The maximum number of bytes of the log that the agent sends. The coordinator accepts messages of
-/// up to 1 MiB from agents.
+/// The agent sends at most this many bytes of its log. The limit is needed because a coordinator
+/// from Liftlock's first release accepts at most 1 MiB in a message from an agent.
 const LARGEST: usize = 512 * 1024;
 
-/// Reads the agent's configuration from `file` and the newest part of its log, and masks the
-/// secrets in both.
+/// Reads the agent's configuration from `file`. Also reads the newest part of the agent's log from
+/// journald. Masks the secrets in both.
 pub(crate) async fn describe(host: &Host, disk: &dyn Disk, file: &Utf8Path) -> AgentDescription {
     let log = match host.commands.read(&journalctl("liftlock-agent"), READING).await {
         Ok(log) => newest(&masked_lines(&log, starts_entry)),

@@ -44,13 +44,13 @@ pub fn unseen(kubeadm: KubernetesVersion, running: KubernetesVersion) -> Option<
     })
 }
 
-/// Finds the manifests of this control plane that differ from what kubeadm would write for the
-/// Kubernetes version in `running`. The installed kubeadm must have the same minor version as
-/// `running`.
+/// Compares this control plane's manifests with those that kubeadm would write for the Kubernetes
+/// version `running`. Returns the differences. The installed kubeadm must have the same minor
+/// version as `running`.
 ///
 /// `kubeadm upgrade diff` leaves out etcd's manifest, so the agent compares that manifest itself.
-/// If kubeadm is older than [`FIRST_WITH_PATCHES`], this function makes that comparison. Otherwise
-/// [`super::Edits::find`] makes it.
+/// If kubeadm is older than [`FIRST_WITH_PATCHES`], this function does that comparison. Otherwise
+/// [`super::Edits::find`] does it.
 pub async fn find(host: &Host, running: KubernetesVersion) -> HostResult<Vec<Difference>> {
     let mut found = match host.commands.read(&argv::kubeadm_upgrade_diff(running), LIMIT).await {
         Err(HostError::Command { output, .. }) if output.contains(CRI_SOCKET) => {
@@ -64,9 +64,9 @@ pub async fn find(host: &Host, running: KubernetesVersion) -> HostResult<Vec<Dif
     Ok(found)
 }
 
-/// Builds the error for a Node that lacks the annotation with the container runtime's socket. A
-/// kubeadm before 1.35 needs this annotation. The annotation is missing if somebody deleted the
-/// Node and the kubelet created it again.
+/// Builds the error for a Node whose CRI socket annotation is missing. kubeadm versions before 1.35
+/// need this annotation. A Node loses the annotation if somebody deletes the Node and the kubelet
+/// registers it again.
 async fn without_runtime(host: &Host) -> HostResult<HostError> {
     let (node, runtime) = (host.kube.node().await?.name, host.runtime.endpoint().await?.url);
     Ok(HostError::Malformed {
@@ -78,8 +78,9 @@ async fn without_runtime(host: &Host) -> HostResult<HostError> {
     })
 }
 
-/// Parses the output of `kubeadm upgrade diff`: kubeadm's own messages, and then a unified diff for
-/// each manifest. Each diff contains the unchanged lines of its manifest too.
+/// Parses the output of `kubeadm upgrade diff`. This output has kubeadm's own messages first, and
+/// then a unified diff for each manifest. Each diff also contains the unchanged lines of its
+/// manifest.
 fn parse(diff: &str) -> Vec<Difference> {
     let mut found: Vec<Difference> = Vec::new();
     for line in diff.lines() {

@@ -85,8 +85,8 @@ fn made(found: &Value, configured: &[(String, String)], variables: &[&str]) -> V
         mounts.retain(is_ours);
     }
     if let Some(resources) = etcd.get_mut("resources").filter(|resources| **resources != json!({})) {
-        // Early releases of kubeadm give etcd a request for 100Mi of ephemeral storage, so such a
-        // request does not count as an operator's change.
+        // Early releases of kubeadm write a resource request for 100Mi of ephemeral storage into
+        // etcd's manifest. So such a request does not count as an operator's change.
         let asks_for_storage = resources.pointer("/requests/ephemeral-storage") == Some(&json!("100Mi"));
         *resources = if asks_for_storage {
             json!({"requests": {"cpu": "100m", "memory": "100Mi", "ephemeral-storage": "100Mi"}})
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn changed_etcd_flags_are_reported_unless_kubeadm_config_sets_them() {
+    fn changed_etcd_flags_are_reported_unless_they_come_from_the_kubeadm_configuration() {
         let metrics = "http://127.0.0.1:2381,http://10.0.0.1:2381";
         let edited = REAL
             .replace("http://127.0.0.1:2381", metrics)

@@ -1,5 +1,6 @@
-//! Finds settings in a node's kubelet configuration file that differ from the cluster's `ConfigMap`
-//! kubelet-config. kubeadm overwrites the file with the content of this `ConfigMap`.
+//! Compares a node's kubelet configuration file with the cluster's `ConfigMap` kubelet-config, and
+//! finds the settings that differ. kubeadm overwrites the file with the content of this
+//! `ConfigMap`.
 
 use liftlock_proto::v1::{Edit, EditFate};
 use serde_json::{Map, Value};
@@ -9,11 +10,12 @@ use super::{Compared, Patch, PatchType, edit};
 /// The fields that kubeadm sets separately on each node.
 const KUBEADMS: [&str; 3] = ["apiVersion", "containerRuntimeEndpoint", "kind"];
 
-/// The target name that kubeadm uses for patches to the kubelet's configuration. kubeadm recognizes
-/// such a patch by this name in the patch's file name.
+/// The target name of a kubeadm patch to the kubelet's configuration. kubeadm looks for this name
+/// in the file name of a patch.
 pub(super) const TARGET: &str = "kubeletconfiguration";
 
-/// The field that kubeadm sets if systemd-resolved is running.
+/// The name and value of a field in the kubelet's configuration. kubeadm sets this field if
+/// systemd-resolved is running.
 const RESOLVED: (&str, &str) = ("resolvConf", "/run/systemd/resolve/resolv.conf");
 
 /// Compares a node's kubelet configuration with the cluster's. A setting that exists only in the
@@ -41,8 +43,8 @@ pub(super) fn changed(earlier: &Value, node: &Value) -> Value {
     Value::Object(settings)
 }
 
-/// The settings in this node's kubelet configuration that the cluster's kubelet configuration does
-/// not have, or has with a different value.
+/// Compares this node's kubelet configuration with the cluster's. Returns the node's settings that
+/// are missing from the cluster's configuration or have a different value there.
 pub(super) fn own_settings(cluster: &Value, node: &Value) -> Value {
     Value::Object(own(cluster, node, "", &mut Vec::new()))
 }
@@ -110,7 +112,7 @@ mod tests {
     /// If the `ConfigMap` kubelet-config and a node's file both have a setting, the upgrade uses
     /// the value from the `ConfigMap`.
     #[test]
-    fn upgrade_keeps_kubelet_settings_that_are_in_the_nodes_file_but_not_in_the_config_map() {
+    fn upgrade_keeps_node_local_kubelet_settings_unless_the_config_map_also_sets_them() {
         let (cluster, mut node) = real();
         node["maxPods"] = json!(250);
         node["evictionHard"]["memory.available"] = json!("500Mi");

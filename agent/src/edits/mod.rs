@@ -45,14 +45,14 @@ pub const REWRITTEN: [&str; 5] = [
     "/etc/kubernetes/manifests/kube-scheduler.yaml",
 ];
 
-/// A file that only control planes have. It shows whether a node is a control plane.
+/// A file that exists only on control planes. Its presence shows that a node is a control plane.
 const OF_CONTROL_PLANES: &str = "/etc/kubernetes/controller-manager.conf";
 
 /// The largest number of characters in the reported value of a setting. Longer values are cut.
 const LENGTH: usize = 2000;
 
-/// The changes that an operator has made to files and objects, and that kubeadm would overwrite.
-/// Also holds the patches that preserve these changes.
+/// An operator's changes to the files and objects that kubeadm overwrites, and the patches that
+/// preserve these changes.
 #[derive(Debug, Default)]
 pub struct Edits {
     /// The files and cluster objects that the operator has changed. A file is named by its absolute
@@ -96,16 +96,18 @@ impl Patch {
         format!("{}+{kind}.json", self.target)
     }
 
-    /// The content of the file.
+    /// The content of the patch file.
     pub fn content(&self) -> String {
         format!("{:#}\n", self.content)
     }
 }
 
 impl Edits {
-    /// Finds an operator's changes on this node. `kubeadm` is the version of the installed kubeadm.
-    /// Returns `None` if that version is older than [`FIRST_WITH_PATCHES`]. On a control plane,
-    /// `manifests` is the result of [`diff::find`]. On a worker, `manifests` is `None`.
+    /// Finds the manual changes that an operator has made on this node. Returns `None` if the
+    /// installed version of kubeadm (`kubeadm`) is older than [`FIRST_WITH_PATCHES`].
+    ///
+    /// On a control plane, `manifests` is the result of [`diff::find`]. On a worker, `manifests` is
+    /// `None`.
     pub async fn find(
         host: &Host,
         kubeadm: KubernetesVersion,
@@ -139,13 +141,13 @@ impl Edits {
         Ok(Some(edits))
     }
 
-    /// Finds an operator's changes to the file at `path`, by comparing the file with its earlier
-    /// content, `copy`. `path` is one of [`REWRITTEN`]. `kubeadm` is the version of the kubeadm
-    /// that is about to overwrite the file.
+    /// Finds an operator's changes to the file at `path`, which is one of [`REWRITTEN`]. `copy` is
+    /// the file's earlier content, with which the file is compared. `kubeadm` is the version of the
+    /// kubeadm that is about to overwrite the file.
     ///
-    /// The result includes patches that keep the changes. [`late_patches`] returns the file names
-    /// of these patches. The result is `None` if the file is missing or damaged, for example after
-    /// a power cut.
+    /// The result includes patches that preserve the operator's changes. [`late_patches`] returns
+    /// the file names of these patches. The result is `None` if the file at `path` is missing or
+    /// damaged, for example after a power cut.
     pub async fn since(
         host: &Host,
         kubeadm: KubernetesVersion,
@@ -185,9 +187,9 @@ impl Edits {
     }
 }
 
-/// [`Edits::since`] appends this suffix to the component's name in the file name of each patch, as
-/// in `kube-apiserver-late+strategic.json`. kubeadm still recognizes the component, and applies
-/// such a patch after the patches without the suffix.
+/// The suffix that follows the component's name in the patch files that [`Edits::since`] creates,
+/// as in `kube-apiserver-late+strategic.json`. kubeadm recognizes the component despite the suffix.
+/// It applies the patches without the suffix first, and the patches with the suffix afterwards.
 const LATE: &str = "-late";
 
 /// The names of all patches that [`Edits::since`] can make for a file.
@@ -245,8 +247,8 @@ async fn kubelet_configurations(host: &Host) -> HostResult<Option<(Value, Value)
 }
 
 /// Reads the files that kubeadm will overwrite on this node, and returns an error for each file
-/// that cannot be read. An empty file is not an error. A power cut can leave a file empty, and the
-/// next lease restores such a file.
+/// that cannot be read. An empty file is not an error: a power cut can leave a file empty, and the
+/// agent restores such a file during the next lease.
 pub async fn unreadable(host: &Host) -> Vec<HostError> {
     let is_control_plane = host.files.exists(&host.layout.at(OF_CONTROL_PLANES)).await.unwrap_or_default();
     let mut errors = Vec::new();
@@ -278,8 +280,8 @@ async fn pod(host: &Host, component: &str, path: &str) -> HostResult<Option<Valu
     manifest.map(|manifest| parse_pod(component, path, &manifest)).transpose()
 }
 
-/// Parses the manifest of a static pod. If the manifest is invalid, all facts that depend on it get
-/// the same error text. The coordinator then shows the error only once.
+/// Parses the manifest of a static pod. If the manifest is invalid, every fact that depends on it
+/// gets the same error text. The identical text lets the coordinator show the error only once.
 fn parse_pod(component: &str, path: &str, manifest: &[u8]) -> HostResult<Value> {
     let found: HostResult<Value> = parse(path, manifest);
     if !found.as_ref().is_ok_and(|found| found.pointer("/spec/containers").is_some()) {

@@ -105,9 +105,11 @@ fn flags(command: &[String]) -> BTreeMap<String, Vec<String>> {
     flags
 }
 
-/// Compares a component's current flags with the flags that kubeadm would write, and adds the
-/// operator's changes to `edits`. Returns the flags that a patch must append to the component's
-/// command to keep these changes.
+/// Finds the operator's changes to a component's flags, and adds these changes to `edits`. To find
+/// them, compares the current flags with the flags that kubeadm would write.
+///
+/// Returns the flags that preserve the operator's changes. A patch must append them to the
+/// component's command.
 fn compare_flags(
     made: &Own,
     found: &Own,
@@ -121,8 +123,9 @@ fn compare_flags(
         let is_list = LISTS.contains(&name.as_str());
         let lost = |made: &[String]| edit(name, &joined(values), EditFate::Lost, &joined(made));
         match made.get(name) {
-            // The operator has not changed this flag. If a flag accepts only one value but is given
-            // several times, compare only its last value, because the component uses that one.
+            // The operator has not changed this flag. A single-valued flag can appear several times
+            // on the command line. The component then uses the last value, so compare only that
+            // value.
             Some(made) if made == values || (!is_list && made.last() == values.last()) => {}
             Some(made) if is_list || configured.iter().any(|(flag, _)| flag == name) => {
                 edits.push(lost(made));
@@ -139,9 +142,11 @@ fn compare_flags(
     added
 }
 
-/// Returns the strategic merge patch that changes `made` to `found`; `None` if they are equal.
-/// `field` is the path of the compared field in the whole object. For each changed field, adds the
-/// field's path and its new value to `changes`. The new value of a removed field is null.
+/// Returns the strategic merge patch that turns `made` into `found`; `None` if they are equal.
+/// `field` is the path of these two values within the whole object.
+///
+/// Also adds the path and the new value of each changed field to `changes`. The new value of a
+/// removed field is null.
 pub(super) fn difference(
     made: &Value,
     found: &Value,
@@ -239,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn patch_preserves_an_added_environment_variable() {
+    fn kubeadm_patch_preserves_an_environment_variable_that_was_added_by_hand() {
         let mut found = real();
         found["spec"]["containers"][0]["env"] =
             json!([{"name": "HTTPS_PROXY", "value": "http://proxy:3128"}]);
@@ -251,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn patch_preserves_added_and_changed_flags() {
+    fn generated_patch_preserves_manifest_flags_that_an_operator_added_or_changed() {
         let mut found = real();
         command(&mut found).retain(|word| word != "--bind-address=127.0.0.1");
         command(&mut found).extend([json!("--bind-address=0.0.0.0"), json!("--profiling=false")]);
@@ -273,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn edits_are_reported_as_lost_if_they_cannot_be_patched() {
+    fn edits_are_reported_as_lost_if_no_kubeadm_patch_can_preserve_them() {
         let mut found = real();
         let controllers = "--controllers=*,bootstrapsigner,tokencleaner";
         command(&mut found)
@@ -310,8 +315,8 @@ mod tests {
         assert_eq!(patches, [json!({"spec": spec})]);
     }
 
-    /// Generates a JSON object with some fields of a pod. The field `resources` may contain a
-    /// second such object. Within each `env` list, the names are unique.
+    /// Generates a JSON object with some fields of a pod. The object's field `resources` may
+    /// contain a nested object of the same shape. Within each `env` list, the names are unique.
     fn fields() -> impl Strategy<Value = Value> {
         let env = btree_map("[A-C]", 0..3_u8, 0..4).prop_map(|env| {
             let variable = |(name, value): (String, u8)| json!({"name": name, "value": value});

@@ -13,8 +13,8 @@ use crate::host::lease::{Lease, LeaseLost, Permit};
 use crate::host::outputs::Origin;
 use crate::host::{Bounds, Host, HostResult, Lines};
 
-/// Receives the output of steps, and the time that steps spend on commands and on waiting. The real
-/// reporter sends the output to the coordinator.
+/// Receives reports from steps: their output, and how long they spend on commands and on waiting.
+/// Outside tests, the implementation sends the output to the coordinator.
 pub trait Reporter: Send + Sync {
     /// Reports a line of output. The line comes from a child process or from the step itself. For
     /// example, a drain lists the pods that it waits for.
@@ -29,8 +29,8 @@ pub trait Reporter: Send + Sync {
     fn warn(&self, step: &str, text: &str) {
         self.remark(step, text);
     }
-    /// Reports a period that the step spent in a child process, in a wait for Kubernetes, or on the
-    /// etcd snapshot. `during` is a range on the monotonic clock. Ranges may overlap.
+    /// Reports a period during which the step ran a child process, waited for Kubernetes, or worked
+    /// on the etcd snapshot. `during` is a range on the monotonic clock. Ranges may overlap.
     fn spent(&self, on: TimeSpent, during: Range<Duration>);
 }
 
@@ -45,10 +45,12 @@ pub enum TimeSpent {
     Snapshot,
 }
 
-/// The state of the node that each step captured before it ran, by step name. A step that was
-/// already complete, and so never ran, has no entry. If a failed node gets another lease for the
-/// same plan, the new lease reuses the states that the first lease captured. The node may be half
-/// changed by then, so a new capture would not show its original state.
+/// Maps the name of each step to the state that the step captured before it ran. A step that was
+/// already complete never runs, so it has no entry.
+///
+/// If a failed node gets another lease for the same plan, the new lease reuses the states from the
+/// first lease. The node may be partly changed by then, so a new capture would not show its
+/// original state.
 pub type Captured = BTreeMap<String, PreState>;
 
 /// The data that the engine passes to a step, such as the host and the lease.
@@ -100,16 +102,16 @@ impl Context {
         self.timed(TimeSpent::Child, self.host.commands.run(&permit, &unit, argv, bounds, self)).await
     }
 
-    /// Whether an earlier agent process started a command whose result no agent has read yet.
-    /// `what` is the command's short name.
+    /// Whether a command from an earlier agent process is still running, or has ended with a result
+    /// that no agent has read yet. `what` is the command's short name.
     pub async fn is_running(&self, what: &str) -> HostResult<bool> {
         Ok(self.running(what).await?.is_some())
     }
 
-    /// Returns the full command line of a command that an earlier agent process started. `what` is
-    /// the command's short name. Returns `None` if there is no such command, or if an agent has
-    /// already read the command's result. The line is split at every space, even at a space inside
-    /// an argument.
+    /// Looks for a command that an earlier agent process started, and returns its full command
+    /// line. `what` is the command's short name. The command line is split at every space, even at
+    /// a space inside an argument. Returns `None` if there is no such command, or if an agent has
+    /// already read the command's result.
     pub async fn running(&self, what: &str) -> HostResult<Option<Argv>> {
         let unit = format!("{}.service", self.unit(what));
         let state = self.timed(TimeSpent::Child, self.host.commands.unit_state(&unit)).await?;
@@ -118,8 +120,9 @@ impl Context {
     }
 }
 
-/// The data that the engine passes to a preparation: a step that runs before any lease, such as a
-/// download. Without a lease, a preparation cannot call a method that takes a [`Permit`].
+/// The data that the engine passes to a preparation. A preparation is a step that runs before any
+/// lease, such as a download. Because it has no lease, it cannot call a method that takes a
+/// [`Permit`].
 #[derive(Clone)]
 pub struct PrepareContext {
     /// The machine on which the step runs.

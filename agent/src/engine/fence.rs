@@ -22,8 +22,9 @@ pub struct Fence {
 pub enum FenceError {
     /// The lease is older than one that this node has seen.
     #[error(
-        "the agent refused lease {offered} and started nothing: lease {offered} is older than lease {highest}, which \
-         this node already had. If the coordinator was restored from an old backup, restore a newer backup"
+        "the agent refused lease {offered} and started nothing: this node has already seen lease \
+         {highest}, which is newer than lease {offered}. If the coordinator was restored from an old \
+         backup, restore a newer backup"
     )]
     Stale {
         /// The token of the refused lease.
@@ -37,12 +38,12 @@ pub enum FenceError {
     /// The file with the highest fencing token is damaged. The node also has no journal from which
     /// the agent could recover that token.
     #[error(
-        "the agent cannot start: the file {0} is damaged. This file stores the number of this node's newest lease, \
-         and this node has no journal that shows the number. If the coordinator was restored from a backup, first \
-         make sure that the newest backup was used. If the section [redeploy] in /etc/liftlock/agent.toml names a \
-         `store`, move this node's folders out of the store; otherwise the agent could replace newer files with the \
-         old copies in these folders. Then reset the number with `echo '0 f4dbdf21' > {0}`. Finally, run `systemctl \
-         start liftlock-agent`"
+        "the agent cannot start: the file {0} is damaged. This file stores the number of this node's \
+         newest lease, and the agent has no journal from which to recover the number. Reset the number in \
+         four steps. (1) If the coordinator was restored from a backup, make sure that the newest backup \
+         was used. (2) If `store` is set under [redeploy] in /etc/liftlock/agent.toml, move this node's \
+         saved files out of the `store` folder, so that the agent cannot restore them over newer files. \
+         (3) Run `echo '0 f4dbdf21' > {0}`. (4) Run `systemctl start liftlock-agent`"
     )]
     Damaged(Utf8PathBuf),
     /// Reading or writing the file failed.
@@ -71,22 +72,22 @@ impl Fence {
         Ok(Self { disk, path, highest })
     }
 
-    /// Rewrites the file that stores the highest fencing token, after the file was damaged. The new
-    /// file contains `newest`, the token of this node's newest journal. This is safe: the agent
-    /// writes the journal of a lease before it changes anything, so no later lease can have changed
+    /// Rewrites the damaged file that stores the highest fencing token. The new file contains
+    /// `newest`, the token in this node's newest journal. This is safe, because the agent writes a
+    /// lease's journal before it changes anything. So no lease with a higher token can have changed
     /// the node.
     pub fn restore(disk: Arc<dyn Disk>, path: Utf8PathBuf, newest: FencingToken) -> Result<Self, FenceError> {
         tracing::warn!(
             %path, lease = %newest,
-            "the file with this node's fencing token was damaged; the agent has read the token from the \
-             newest journal instead"
+            "the file that stores this node's fencing token is damaged, so the agent has read the token \
+             from the newest journal"
         );
         let mut fence = Self { disk, path, highest: FencingToken::default() };
         fence.admit(newest)?;
         Ok(fence)
     }
 
-    /// The highest token that this node has seen, or 0.
+    /// The highest fencing token that this node has seen, or 0 if it has seen none.
     pub fn highest(&self) -> FencingToken {
         self.highest
     }
@@ -147,9 +148,9 @@ mod tests {
         assert_eq!(fence.highest(), FencingToken(0));
     }
 
-    // The error suggests a command that overwrites the damaged file. The file must not be removed:
-    // without it, `liftlock-agent redeploy import` would treat the system as newly installed. The
-    // import would then fail if the folder for saved files contained only the files of other nodes.
+    // The error tells the operator to overwrite the damaged file instead of removing it. Without
+    // this file, `liftlock-agent redeploy import` would treat the system as newly installed. The
+    // import would then fail if all the saved files that it finds belong to other nodes.
     #[test]
     fn error_explains_how_to_replace_a_damaged_fencing_token_file() {
         let error = FenceError::Damaged(PATH.into()).to_string();

@@ -1,9 +1,9 @@
-//! The journal of one lease on this node. It records each step before and after it runs, and every
-//! record is on the disk before the engine continues.
+//! The journal of one lease on this node. The journal records each step before and after the step
+//! runs. Every record is on the disk before the engine continues.
 //!
-//! If the last record is incomplete, it is cut off when the journal is opened. Its write never
-//! succeeded, so the engine did nothing that depends on this record. Any other record with a wrong
-//! checksum is an error.
+//! An incomplete last record is removed when the journal is opened. Writing this record never
+//! succeeded, so the engine did nothing that depends on it. Any other record with a wrong checksum
+//! is an error.
 
 use std::io::{self, ErrorKind};
 
@@ -28,8 +28,8 @@ const FORMAT: u32 = 1;
 pub struct Header {
     /// The version of the file format.
     pub format: u32,
-    /// The node that wrote the journal. A journal on a disk that was copied from another node is
-    /// refused.
+    /// The node that wrote the journal. The agent refuses another node's journal, such as one on a
+    /// cloned disk.
     pub node: NodeName,
     /// The plan that the lease belongs to.
     pub plan: PlanId,
@@ -44,8 +44,8 @@ pub struct Header {
     pub step_list: u32,
     /// The lease's steps, in order.
     pub steps: Vec<Step>,
-    /// The node's states that were captured during earlier leases of this plan. Each entry
-    /// describes the node as it was before one step ran. A step that was rolled back has no entry.
+    /// The states that steps captured during earlier leases of this plan. Each entry describes the
+    /// node as it was before one step ran. A step that was rolled back has no entry.
     pub inherited: Captured,
     /// The time at which the agent received the lease, in milliseconds since the Unix epoch.
     pub granted_at_ms: u64,
@@ -120,8 +120,8 @@ pub enum JournalError {
     /// An earlier append failed. The agent does not know where the file ends until it opens the
     /// journal again.
     #[error(
-        "the agent wrote nothing more to the journal {0}, because an earlier write to this file failed. The agent \
-         opens the journal again before the next step"
+        "the agent stopped writing to the journal {0}, because an earlier write to this file failed. The \
+         agent opens the journal again before the next step"
     )]
     Unusable(Utf8PathBuf),
     /// The file was damaged after it was written.
@@ -141,10 +141,11 @@ pub enum JournalError {
     /// The plan cannot be rolled back, because one of its journals is missing. Without that
     /// journal, the agent does not know what the plan changed on this node.
     #[error(
-        "cannot roll back this node: {folder} does not have all journals of plan {plan}, so the agent does not know \
-         what the plan changed here. If you have a copy, restore the journals and roll back again. Otherwise, repair \
-         the node by hand from the plan's backup in /etc/kubernetes/tmp. After the repair, move that backup and the \
-         plan's journals away, and run `liftlock abort`"
+        "cannot roll back this node: a journal of plan {plan} is missing from {folder}, so the agent does \
+         not know what the plan changed here. If you have a copy of the journals, restore them and roll \
+         back again. Otherwise, repair the node by hand from the plan's backup in /etc/kubernetes/tmp. \
+         After the repair, move that backup and the plan's remaining journals away, and run `liftlock \
+         abort`"
     )]
     NothingKnown {
         /// The plan to roll back.
@@ -201,8 +202,8 @@ impl Journal {
         Ok(Self { path, header, state, file, length: frame.len(), usable: true })
     }
 
-    /// Opens a journal after a restart. An incomplete record at its end is cut off, because its
-    /// write never succeeded. Any other invalid record is an error.
+    /// Opens a journal after a restart. If the last record is incomplete, its write never
+    /// succeeded, so this function removes the record. Any other invalid record is an error.
     pub fn open(disk: &dyn Disk, path: Utf8PathBuf) -> Result<Self, JournalError> {
         let Reading { header, state, length } = read(disk, &path)?;
         let file = disk.append_to(&path, length as u64).map_err(failed("open the journal", &path))?;
@@ -242,8 +243,9 @@ pub(crate) fn read(disk: &dyn Disk, path: &Utf8Path) -> Result<Reading, JournalE
     scan(disk, path, |_| {})
 }
 
-/// Reads the header and all events of a journal, oldest first, with their times in milliseconds
-/// since the Unix epoch. This only reads the file, so it is safe while the agent writes to it.
+/// Reads the header and all events of a journal, oldest event first. Each event comes with its time
+/// in milliseconds since the Unix epoch. This function never changes the file, so it is safe to
+/// call while the agent writes to the file.
 pub fn records(disk: &dyn Disk, path: &Utf8Path) -> Result<(Header, Vec<(u64, Event)>), JournalError> {
     let mut records = Vec::new();
     let reading = scan(disk, path, |entry| records.push((entry.at_ms, entry.event)))?;

@@ -1,5 +1,5 @@
-//! Measures how much time goes to child processes, to waiting and to the etcd snapshot during a
-//! lease. The meter wraps the real reporter, and forwards every report to it.
+//! Measures how much time a lease spends on child processes, on waiting and on the etcd snapshot.
+//! The meter wraps the real reporter, and forwards every report to it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -63,8 +63,8 @@ impl Meter {
         }
     }
 
-    /// The time that the lease has spent in child processes, in waits and on the etcd snapshot
-    /// after `before` was measured. `before` is an earlier result of [`Self::spent`].
+    /// Like [`Self::spent`], but counts only the time since an earlier call. `before` is the result
+    /// of that call.
     pub(crate) fn since(&self, before: Spent) -> Spent {
         let now = self.spent();
         Spent {
@@ -102,7 +102,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn overlapping_waits_are_counted_only_once(
+        fn overlapping_time_spans_are_not_counted_twice_in_the_total_duration(
             spans in prop::collection::vec((0..60u64, 0..20u64), 0..20)
         ) {
             let mut moments = Moments::default();

@@ -17,12 +17,13 @@ use crate::host::idle::Idle;
 const OPEN: &str = ".journal";
 const CLOSED: &str = ".ended";
 
-/// The number of recent journals that are never pruned, so that operators can see what was done.
-/// Only journals of ended leases count.
+/// Pruning always keeps this many of the newest journals, so that operators can see what was done.
+/// Only journals of ended leases count towards this number.
 const NEWEST_KEPT: usize = 16;
 
-/// The folder with this node's journals. Each is named `<plan>-<token>.journal`, and is renamed to
-/// `.ended` once the agent and the coordinator both know that the lease has ended.
+/// The folder with this node's journals. Each journal is named `<plan>-<token>.journal`. Its
+/// extension changes to `.ended` once the agent and the coordinator both know that the lease has
+/// ended.
 #[derive(Clone)]
 pub struct Journals {
     disk: Arc<dyn Disk>,
@@ -63,8 +64,8 @@ impl Entry {
     }
 }
 
-/// Parses the file name of a journal. Returns the lease's token, and whether the journal is closed.
-/// `None` if the file is not a journal.
+/// Parses the file name of a journal. Returns the lease's fencing token, and a flag that is true if
+/// the name ends in `.ended`. Returns `None` if the file is not a journal.
 pub(crate) fn lease_of(name: &str) -> Option<(FencingToken, bool)> {
     Entry::parse(name).map(|entry| (entry.token, !entry.open))
 }
@@ -99,7 +100,8 @@ impl Journals {
         Ok(self.entries()?.iter().any(|entry| entry.plan == *plan && entry.token == token))
     }
 
-    /// Whether this machine has received a lease with the step `kubeadm-join` for this plan.
+    /// Whether this machine has received a lease that belongs to `plan` and contains the step
+    /// `kubeadm-join`.
     pub(crate) fn joined_under(&self, plan: &PlanId) -> Result<bool, JournalError> {
         for entry in self.entries()?.iter().filter(|entry| entry.plan == *plan) {
             if self.read(entry)?.header.steps.iter().any(|step| matches!(step, Step::KubeadmJoin { .. })) {
@@ -119,17 +121,17 @@ impl Journals {
             Some(entry) => self.resume(entry, &lease)?,
             None => Begun::Run(Box::new(self.create(lease, &entries)?)),
         };
-        // Close the journals of older leases only after this lease's journal exists. If the power
-        // fails before it exists, the older journals are still open, and show which work their
-        // leases had started.
+        // Close the journals of older leases only after the new lease's journal exists. If the
+        // power fails earlier, the older journals are still open and show which work was started.
         for passed in entries.iter().filter(|entry| entry.open && entry.token < token) {
             self.put_away(passed)?;
         }
         Ok(begun)
     }
 
-    /// Reads the header and all events of an open journal, oldest first, with their times in
-    /// milliseconds since the Unix epoch. This is safe while the engine writes to the journal.
+    /// Reads the header and all events of an open journal. The events are returned oldest first,
+    /// each with its time in milliseconds since the Unix epoch. It is safe to call this function
+    /// while the engine writes to the journal.
     pub(crate) fn records(
         &self,
         plan: &PlanId,
@@ -139,9 +141,9 @@ impl Journals {
         journal::records(self.disk.as_ref(), &self.path(&entry))
     }
 
-    /// Closes the journal of a lease: renames it from `.journal` to `.ended`. Call this once the
-    /// agent and the coordinator both know that the lease has ended. A damaged journal keeps its
-    /// name, because the error message that reports the damage contains the journal's path.
+    /// Closes the journal of a lease by renaming it from `.journal` to `.ended`. Call this after
+    /// both the agent and the coordinator know that the lease has ended. A damaged journal keeps
+    /// its name, because the error message about the damage names this path.
     pub fn close(&self, plan: &PlanId, token: FencingToken) -> Result<(), JournalError> {
         let open = |entry: &&Entry| entry.open && entry.plan == *plan && entry.token == token;
         let entries = self.entries()?;
@@ -152,12 +154,12 @@ impl Journals {
         }
     }
 
-    /// Removes the journals of ended leases, except for the newest `NEWEST_KEPT`. Returns the paths
-    /// of the removed journals.
+    /// Removes the journals of ended leases, but keeps the `NEWEST_KEPT` newest ones. Returns the
+    /// paths of the removed journals.
     ///
-    /// Keeps all journals of a plan that is in `needed`, because such a plan can still be rolled
-    /// back. Also keeps all journals of a plan that has an open journal, because the plan's next
-    /// lease inherits the states that the steps have captured in them.
+    /// Keeps all journals of the plans in `needed`, because these plans can still be rolled back.
+    /// Also keeps all journals of a plan with a lease that has not ended. Those journals contain
+    /// the states that the steps have captured, and the plan's next lease inherits these states.
     pub fn prune(&self, _: &Idle, needed: &BTreeSet<PlanId>) -> Result<Vec<Utf8PathBuf>, JournalError> {
         let (open, mut over): (Vec<Entry>, Vec<Entry>) =
             self.entries()?.into_iter().partition(|entry| entry.open);
@@ -177,9 +179,8 @@ impl Journals {
     }
 
     fn create(&self, mut lease: Header, entries: &[Entry]) -> Result<Journal, JournalError> {
-        // An older lease of this plan may have left the node half changed. So the new lease
-        // inherits the state that the older lease has captured, because that state describes the
-        // node before any change.
+        // An older lease of this plan may have left the node half changed. That lease captured the
+        // node's state before any change was made. So the new lease inherits the captured state.
         let earlier = entries.iter().filter(|entry| entry.plan == lease.plan && entry.token < lease.token);
         let newest = earlier.max_by_key(|entry| entry.token).map(|entry| self.read(entry)).transpose()?;
         if lease.purpose == Purpose::RollBack && newest.as_ref().is_none_or(lacks_first_lease) {
@@ -197,7 +198,7 @@ impl Journals {
         if !header.same_lease(granted) {
             return Err(self.foreign(
                 entry,
-                "the coordinator has sent the same lease before, but with other steps. To get a new lease, run \
+                "the coordinator sent different steps for this lease earlier. To get a new lease, run \
                  `liftlock retry` for this node",
             ));
         }
@@ -206,8 +207,8 @@ impl Journals {
             (None, true) => self.open(entry).map(Box::new).map(Begun::Run),
             (None, false) => Err(self.foreign(
                 entry,
-                "the coordinator revoked this lease before it ended. To get a new lease, run `liftlock retry` for \
-                 this node",
+                "this lease was not finished, and the coordinator has revoked it. To get a new lease, run \
+                 `liftlock retry` for this node",
             )),
         }
     }
@@ -236,8 +237,8 @@ impl Journals {
         if (&header.plan, header.token) != (&entry.plan, entry.token) {
             return Err(self.foreign(
                 entry,
-                "its name and its content belong to different leases: restore the original name of the file and \
-                 restart liftlock-agent",
+                "its file name and its content have different lease numbers: restore the original \
+                 name of the file and restart liftlock-agent",
             ));
         }
         Ok(())
@@ -270,9 +271,9 @@ impl Journals {
 
 /// Whether the journal of a plan's first lease is lost. The argument is the plan's newest journal.
 ///
-/// The first journal counts as lost if the step `back-up-node` found an existing backup that no
-/// journal accounts for. An earlier lease must have made this backup. That lease may also have run
-/// other steps that a rollback must undo.
+/// The first journal counts as lost if the step `back-up-node` found an existing backup, but no
+/// journal records that this backup was made. An earlier lease must have made it. That lease may
+/// also have run other steps that a rollback must undo.
 fn lacks_first_lease(Reading { header, state, .. }: &Reading) -> bool {
     header.steps.iter().enumerate().any(|(index, step)| {
         matches!(step, Step::BackUpNode { .. })
@@ -343,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn new_lease_inherits_the_rollback_data_that_a_failed_lease_captured() {
+    fn new_lease_inherits_the_rollback_data_of_a_failed_lease() {
         let disk = MemoryDisk::default();
         let mut journal = begin(&disk, 7);
         journal.append(1, &started()).unwrap();
@@ -385,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn ended_lease_is_reported_again_but_does_not_run_again() {
+    fn journal_prevents_an_ended_lease_from_running_again() {
         let disk = MemoryDisk::default();
         let mut journal = begin(&disk, 7);
         journal.append(1, &ended()).unwrap();
@@ -469,8 +470,8 @@ mod tests {
         let went = prune(&disk, &[backed_up]);
         assert_eq!(went, [format!("/journal/{other}-2.ended")]);
         assert!(prune(&disk, &[backed_up]).is_empty());
-        // Pruning kept the journal of the plan that has a backup, so this plan can still be rolled
-        // back.
+        // Pruning kept the journal of the plan `backed_up`, because that plan has a backup. So the
+        // plan can still be rolled back.
         let back = Header { plan: backed_up.parse().unwrap(), purpose: Purpose::RollBack, ..header(30) };
         let Begun::Run(journal) = journals(&disk).begin(back).unwrap() else { panic!() };
         assert_eq!(journal.state().captured()["etcd-snapshot"], json!("as it was"));
@@ -487,7 +488,7 @@ mod tests {
         let open = disk.content(Utf8Path::new("/journal/p-0123456789ab-2.journal"));
         close(&disk, 2);
         (10..30).for_each(|token| over(&disk, "p-dddddddddddd", token));
-        // This journal is damaged. It therefore never counts as ended, even though newer leases
+        // This journal is damaged, so its lease never counts as ended, even though newer leases
         // have started.
         let path = Utf8Path::new("/journal/p-0123456789ab-3.journal");
         disk.put(path, &open[..open.len() / 2]);

@@ -1,7 +1,9 @@
-//! Runs the steps of a lease. For each step: check, capture, write the journal, run, check again,
-//! write the journal. A rollback undoes the steps in reverse order. After a crash the engine
-//! continues where the journal ends. It first checks the host, because the journal does not show
-//! whether the interrupted step is complete.
+//! Runs the steps of a lease. For each step, the engine checks the host, captures what a rollback
+//! needs, and writes the journal. Then it runs the step, checks the host again, and writes the
+//! journal again. A rollback undoes the steps in reverse order.
+//!
+//! After a crash the engine continues where the journal ends. It first checks the host, because the
+//! journal does not show whether the interrupted step is complete.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -127,7 +129,7 @@ impl Engine {
         if self.journal.state().purpose() == Purpose::RollBack {
             while let Some(index) = self.journal.state().next_to_undo() {
                 if let Err(left) = self.undo(index).await? {
-                    return self.end(Some(format!("the node is not rolled back: {left}")), false);
+                    return self.end(Some(format!("the rollback of the node is incomplete: {left}")), false);
                 }
             }
             return self.end(None, false);

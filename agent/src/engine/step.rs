@@ -36,9 +36,9 @@ pub struct StepPolicy {
 }
 
 impl StepPolicy {
-    /// How long the engine waits before it retries a step that has failed `failed` times. Returns
-    /// `None` if the engine does not retry: all attempts are used, or the step was refused and only
-    /// an operator can remove the cause.
+    /// How long the engine waits before it retries a step. `failed` is the number of failed
+    /// attempts so far. Returns `None` if no attempts are left, or if the step was refused for a
+    /// reason that only an operator can remove.
     ///
     /// If the step's first attempt failed because a command was killed, the engine retries at once.
     /// If a command is killed again, the engine waits, because the machine may be short of memory.
@@ -70,14 +70,14 @@ pub enum StepFailure {
     /// attempts.
     #[error("{0}")]
     Refused(String),
-    /// A `PodDisruptionBudget` blocked the drain until its time limit.
+    /// The drain timed out because a `PodDisruptionBudget` blocked it.
     #[error(transparent)]
     Blocked(HostError),
     /// The step ran, but did not complete: the check after the run shows that work is missing, or
     /// the step was interrupted too many times.
     #[error("{0}")]
     Unproven(String),
-    /// The captured state cannot be parsed.
+    /// The state that the step saved before it changed the node cannot be parsed.
     #[error("cannot parse the state that this step saved before it changed the node: {0}")]
     PreState(#[from] serde_json::Error),
 }
@@ -92,9 +92,11 @@ impl From<LeaseLost> for StepFailure {
 ///
 /// The engine first calls `check`. If the step is complete already, the engine notes this in the
 /// journal and does not run the step. Otherwise the engine calls `capture`, writes the journal,
-/// calls `run`, calls `check` again, and writes the result to the journal. After a crash the engine
-/// always starts with `check`, and `run` gets the state that the first attempt captured. After any
-/// crash the engine may call every method again. The repeated call must lead to the same state.
+/// calls `run`, calls `check` again, and writes the result to the journal.
+///
+/// After a crash the engine always starts with `check`, and `run` gets the state that the first
+/// attempt captured. The engine may then call any method again, so a repeated call must lead to the
+/// same state as a single call.
 #[async_trait]
 pub trait StepRunner: Send + Sync {
     /// Examines the machine to find out whether the step is done, partly done or not done. The

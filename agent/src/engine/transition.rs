@@ -15,7 +15,8 @@ pub enum Event {
     Started {
         /// The step's position in the lease, counted from 0.
         index: usize,
-        /// The number of this run of the step under this lease, counted from 1.
+        /// The number of this attempt to run the step. The first attempt under each lease has the
+        /// number 1.
         attempt: u32,
         /// The node's state before the step's first run. The step's `undo` needs this state.
         pre: PreState,
@@ -25,8 +26,8 @@ pub enum Event {
         /// The step's position in the lease, counted from 0.
         index: usize,
     },
-    /// The step is complete: its run succeeded, or a check after a failure or a crash found it
-    /// complete.
+    /// The step is complete, usually because it ran successfully. After a failure or a crash, a
+    /// check may also find that the step is already complete.
     Succeeded {
         /// The step's position in the lease, counted from 0.
         index: usize,
@@ -82,7 +83,7 @@ pub struct End {
     pub failure: Option<String>,
     /// How long the lease took, from its arrival to its end, in milliseconds.
     pub lease_ms: u64,
-    /// The time that the lease spent on each kind of work.
+    /// How much time each kind of work took during the lease.
     pub spent: Spent,
     /// Whether the drain reached its time limit because evictions were refused.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -95,7 +96,7 @@ pub struct End {
 pub struct Spent {
     /// Time in child processes: kubeadm, the package manager, systemctl.
     pub child_ms: u64,
-    /// Time waiting for Kubernetes.
+    /// The time spent waiting for Kubernetes.
     pub wait_ms: u64,
     /// The time spent on the etcd snapshot.
     pub snapshot_ms: u64,
@@ -149,7 +150,7 @@ pub enum StepState {
     Undone,
 }
 
-/// How often a step ran under this lease.
+/// How many times a step ran under this lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Runs {
     /// The number of runs that started.
@@ -170,8 +171,8 @@ impl From<&str> for Illegal {
 }
 
 impl State {
-    /// The state at the start of a lease. `inherited` contains the states that steps captured under
-    /// earlier leases of the same plan.
+    /// Creates the initial state of a lease. `inherited` is the rollback data that steps saved
+    /// during earlier leases of the same plan.
     pub fn new<'a>(
         purpose: Purpose,
         steps: impl IntoIterator<Item = &'a str>,
@@ -179,8 +180,8 @@ impl State {
     ) -> Result<Self, Illegal> {
         let mut tracked: Vec<Tracked> = Vec::new();
         for name in steps {
-            // Refuse a step that appears twice. Captured states are stored by step name, so both
-            // steps would share one state.
+            // Refuse a step that appears twice in the lease. The state that a step captures is
+            // stored under the step's name, so two steps with the same name would share one state.
             if tracked.iter().any(|earlier| earlier.name == name) {
                 return Err(Illegal(format!("the lease contains the step {name} twice")));
             }
@@ -209,8 +210,7 @@ impl State {
                 if captured.or_insert_with(|| pre.clone()) != pre {
                     return Err(self.refuse(
                         *index,
-                        "has started again, but the state that it saved now differs from the state that it saved at \
-                         its first start",
+                        "has started again, but with a different saved state than in its first attempt",
                     ));
                 }
                 (*index, StepState::Started(Runs { started: *attempt, ..runs }))
@@ -231,7 +231,11 @@ impl State {
                 StepState::Started(Runs { started, failed }) => {
                     (*index, StepState::Failed(Runs { started, failed: failed.saturating_add(1) }))
                 }
-                _ => return Err(self.refuse(*index, "is not running, so no failure of it can be recorded")),
+                _ => {
+                    return Err(
+                        self.refuse(*index, "cannot be recorded as failed, because it is not running")
+                    );
+                }
             },
             Event::UndoStarted { index } => {
                 let undoing = self.step(*index)?.state == StepState::Undoing;
@@ -256,13 +260,14 @@ impl State {
                     Purpose::Raise if self.next_to_run().is_none() => {}
                     Purpose::Raise => {
                         return Err(
-                            "the lease cannot end as successful, because not every step is done".into()
+                            "the lease cannot be marked as successful, because not every step is done".into(),
                         );
                     }
                     Purpose::RollBack if self.next_to_undo().is_none() => {}
                     Purpose::RollBack => {
                         return Err(
-                            "the rollback cannot end as successful, because it has not undone every step"
+                            "the rollback cannot be marked as successful, because it has not undone every \
+                             step"
                                 .into(),
                         );
                     }
@@ -418,8 +423,8 @@ mod tests {
         );
         let (early, other) = (
             "step second cannot run before the earlier steps are done",
-            "step first has started again, but the state that it saved now differs from the state that it saved at \
-             its first start",
+            "step first has started again, but with a different saved state than in its first \
+             attempt",
         );
         for (events, why) in [
             (vec![started(1, 1)], early),
@@ -428,7 +433,7 @@ mod tests {
             (vec![started(0, 1), failed(0), recaptured], other),
             (
                 vec![started(0, 1), succeeded(0), ended(None)],
-                "the lease cannot end as successful, because not every step is done",
+                "the lease cannot be marked as successful, because not every step is done",
             ),
             (vec![ended(Some("no")), started(0, 1)], "the lease has ended; no event can follow"),
         ] {
@@ -446,7 +451,10 @@ mod tests {
             |events: &[Event]| events.iter().try_fold(rolling_back(), |state, event| state.after(event));
         assert!(after(&undo(0)).is_err(), "the first step was undone before the second");
         let early = after(&[&undo(1)[..], &[ended(None)]].concat()).unwrap_err().to_string();
-        assert_eq!(early, "the rollback cannot end as successful, because it has not undone every step");
+        assert_eq!(
+            early,
+            "the rollback cannot be marked as successful, because it has not undone every step"
+        );
         let undone = after(&[undo(1), undo(0)].concat()).unwrap();
         assert_eq!(undone.next_to_undo(), None);
         assert!(undone.after(&started(0, 1)).is_err(), "a step ran after the undo");

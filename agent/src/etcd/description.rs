@@ -1,4 +1,5 @@
-//! Describes a node's etcd, running or not, for operators who must restore it.
+//! Collects the information about a node's etcd that an operator needs to restore etcd. Works even
+//! if etcd is not running.
 
 use std::time::Duration;
 
@@ -34,8 +35,8 @@ pub async fn describe(host: &Host) -> EtcdDescription {
         }
         Err(error) => description.unreachable = error.to_string(),
     }
-    // Find etcd's version, because a snapshot can be restored only by a tool that is at least as
-    // new as etcd. If etcd does not run, use the version of the image in its manifest.
+    // Find etcd's version, because a tool can restore a snapshot only if the tool is at least as
+    // new as etcd. If etcd is not running, use the image version in etcd's manifest.
     let known = [&description.version, &description.configured_version].into_iter();
     let version = known.map(String::as_str).find(|version| !version.is_empty());
     description.tool = rehearsal::tool(host, version).await.unwrap_or_default();
@@ -129,7 +130,7 @@ mod tests {
     use crate::twin::{Shape, Twin};
 
     #[test]
-    fn error_suggests_restoring_the_etcd_manifest_unless_etcd_is_external() {
+    fn error_suggests_restoring_a_missing_etcd_manifest_unless_etcd_is_external() {
         let version = KubernetesVersion::new(1, 30, 4);
         let twin = Twin::new(Shape { control_planes: 1, workers: 1, version, offered: version });
         let why = || {

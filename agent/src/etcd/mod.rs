@@ -30,12 +30,13 @@ mod manifest;
 
 use manifest::{client_url, host, is_loopback};
 
-/// The time limit for a member's status. A slower member does not count as healthy.
+/// The time limit for a status request to a member. A member that answers later does not count as
+/// healthy.
 const STATUS: Duration = Duration::from_secs(3);
 /// The usual time limit for a request to etcd.
 const REQUEST: Duration = Duration::from_secs(10);
 const COUNT: Duration = Duration::from_mins(1);
-/// The longest time between two chunks of a snapshot.
+/// The time limit for receiving the next chunk of a snapshot.
 const CHUNK: Duration = Duration::from_secs(30);
 
 /// The client for this node's etcd member and the other members.
@@ -49,8 +50,8 @@ pub struct RealEtcd {
 struct Local {
     endpoint: String,
     channel: Channel,
-    /// The text with which error messages about this connection begin, such as
-    /// `cannot take a snapshot of etcd`.
+    /// The prefix for error messages about this connection, such as `cannot take a snapshot of
+    /// etcd`.
     what: &'static str,
 }
 
@@ -199,7 +200,7 @@ impl Etcd for RealEtcd {
                 } else if let Some(url) = member.client_urls.first() {
                     status(connect(url, tls).await).await
                 } else {
-                    Err("it has no client URL, so it has not started yet".to_owned())
+                    Err("it has not started yet (it has no client URL)".to_owned())
                 };
                 in_our_words(member, local, status)
             }

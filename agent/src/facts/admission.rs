@@ -22,18 +22,17 @@ pub(crate) async fn admission(host: &Host, nodes: &[NodeState]) -> AdmissionFact
     told(found.await, |facts| &mut facts.unread)
 }
 
-/// Returns true if kubeadm would create its health check Job, but no node could run it. The Job
-/// needs a Ready node, and tolerates only the taint of control planes. If every node is cordoned,
-/// the result is false, because kubeadm then creates no Job
-/// (cmd/kubeadm/app/phases/upgrade/health.go, `createJob`).
+/// Returns true if kubeadm would create its health check Job, but no node could run this Job. The
+/// Job needs a Ready node, and tolerates only the control-plane taint. Returns false if every node
+/// is cordoned, because kubeadm then creates no Job (cmd/kubeadm/app/phases/upgrade/health.go,
+/// `createJob`).
 fn has_no_node(nodes: &[NodeState]) -> bool {
     let mut open = nodes.iter().filter(|node| !node.unschedulable).peekable();
     open.peek().is_some() && open.all(|node| !node.ready || node.dedicated)
 }
 
-/// Returns the API server's reason for refusing kubeadm's health check Job or the pod of this Job.
-/// The text is empty if the API server accepts both. Both requests are dry runs, so nothing is
-/// created.
+/// Tries to create kubeadm's health check Job and its pod, both as dry runs. If the API server
+/// refuses either, returns its reason. Otherwise returns an empty string.
 async fn refusal_of_the_job(host: &Host) -> HostResult<String> {
     let pod = pod_of_the_job(&ClusterConfiguration::read(host).await?);
     let job = json!({"backoffLimit": 0, "template": {"spec": pod}});

@@ -1,5 +1,5 @@
-//! Reads the state of this control plane's own API server, and the deprecated APIs that clients
-//! use.
+//! Reads the state of this control plane's own API server, and finds out which deprecated APIs are
+//! in use.
 
 use liftlock_proto::v1::{ApiServerFacts, RequestedApi};
 
@@ -21,7 +21,7 @@ async fn ask(host: &Host) -> HostResult<ApiServerFacts> {
         match host.kube.deprecated_apis_in_use().await {
             Ok(found) => requested = found,
             // The API server has passed its readiness check, but does not answer the request for
-            // metrics. This happens shortly after its etcd has stopped.
+            // metrics. This can happen if etcd has just stopped.
             Err(error @ HostError::Api { transient: true, .. }) => own.unready = error.to_string(),
             Err(error) => return Err(error),
         }

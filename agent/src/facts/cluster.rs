@@ -52,7 +52,7 @@ async fn quota(host: &Host) -> HostResult<u64> {
 }
 
 /// The storage quota of etcd after an upgrade, in bytes. kubeadm takes the quota from the flags in
-/// kubeadm-config. If these flags set no quota, the upgrade keeps the one in etcd's manifest.
+/// kubeadm-config. If these flags set no quota, the upgrade keeps the quota from etcd's manifest.
 fn quota_to_come(configured: &[(String, String)], manifest: Option<&StaticPod>) -> u64 {
     let configured = configured.iter().rfind(|(flag, _)| flag == "--quota-backend-bytes");
     let given = match configured {

@@ -23,8 +23,8 @@ const FLAG_FILES: [&str; 3] =
 /// the agent skips /lib if it has already found the kubelet's drop-in files in /usr/lib.
 const UNIT_FOLDERS: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 
-/// The agent reports where each kubelet setting comes from, which is usually a file. It reports
-/// this text if the setting comes from the cluster-wide configuration.
+/// The agent reports this text as the source of a kubelet setting if the setting comes from the
+/// cluster-wide configuration. For other settings, the source is usually a file.
 const CLUSTERS: &str = "the ConfigMap kubelet-config";
 
 /// Collects facts about the flags and the configuration of this node's kubelet.
@@ -87,8 +87,8 @@ async fn read(host: &Host) -> HostResult<KubeletFacts> {
     })
 }
 
-/// The paths of all files that may set the kubelet's flags. On a simulated node, the paths do not
-/// include the node's root folder.
+/// The paths of all files that may set the kubelet's flags. On a simulated node, the paths are
+/// returned without the node's root folder as a prefix.
 async fn flag_files(host: &Host) -> HostResult<Vec<Utf8PathBuf>> {
     let mut files: Vec<Utf8PathBuf> = FLAG_FILES.map(Utf8PathBuf::from).into();
     let mut found = false;
@@ -157,9 +157,9 @@ struct Layer {
 /// configuration file as kubeadm will write it, and the files in the `--config-dir` folder.
 async fn layers(host: &Host, path: &Utf8Path, folder: Option<&str>) -> HostResult<Vec<Layer>> {
     let mut layers = Vec::new();
-    // The configuration that the kubelet will have after the upgrade is read from the API server.
-    // If no API server answers, use the node's current file instead. Ignore the error, because
-    // other gates report an unreachable API server.
+    // Ask the API server which configuration the kubelet will have after the upgrade. If no API
+    // server answers, ignore the error and use the kubelet's current configuration file instead. An
+    // unreachable API server is reported separately, by other gates.
     let to_come =
         if path == KUBELET_CONFIGURATION { kubelet_to_come(host).await.ok().flatten() } else { None };
     if let Some((cluster, own)) = to_come {
@@ -241,7 +241,7 @@ mod tests {
 
     /// A later configuration file overrides an earlier file. Flags override all files.
     #[test]
-    fn later_kubelet_configuration_files_and_flags_override_earlier_ones() {
+    fn kubelet_setting_that_is_set_several_times_gets_the_last_value() {
         let version = "v1.30.4".parse().unwrap();
         let twin = Twin::new(Shape { control_planes: 1, workers: 1, version, offered: version });
         let put = |path: &str, text: &str| {

@@ -1,5 +1,5 @@
-//! Selects the labels of Nodes for the agent's report to the coordinator. The size of this report
-//! is limited.
+//! Selects which Node labels the agent includes in its report to the coordinator. The size of the
+//! report is limited, so some labels may be left out.
 
 use liftlock_proto::v1::Label;
 
@@ -9,11 +9,11 @@ use crate::host::NodeState;
 /// about 40 labels.
 const OF_A_NODE: usize = 8 * 1024;
 
-/// The largest total size of the labels of all Nodes in a report, in bytes. A report must stay far
-/// below the 1 MiB that the coordinator accepts.
+/// The maximum total size, in bytes, of all Node labels in one report. A report must stay far below
+/// 1 MiB, because a coordinator from Liftlock's first release accepts no larger message.
 const OF_ALL: usize = 256 * 1024;
 
-/// The overhead of one label in a report, in bytes. It does not include the label's key and value.
+/// The number of bytes that one label takes in a report in addition to its key and value.
 const FRAME: usize = 8;
 
 /// Returns the labels of each Node. A Node's entry is `None` if its labels do not fit into the

@@ -5,8 +5,8 @@ use liftlock_proto::v1::{CgroupFacts, RoomFacts, SwapFacts};
 use super::told;
 use crate::host::{Host, HostError, HostResult};
 
-/// A file that exists only if the machine uses cgroup v2 alone. If v1 and v2 are both mounted,
-/// /sys/fs/cgroup belongs to v1, so this file does not exist.
+/// A file that exists only if the machine uses cgroup v2 without v1. If both are mounted,
+/// /sys/fs/cgroup belongs to v1 and does not contain this file.
 const CGROUP_V2: &str = "/sys/fs/cgroup/cgroup.controllers";
 
 /// The kernel's list of swap areas: a heading, and one line for each area.

@@ -107,8 +107,9 @@ pub async fn gather(host: &Host, resources: &Resources) -> NodeFacts {
         (Some(_), ..) => (Vec::new(), "the version of kubeadm or of the API server is unknown".to_owned()),
     };
     let edits = match kubeadm_version.parse() {
-        // Look for the operator's edits only if the cluster's configuration is available from an
-        // API server. The node's files must be compared with that configuration.
+        // To find the operator's edits, the agent reads the cluster's configuration from an API
+        // server and compares the node's files with it. So skip this search if the machine has not
+        // joined the cluster, or if it is a control plane and could not read the cluster's facts.
         Ok(kubeadm) if !not_joined && (cluster.is_some() || !control_plane) => {
             let manifests = control_plane.then_some(manifests.as_slice());
             edits::facts(Edits::find(host, kubeadm, manifests).await)
@@ -120,7 +121,8 @@ pub async fn gather(host: &Host, resources: &Resources) -> NodeFacts {
     let drift = manifests.into_iter().map(Into::into).collect();
     let machine = errors.note(machine(host).await);
     NodeFacts {
-        // The caller sets `answers` to the number of the coordinator's newest request for facts.
+        // The caller replaces this 0 with the sequence number of the coordinator's newest request
+        // for facts.
         answers: 0,
         machine,
         control_plane,
@@ -231,8 +233,8 @@ async fn cluster_facts(host: &Host, local_etcd: bool, errors: &mut Errors) -> Op
         etcd_pin: Some(etcd_pin),
         stored: Some(stored),
         admission: Some(admission),
-        // Ignore an error here, because only signed plans need the CA. If the CA is missing,
-        // signing a plan fails.
+        // Ignore an error here, because only signed plans need the hashes of the cluster's CA. If
+        // the hashes are missing, an operator gets an error when signing a plan.
         ca_cert_hashes: crate::cluster_ca::in_folder(host, &certificates).await.unwrap_or_default(),
         certificates: certificates.into_string(),
     })

@@ -17,9 +17,10 @@ use crate::steps::missing_space;
 /// The names of the static pods whose manifests kubeadm writes.
 const STATIC_PODS: [&str; 4] = ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"];
 
-/// Finds all obstacles on this node.
+/// Finds all problems on this node that must be fixed before an upgrade.
 ///
 /// # Errors
+///
 /// If an existing file cannot be read.
 pub(crate) async fn find(host: &Host) -> HostResult<Vec<Obstacle>> {
     let mut obstacles = stray_manifests(host.files.as_ref(), &host.layout.manifests()).await?;
@@ -44,14 +45,14 @@ async fn full_disks(host: &Host) -> Vec<Obstacle> {
     missing.into_iter().map(obstacle).collect()
 }
 
-/// Finds files that define one of kubeadm's static pods a second time. The kubelet runs every file
-/// in the manifests' folder as a pod, whatever its extension. So a backup copy next to the manifest
-/// of kube-apiserver runs as a second API server with the old version (kubernetes/kubeadm issue
-/// 2823).
+/// Finds files that define one of kubeadm's static pods a second time. The kubelet treats every
+/// non-hidden file in the manifests folder as a manifest, regardless of the file's extension. So if
+/// this folder contains a backup copy of kube-apiserver.yaml, the kubelet runs a second API server
+/// with the old version (kubernetes/kubeadm issue 2823).
 async fn stray_manifests(files: &dyn Files, folder: &Utf8Path) -> HostResult<Vec<Obstacle>> {
     let mut obstacles = Vec::new();
     for name in files.list(folder).await? {
-        // The kubelet ignores hidden files, so this check ignores them too.
+        // Skip kubeadm's own manifests. Also skip hidden files, because the kubelet ignores them.
         let standard = STATIC_PODS.iter().any(|component| name == format!("{component}.yaml"));
         if standard || name.starts_with('.') {
             continue;

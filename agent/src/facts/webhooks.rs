@@ -1,6 +1,5 @@
-//! Finds webhooks that could block a cluster after a drain. All pods of such a webhook run on one
-//! node, so one drain evicts them all. The API server then refuses every new pod, even the
-//! webhook's own pods.
+//! Finds admission webhooks whose pods all run on one node. A drain of that node evicts all pods of
+//! the webhook. The API server then refuses every new pod, even the webhook's own pods.
 
 use std::collections::BTreeMap;
 
@@ -31,8 +30,9 @@ pub(super) async fn lone(host: &Host) -> HostResult<Vec<LoneWebhook>> {
     Ok(lone)
 }
 
-/// Whether the API server refuses new pods while this webhook is unavailable. False for a webhook
-/// with `matchConditions`, because these CEL expressions may exempt any pod from the webhook.
+/// Whether the API server refuses new pods while this webhook is unavailable. Returns false for a
+/// webhook with `matchConditions`, because these CEL expressions may make the API server skip the
+/// webhook for some pods.
 fn guards_pods(webhook: &Value) -> bool {
     let any_of = |words: &Value, wanted: &[&str]| {
         items(words).filter_map(Value::as_str).any(|word| wanted.contains(&word))
@@ -109,7 +109,7 @@ mod tests {
     /// If all pods of a webhook run on one node, a drain of this node makes the webhook
     /// unavailable.
     #[test]
-    fn webhook_with_all_pods_on_one_node_is_reported() {
+    fn facts_list_a_webhook_if_all_its_pods_run_on_the_same_node() {
         let version = "v1.30.4".parse().unwrap();
         let twin = Twin::new(Shape { control_planes: 1, workers: 2, version, offered: version });
         let put = |path: &str, object: Value| twin.world().cluster.stored.put(path, Some("kubectl"), object);

@@ -4,8 +4,9 @@ use secrecy::{ExposeSecret, SecretString};
 
 use super::{HostError, HostResult};
 
-/// A bootstrap token (<https://kubernetes.io/docs/reference/access-authn-authz/bootstrap-tokens/>):
-/// an id of six letters and digits, and a secret of sixteen.
+/// A bootstrap token (<https://kubernetes.io/docs/reference/access-authn-authz/bootstrap-tokens/>).
+/// It has an id of 6 characters and a secret of 16 characters. Each character is a letter or a
+/// digit.
 #[derive(Debug, Clone)]
 pub struct BootstrapToken {
     /// The public part of the token.
@@ -27,7 +28,7 @@ impl BootstrapToken {
         format!("{}.{}", self.id, self.secret.expose_secret()).into()
     }
 
-    /// Random letters and digits, each equally likely.
+    /// Returns `count` random letters and digits. Every character is equally likely.
     fn letters(count: usize) -> HostResult<String> {
         let mut text = String::new();
         while text.len() < count {

@@ -78,7 +78,7 @@ pub enum HostError {
         what: String,
         /// The time limit of the wait.
         limit: Duration,
-        /// What the agent saw last while it waited.
+        /// The last state that the agent observed during the wait.
         seen: String,
     },
     /// A file, an API response or a setting is malformed.
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn error_of_a_command_mentions_output_only_if_there_is_any() {
+    fn error_for_a_failed_command_mentions_output_only_if_the_command_printed_something() {
         let message = |output: &str| {
             let (argv, output) = (vec!["kubeadm".to_owned()], output.to_owned());
             let limit = Duration::from_secs(9);

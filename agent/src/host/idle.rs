@@ -1,17 +1,19 @@
-//! Makes sure that only one task changes the node at a time: the engine of a lease, or housekeeping
-//! while no lease runs.
+//! Makes sure that only one task changes the node at a time. During a lease, this task is the
+//! engine that runs the steps. Between leases, it can be housekeeping, such as the removal of old
+//! backups.
 
 use std::sync::Arc;
 
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
-/// The lock that lets only one task change the node: the engine of a lease, or housekeeping such as
-/// the removal of old backups. All clones share the same lock.
+/// A lock that lets only one task change the node at a time. That task either runs the steps of a
+/// lease, or does housekeeping such as removing old backups. All clones of a `Turn` share the same
+/// lock.
 #[derive(Debug, Clone, Default)]
 pub struct Turn(Arc<Mutex<()>>);
 
-/// The guard of the lock [`Turn`]. The engine holds this guard for as long as it runs, which
-/// prevents housekeeping (such as the removal of old backups) during a lease.
+/// Holds the [`Turn`] lock. The engine keeps this guard for as long as it runs. This prevents
+/// housekeeping, such as the removal of old backups, during a lease.
 #[derive(Debug)]
 pub struct Busy(#[expect(dead_code, reason = "dropping the guard releases the lock")] OwnedMutexGuard<()>);
 

@@ -62,9 +62,9 @@ impl Lease {
         Self { token, state: Arc::new(Mutex::new(State::Held { deadline })), known: Vec::new() }
     }
 
-    /// Stores the description of the files that kubeadm will overwrite, so that [`Self::known`] can
-    /// return it. The agent reported this description before the lease, and the coordinator sent it
-    /// back with the lease.
+    /// Stores a description of the files that kubeadm will overwrite. [`Self::known`] returns this
+    /// description. The agent reported it before the lease, and the coordinator sent it back with
+    /// the lease.
     #[must_use]
     pub fn knowing(self, known: Vec<RewrittenFile>) -> Self {
         Self { known, ..self }
@@ -96,7 +96,8 @@ impl Lease {
         *lock(&self.state) = State::Lost { why: why.to_owned() };
     }
 
-    /// Proves that the agent still holds the lease, or says why it does not.
+    /// Returns a [`Permit`], which proves that the agent still holds the lease. If the agent has
+    /// lost the lease, the error says why.
     pub fn permit(&self, clock: &dyn Clock) -> Result<Permit, LeaseLost> {
         held(self.token, &self.state, clock)?;
         Ok(Permit { token: self.token, state: Arc::clone(&self.state) })

@@ -91,7 +91,7 @@ impl Host {
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Shortcuts {
-    /// Whether the agent may stop the old API server early, once that server can no longer answer
+    /// Whether the agent may stop the old API server as soon as that server can no longer answer
     /// requests.
     pub end_useless_api_server: bool,
     /// Whether the agent may delete the mirror pods of the old controller-manager and the old
@@ -195,10 +195,11 @@ pub trait Files: Send + Sync {
     async fn create_dir(&self, permit: &Permit, path: &Utf8Path, mode: u32) -> HostResult<()>;
     /// Copies a file or a folder. If `from` is a folder, `from/x` becomes `to/x`. If `from` is a
     /// file, `to` is the path of the copy. `to` must be inside one of Liftlock's own folders.
-    /// Missing parents of `to` are created (0700), and the remains of an interrupted copy are
-    /// replaced.
+    /// Creates missing parent folders of `to` with mode 0700. Replaces any files that an
+    /// interrupted copy has left behind.
     ///
-    /// The copy keeps owners, modes, times and links, crosses no mount, and is synced.
+    /// Preserves owners, modes, timestamps and links. Does not cross mount points. Syncs the copy
+    /// to the disk.
     ///
     /// Returns the size, the SHA-256 and the path (relative to `from`) of each regular file. The
     /// list is empty if `from` does not exist.
@@ -216,16 +217,16 @@ pub trait Files: Send + Sync {
     async fn restore_file(&self, permit: &Permit, from: &Utf8Path, to: &Utf8Path) -> HostResult<()>;
     /// Removes a file; succeeds if it does not exist.
     async fn remove_file(&self, permit: &Permit, path: &Utf8Path) -> HostResult<()>;
-    /// Removes a folder and everything in it; succeeds if it does not exist. The folder is renamed
-    /// first, so a half-removed folder is never mistaken for a complete one. The next call with the
-    /// same path finishes an interrupted removal. Follows no link. If something is mounted in the
-    /// folder, returns an error and removes nothing.
+    /// Removes a folder and everything in it. Succeeds if the folder does not exist. The folder is
+    /// renamed first, so a half-removed folder is never mistaken for a complete one. If a removal
+    /// is interrupted, the next call with the same path finishes it. Does not follow symbolic
+    /// links. If something is mounted in the folder, returns an error and removes nothing.
     async fn remove_tree(&self, by: &dyn Clearance, path: &Utf8Path) -> HostResult<()>;
     /// The sorted paths of the regular files below `path`, relative to `path`. Empty if `path` does
     /// not exist. Crosses no mount and follows no link.
     async fn files_below(&self, path: &Utf8Path) -> HostResult<Vec<Utf8PathBuf>>;
-    /// Calls `inspect` with the open file. The call runs on a separate thread, so it may block.
-    /// Returns false if the file does not exist.
+    /// Opens the file at `path`, and passes it to the callback `inspect`. The callback is allowed
+    /// to block, because it runs on a separate thread. Returns false if the file does not exist.
     async fn inspect(&self, path: &Utf8Path, inspect: Inspection) -> HostResult<bool>;
     /// Creates a file (0600) that is written piece by piece. The file appears at `path` only when
     /// [`NewFile::finish`] is called.
@@ -244,8 +245,8 @@ pub trait RandomAccess {
     fn read_at(&mut self, offset: u64, buffer: &mut [u8]) -> std::io::Result<()>;
 }
 
-/// Calls `inspect` with the file at `path`, and returns its result. `None` if the file does not
-/// exist.
+/// Opens the file at `path` and passes it to `inspect`. Returns the result of `inspect`, or `None`
+/// if the file does not exist.
 pub async fn inspected<T: Send + 'static>(
     files: &dyn Files,
     path: &Utf8Path,
@@ -294,16 +295,17 @@ pub struct CopiedFile {
     pub sha256: String,
 }
 
-/// Runs short commands directly, and long ones as transient systemd units, which continue if the
-/// agent stops.
+/// Runs commands on the node. Short commands run directly. Long commands run as transient systemd
+/// units, so they keep running if the agent stops.
 #[async_trait]
 pub trait Commands: Send + Sync {
     /// Runs a short command that changes nothing, and returns its standard output.
     async fn read(&self, argv: &Argv, limit: Duration) -> HostResult<String>;
-    /// Runs a command that changes the node, and waits for its end. The command runs as a transient
-    /// unit with the name `unit`. If a unit of that name still runs because the agent was
-    /// restarted, waits for that unit and does not start another one. Each line of output goes to
-    /// `lines` as it is written. A command that exceeds a limit is stopped, and the error says so.
+    /// Runs a command that changes the node, and waits until the command exits. The command runs as
+    /// a transient systemd unit with the name `unit`. After a restart of the agent, a unit with
+    /// that name may still be running. In that case, waits for that unit and does not start another
+    /// one. Each line of output is passed to `lines` as soon as the command prints it. A command
+    /// that exceeds a limit in `bounds` is stopped, and the error says so.
     async fn run(
         &self,
         permit: &Permit,
@@ -368,9 +370,9 @@ impl From<Limits> for Bounds {
 pub trait Lines: Send + Sync {
     /// Receives one line, without the newline.
     fn line(&self, line: &str);
-    /// Returns the step whose command produces this output. If the result is `None`, the output is
-    /// not stored on the node. An implementation that wraps another `Lines` must return the
-    /// `origin()` of the wrapped value.
+    /// Returns the step whose command produces this output, or `None` if the output should not be
+    /// stored on the node. A wrapper around another `Lines` must return the `origin()` of the
+    /// wrapped value.
     fn origin(&self) -> Option<Origin>;
 }
 
@@ -394,15 +396,16 @@ pub struct UnitState {
     pub main_pid: u32,
     /// `ExecMainStartTimestampMonotonic`, microseconds since boot; 0 if the unit never started.
     pub started_monotonic_us: u64,
-    /// The unit's `Description`. For a command of the agent, this is its command line.
+    /// The unit's `Description`. If the agent started the unit to run a command, this is the
+    /// command line.
     pub description: String,
 }
 
 /// Downloads and installs kubeadm, kubelet and kubectl, and reports their versions.
 #[async_trait]
 pub trait Packages: Send + Sync {
-    /// The installed version of each package: `kubeadm` → `1.19.7-00`. A package that an
-    /// interrupted dpkg left half installed or unconfigured is missing here.
+    /// The installed version of each package: `kubeadm` → `1.19.7-00`. Omits packages that are half
+    /// installed or unconfigured because dpkg was interrupted.
     async fn installed(&self) -> HostResult<BTreeMap<String, String>>;
     /// The Kubernetes versions for which the repositories offer kubeadm, kubelet and kubectl,
     /// oldest first. If the repositories are split by minor version, this also searches the
@@ -425,13 +428,14 @@ pub trait Packages: Send + Sync {
     /// Returns the container images that kubeadm needs for `version`. To list them, unpacks the
     /// downloaded kubeadm into a temporary folder and runs it.
     async fn images_of(&self, version: KubernetesVersion) -> HostResult<Vec<String>>;
-    /// The archives on the node that contain the images of a version; `None` if images come from
-    /// registries.
+    /// The paths of the node's image archives for a Kubernetes version. `None` if images are pulled
+    /// from registries.
     async fn image_archives(&self, version: KubernetesVersion) -> HostResult<Option<Vec<Utf8PathBuf>>>;
     /// Copies an image archive to the agent's own folder, and verifies the copy. The caller removes
     /// the copy.
     async fn take_archive(&self, archive: &Utf8Path) -> HostResult<Utf8PathBuf>;
-    /// Finishes the work of an interrupted dpkg; does nothing if all packages are complete.
+    /// Repairs the packages after an interrupted run of the package manager. Does nothing if all
+    /// packages are completely installed.
     async fn repair(&self, permit: &Permit, lines: &dyn Lines) -> HostResult<()>;
     /// Installs the given Kubernetes version of `packages`. Then puts the packages in `held` back
     /// on hold.
@@ -477,25 +481,26 @@ pub trait Kube: Send + Sync {
     /// Whether this node's Node object exists. The kubelet creates the Node after the machine has
     /// joined. Since Kubernetes 1.34, `kubeadm join` does not wait for the Node of a worker.
     async fn has_node(&self) -> HostResult<bool>;
-    /// Lists all Nodes. Uses admin.conf if this node has that file. Without it, the request fails
-    /// (403) since Kubernetes 1.32, because a worker's kubelet is not allowed to list Nodes.
+    /// Lists all Nodes. Uses admin.conf if this node has that file, and otherwise the kubelet's
+    /// credentials. On Kubernetes 1.32 and later, a worker's kubelet is not allowed to list Nodes,
+    /// so the request fails with 403.
     async fn nodes(&self) -> HostResult<Vec<NodeState>>;
     /// Watches this node's Node until it satisfies the condition.
     async fn wait_for_node(&self, condition: NodeCondition, limit: Duration) -> HostResult<NodeState>;
-    /// Cordons this node, and in the same patch sets the annotation [`CORDONED_BY`], which names
-    /// the plan. So a crash cannot leave a cordon without the annotation, which would look as if an
-    /// operator had cordoned the node.
+    /// Cordons this node and sets the annotation [`CORDONED_BY`], which names the plan. One patch
+    /// makes both changes, so that a crash cannot leave a cordon without the annotation. Such a
+    /// cordon would look as if an operator had set it.
     async fn cordon(&self, permit: &Permit, plan: &PlanId) -> HostResult<()>;
     /// Removes the cordon and its annotation in one patch. Also succeeds if the node was not
     /// cordoned.
     async fn uncordon(&self, permit: &Permit) -> HostResult<()>;
-    /// Writes the container runtime's socket to the annotation [`CRI_SOCKET`] on this node's Node
-    /// object. kubeadm reads the socket from there.
+    /// Writes the path of the container runtime's socket to the annotation [`CRI_SOCKET`] on this
+    /// node's Node object. kubeadm reads the path from this annotation.
     async fn name_cri_socket(&self, permit: &Permit, socket: &str) -> HostResult<()>;
     /// The pods bound to this node.
     async fn pods(&self) -> HostResult<Vec<PodState>>;
-    /// The pods that this node's kubelet runs, as the kubelet reports them through the API server.
-    /// A static pod has the uid that the kubelet computes from its manifest, not the uid of its
+    /// Asks this node's kubelet, through the API server, which pods it runs. For a static pod, the
+    /// result has the uid that the kubelet computes from the pod's manifest, not the uid of the
     /// mirror pod. Needs admin.conf.
     async fn pods_of_kubelet(&self) -> HostResult<Vec<PodState>>;
     /// The mirror pod with this name in kube-system; `None` if there is no such mirror pod.
@@ -511,19 +516,20 @@ pub trait Kube: Send + Sync {
     /// Waits until one of the pods with these uids is removed, or until the time limit passes.
     /// Returns the pods that still exist.
     async fn wait_for_pods_gone(&self, uids: &[String], limit: Duration) -> HostResult<Vec<String>>;
-    /// `kubernetesVersion` in the `ConfigMap` kubeadm-config. Nodes may read it with their own
-    /// credentials.
+    /// Reads `kubernetesVersion` from the `ConfigMap` kubeadm-config. A node's own credentials are
+    /// enough for this request.
     async fn kubeadm_config_version(&self) -> HostResult<KubernetesVersion>;
-    /// The etcd release that kubeadm-config names, and the registry of its image.
+    /// Reads etcd's release and image registry from kubeadm-config.
     async fn etcd_pin(&self) -> HostResult<EtcdPin>;
     /// Sets the tag of etcd's image in kubeadm-config. If `tag` is `None`, restores the operator's
-    /// own setting. Succeeds if nothing has to change. Needs admin.conf.
+    /// own setting. If the tag is already as requested, succeeds without a change. Needs
+    /// admin.conf.
     async fn pin_etcd(&self, permit: &Permit, tag: Option<&str>) -> HostResult<()>;
     /// A `ConfigMap` of kube-system as YAML; `None` if it does not exist. Needs admin.conf.
     async fn config_map(&self, name: &str) -> HostResult<Option<String>>;
     /// The names of all `ConfigMaps` in kube-system. Needs admin.conf.
     async fn config_map_names(&self) -> HostResult<Vec<String>>;
-    /// Waits until a component of the control plane (`kube-scheduler`) has a leader. The leader is
+    /// Waits until a control-plane component, such as `kube-scheduler`, has a leader. The leader is
     /// the instance that renews the component's Lease. Needs admin.conf.
     async fn wait_for_leader(&self, component: &str, limit: Duration) -> HostResult<()>;
     /// Waits until every node runs a kube-proxy pod with the current template of the `DaemonSet`.
@@ -544,22 +550,22 @@ pub trait Kube: Send + Sync {
     /// Asks this node's own API server whether it is ready. Sends one request, which does not go
     /// through the load balancer. Needs admin.conf.
     async fn own_api_server(&self) -> HostResult<OwnApiServer>;
-    /// The deprecated API versions that clients have requested from this node's API server since it
-    /// started, such as `policy/v1beta1/podsecuritypolicies`. Each comes with the minor version of
-    /// Kubernetes that removes it, or with 0 if the server does not report that version. Needs
-    /// admin.conf.
+    /// The deprecated API versions that clients have requested from this node's API server since
+    /// the server started, such as `policy/v1beta1/podsecuritypolicies`. Each entry also has the
+    /// minor version of Kubernetes that removes the API, or 0 if the server does not report that
+    /// version. Needs admin.conf.
     async fn deprecated_apis_in_use(&self) -> HostResult<Vec<(String, u16)>>;
-    /// The Deployments and `DaemonSets` in kube-system that have fewer ready pods than desired.
-    /// Each name includes the kind, as in `DaemonSet kube-proxy`. Does not include the cluster's
-    /// DNS. Needs admin.conf.
+    /// The Deployments and `DaemonSets` in kube-system that have fewer ready pods than desired,
+    /// except for the cluster's DNS. Each name includes the kind, as in `DaemonSet kube-proxy`.
+    /// Needs admin.conf.
     async fn unready_system_workloads(&self) -> HostResult<Vec<(String, Replicas)>>;
     /// A lower bound for the number of objects in the collection at this API path
     /// (`/apis/policy/v1beta1/…`). Returns 0 if the API server does not serve the path. Needs
     /// admin.conf.
     async fn stored_objects(&self, collection: &str) -> HostResult<u32>;
-    /// The pods that a drain of any node would evict, the disruption budgets of these pods, and the
-    /// free capacity of other nodes. Reads every Node, `PodDisruptionBudget` and pod of the
-    /// cluster, page by page. Needs admin.conf.
+    /// Describes the cluster's workloads: the pods that draining the nodes would evict, the
+    /// disruption budgets of these pods, and the free capacity of the nodes. Reads every Node,
+    /// `PodDisruptionBudget` and pod of the cluster, page by page. Needs admin.conf.
     async fn workloads(&self) -> HostResult<WorkloadDescription>;
     /// Creates a bootstrap token that lets a node join until `ends_at_ms` (milliseconds since the
     /// Unix epoch). Needs admin.conf.
@@ -575,11 +581,12 @@ pub trait Kube: Send + Sync {
     /// its Node.
     async fn delete_node(&self, permit: &Permit, node: &NodeName) -> HostResult<()>;
     /// Sets the taint [`not_raised`] on exactly these Nodes and removes it from all others. The
-    /// taint marks Nodes that are not upgraded yet. This method needs no lease, because it changes
-    /// nothing but this taint. If another client has set a taint with the same key and effect, the
-    /// agent adds no second taint, and never removes the other client's taint. If a Node changed
-    /// after the agent read it, the agent reads it again. If one Node cannot be changed, the others
-    /// are still changed. Needs admin.conf.
+    /// taint marks Nodes that are not upgraded yet. This method needs admin.conf. It needs no
+    /// lease, because it changes nothing but this taint.
+    ///
+    /// If another client has set a taint with the same key and effect, the agent neither adds a
+    /// second taint nor removes that client's taint. If a Node changed after the agent read it, the
+    /// agent reads it again. If one Node cannot be changed, the others are still changed.
     ///
     /// [`not_raised`]: liftlock_proto::not_raised
     async fn mark_not_raised(&self, nodes: &BTreeSet<NodeName>) -> HostResult<Marked>;
@@ -654,7 +661,8 @@ pub struct NodeState {
     /// The value of the annotation [`CORDONED_BY`]: the plan under which Liftlock cordoned the
     /// node. `None` if the node is not cordoned, or somebody else cordoned it.
     pub cordoned_by: Option<String>,
-    /// Whether the Node has a `NoSchedule` or `NoExecute` taint, apart from the taint of a cordon.
+    /// Whether the Node has a `NoSchedule` or `NoExecute` taint. The taint that marks a cordoned
+    /// Node does not count.
     pub tainted: bool,
     /// Whether the Node has a `NoSchedule` or `NoExecute` taint. The taint of a cordon and
     /// kubeadm's control-plane taint do not count.
@@ -735,14 +743,15 @@ pub trait Etcd: Send + Sync {
     async fn head(&self) -> HostResult<EtcdHead>;
     /// The number of keys in etcd at a revision, as this node's member reports it.
     async fn keys(&self, revision: u64) -> HostResult<u64>;
-    /// All members of the etcd cluster. Each one is asked for its own status.
+    /// Returns all members of the etcd cluster. Asks each member for its own status.
     async fn members(&self) -> HostResult<Vec<EtcdMember>>;
     /// The active alarms of etcd, such as `NOSPACE on cp2`.
     async fn alarms(&self) -> HostResult<Vec<String>>;
-    /// Removes a member from the etcd cluster by its id; succeeds if it does not exist.
+    /// Removes the member with this id from the etcd cluster. Also succeeds if there is no such
+    /// member.
     async fn remove_member(&self, permit: &Permit, id: u64) -> HostResult<()>;
-    /// Streams a snapshot of this node's member to `sink`: the bbolt file, followed by its SHA-256
-    /// (32 bytes).
+    /// Streams a snapshot of this node's etcd member to `sink`. The stream contains the bbolt
+    /// database file, followed by the file's SHA-256 (32 bytes).
     async fn snapshot(&self, sink: &mut dyn ChunkSink) -> HostResult<()>;
 }
 
@@ -811,7 +820,7 @@ pub trait ContainerRuntime: Send + Sync {
     async fn has_image(&self, image: &str) -> HostResult<bool>;
     /// Pulls an image.
     async fn pull(&self, image: &str) -> HostResult<()>;
-    /// The folder in which the runtime stores images, and the size of each image.
+    /// Returns the size of each image, and the folder in which the runtime stores the images.
     async fn image_store(&self) -> HostResult<ImageStore>;
 }
 

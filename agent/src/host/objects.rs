@@ -1,5 +1,5 @@
-//! Reads and changes objects of any kind in the Kubernetes API, on nodes with admin.conf. Add-ons
-//! consist of such objects.
+//! Reads and changes Kubernetes objects of any kind, such as the objects in add-on manifests. This
+//! works only on nodes that have admin.conf.
 
 use std::fmt;
 
@@ -17,7 +17,7 @@ use crate::host::lease::Permit;
 pub struct ObjectName {
     /// The API group and version: `apps/v1`.
     pub api_version: String,
-    /// The kind: `Deployment`.
+    /// The object's kind, such as `Deployment`.
     pub kind: String,
     /// The namespace in the manifest; empty if the manifest has none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -95,7 +95,7 @@ pub trait Objects: Send + Sync {
     /// All objects at this API path. The path may contain a label selector. The result is empty if
     /// the API server does not serve this kind of object.
     async fn list(&self, path: &str) -> HostResult<Vec<Value>>;
-    /// The result that a server-side apply would have. Changes nothing.
+    /// Does a dry run of a server-side apply and returns the result. Changes nothing.
     async fn try_apply(
         &self,
         resource: &Resource,
@@ -103,8 +103,8 @@ pub trait Objects: Send + Sync {
         object: &Value,
         take_over: bool,
     ) -> HostResult<Applied>;
-    /// Applies an object server-side as [`FIELD_MANAGER`]. With `take_over` it also changes fields
-    /// that other managers own.
+    /// Applies an object with server-side apply, as the field manager [`FIELD_MANAGER`]. If
+    /// `take_over` is true, also changes fields that other managers own.
     async fn apply(
         &self,
         permit: &Permit,
@@ -113,8 +113,8 @@ pub trait Objects: Send + Sync {
         object: &Value,
         take_over: bool,
     ) -> HostResult<Applied>;
-    /// Replaces a whole existing object, including fields that other managers own. False if the
-    /// object does not exist.
+    /// Replaces an existing object completely, including the fields that other field managers own.
+    /// Returns `false` if the object does not exist.
     async fn replace(
         &self,
         permit: &Permit,

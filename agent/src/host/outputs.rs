@@ -9,13 +9,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::host::{Files, HostError, HostResult, Layout, inspected};
 
-/// The extension of a record: the file that describes one command of a step. The command's output
-/// is in a file with the same name and the extension `.log`.
+/// The file extension of a command record. Such a file describes one command of a step. The
+/// command's output is in a file with the same name and the extension `.log`.
 const RECORD: &str = ".json";
 
 /// The maximum number of bytes of command output that the agent sends in one message. The output
 /// can triple in size, because each byte that is not valid UTF-8 is replaced with three bytes. Even
-/// then, the message must stay within the coordinator's limit of 1 MiB.
+/// then, the message must stay within the coordinator's size limit.
 const PAGE: u64 = 256 * 1024;
 
 /// The largest number of commands that `liftlock logs` lists for a node. It lists the newest
@@ -73,13 +73,14 @@ pub struct End {
 }
 
 impl Record {
-    /// The file name without its extension. The command's record and its output file both have this
-    /// name.
+    /// The common base name, without extension, of the command's two files: the record and the
+    /// output.
     pub fn name(&self) -> String {
         format!("{}.{}.{}", self.plan, self.step, self.number)
     }
 
-    /// The path of the record file.
+    /// The path of the file that stores this record about a command. The command's output is in a
+    /// separate file.
     pub fn path(&self, folder: &Utf8Path) -> Utf8PathBuf {
         folder.join(self.name() + RECORD)
     }
@@ -120,8 +121,8 @@ pub fn sort(records: &mut [Record]) {
     records.sort_by_key(|record| (record.started_at_ms, record.token, record.number));
 }
 
-/// The newest commands that steps ran on this node, oldest first. If `step` is not empty, only the
-/// commands of that step.
+/// Lists the most recent commands that steps ran on this node, in chronological order. If `step` is
+/// not empty, lists only the commands of that step.
 pub async fn list(files: &dyn Files, layout: &Layout, step: &str) -> HostResult<Vec<Record>> {
     let folder = folder(layout);
     let mut records = Vec::new();

@@ -54,7 +54,7 @@ impl NodeFolder {
         self.layout.at(path)
     }
 
-    /// Writes a file and creates its folder.
+    /// Writes a file. Creates the file's parent folder first if it is missing.
     pub(crate) fn put(&self, path: &str, content: &str, mode: u32) -> Utf8PathBuf {
         let path = self.at(path);
         fs::create_dir_all(path.parent().unwrap()).unwrap();

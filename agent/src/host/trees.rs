@@ -1,9 +1,9 @@
 //! Scans folders that an upgrade must not change. Such a scan is called a survey. It records
 //! everything in a folder, so that a later survey can detect changes.
 //!
-//! A survey does not follow symbolic links or cross mount points. It never leaves the folder tree
-//! in which it started, even if a folder is renamed during the survey. File names are stored as
-//! bytes, as in the kernel, so they need not be UTF-8.
+//! A survey neither follows symbolic links nor crosses into another mount. It never leaves the
+//! folder tree in which it started, even if a folder is renamed during the survey. File names are
+//! stored as bytes, as in the kernel, so they need not be UTF-8.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -52,8 +52,8 @@ pub enum Content {
     Present,
     /// The file gets these bytes as its content.
     Bytes(Vec<u8>),
-    /// The content is a range of bytes in another file, and may be too large for memory. If these
-    /// bytes are damaged, the restore fails.
+    /// The content is a range of bytes in another file. The range may be too large to fit in
+    /// memory. If these bytes are damaged, the restore fails.
     Part {
         /// The file that contains the range of bytes.
         file: Utf8PathBuf,
@@ -68,7 +68,8 @@ pub enum Content {
     },
 }
 
-/// The parameters of a scan that lists a folder's files with their metadata and digests.
+/// The parameters for scanning a folder. The scan lists the folder's files with their metadata and
+/// digests.
 #[derive(Debug, Clone)]
 pub struct Survey {
     /// The file or folder to scan. The path is absolute, and lies below the node's root folder.
@@ -83,8 +84,8 @@ pub struct Survey {
 }
 
 impl Survey {
-    /// Returns the parameters for reading only the metadata of the file or folder at `path`. The
-    /// content of a file is not read, and a folder is not listed.
+    /// Creates a scan that reads only the metadata of the file or folder at `path`. The scan does
+    /// not read a file's content or list a folder.
     pub fn at(path: impl Into<Utf8PathBuf>) -> Self {
         Self { path: path.into(), depth: Depth::Root, leave_out: Vec::new(), known: None }
     }
@@ -171,8 +172,8 @@ pub struct Mount {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Entry {
-    /// The entry's type. It includes the digest if the entry is a file, or the target if the entry
-    /// is a link.
+    /// The entry's type. For a file, the value also contains the digest. For a link, it also
+    /// contains the target.
     pub kind: Kind,
     /// Permission bits, with the set-id and sticky bits.
     pub mode: u32,
@@ -440,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn path_is_within_another_path_only_if_it_is_equal_to_it_or_below_it() {
+    fn file_path_counts_as_within_itself_and_its_ancestors_but_no_other_path() {
         let path = Name::from("pki/etcd/ca.crt");
         for above in ["", "pki", "pki/etcd", "pki/etcd/ca.crt"] {
             assert!(path.is_within(&above.into()), "{above}");

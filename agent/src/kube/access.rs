@@ -22,8 +22,8 @@ pub(super) const REQUEST: Duration = Duration::from_secs(15);
 /// The credentials in a kubeconfig, and the API server to which they are sent.
 pub(super) struct Access {
     kubeconfig: Utf8PathBuf,
-    /// The address of this node's own API server, if requests go there instead of to the server in
-    /// the kubeconfig.
+    /// The address of this node's own API server. If set, it overrides the server in the
+    /// kubeconfig.
     server: Option<String>,
     client: Mutex<Option<Client>>,
 }
@@ -47,8 +47,8 @@ impl Access {
         Self { kubeconfig: self.kubeconfig.clone(), server: Some(server), client: Mutex::new(None) }
     }
 
-    /// Names the API server in error messages: by its address, or by the kubeconfig that contains
-    /// the address.
+    /// Describes the API server for error messages. Returns its address if one was set explicitly.
+    /// Otherwise the description names the kubeconfig that contains the address.
     pub(super) fn endpoint(&self) -> String {
         match &self.server {
             Some(server) => server.clone(),
@@ -104,8 +104,8 @@ impl Access {
         self.call(request, |client, request| async move { client.request_text(request).await }).await
     }
 
-    /// Sends a request and passes the answer to `line` line by line, for answers that do not fit
-    /// into memory.
+    /// Sends a request and calls `line` for each line of the answer. Use this for answers that do
+    /// not fit into memory.
     pub(super) async fn lines(
         &self,
         request: &Request<Vec<u8>>,
@@ -132,8 +132,8 @@ impl Access {
     }
 
     /// Sends a request. If the server rejects the credentials, this method reads the kubeconfig
-    /// again and repeats the request. The kubelet or `kubeadm certs renew` may have replaced the
-    /// credentials in the meantime. After a connection error, the next request also reads the
+    /// again and repeats the request, because the kubelet or `kubeadm certs renew` may have
+    /// replaced the credentials. After a connection error, the next request also reads the
     /// kubeconfig again.
     async fn call<T, F>(
         &self,
@@ -177,9 +177,9 @@ impl Access {
             config.cluster_url = server.parse().map_err(|error| unusable(&error))?;
             config.tls_server_name = None;
         }
-        // This client never retries a request, because a drain must see when an eviction is refused
-        // with HTTP 429. The client also ignores the proxy in the agent's environment. That proxy
-        // is meant for package repositories, not for the cluster's network.
+        // This client never retries a request, because the drain must see every HTTP 429 that
+        // refuses an eviction. The client also ignores the proxy in the agent's environment. That
+        // proxy is meant for package repositories, not for the cluster's network.
         let client = client(&config).map_err(|error| unusable(&*error))?;
         *kept = Some(client.clone());
         Ok((client, true))
@@ -198,7 +198,8 @@ pub(super) fn unreadable(error: &serde_json::Error) -> Refusal {
     Refusal::Other(format!("cannot parse the answer: {error}"))
 }
 
-/// Whether the API server would answer a retry with the same error code.
+/// Whether an error with this HTTP status code is permanent, so that a retry would fail in the same
+/// way.
 fn final_answer(code: u16) -> bool {
     matches!(code, 400 | 403 | 404 | 405 | 409 | 410 | 415 | 422)
 }

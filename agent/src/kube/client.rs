@@ -1,10 +1,10 @@
-//! Builds an API client from a kubeconfig: its server, its certificate authorities, and its client
-//! certificate or token.
+//! Builds an API client from a kubeconfig. The client uses the kubeconfig's server, its certificate
+//! authorities, and its client certificate or token.
 //!
 //! The agent does not use the `kube` crate's own client, because the agent runs on every node and
-//! must stay small. That client includes every login method that a kubeconfig may name, from
-//! external programs to cloud tokens. The agent does not need these methods, because the
-//! kubeconfigs of a node contain only a client certificate.
+//! must stay small. The crate's client includes every login method that a kubeconfig may name, from
+//! external programs to cloud tokens. The agent does not need these methods, because a node's
+//! kubeconfigs authenticate only with a client certificate.
 
 use std::path::Path;
 use std::sync::Arc;

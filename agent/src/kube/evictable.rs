@@ -210,8 +210,9 @@ impl PodSpec {
     }
 
     /// Evaluates the pod's scheduling rules. `labels` are the pod's own labels. The first result is
-    /// true if an anti-affinity rule keeps pods with these labels on different nodes. The second
-    /// result is true if any other rule, such as a host port, restricts where the pod may run.
+    /// true if an anti-affinity rule forbids two pods with these labels on the same node. The
+    /// second result is true if any other rule, such as a host port, restricts where the pod may
+    /// run.
     fn bounds(&self, labels: &BTreeMap<String, String>) -> (bool, bool) {
         let Affinity { to_pods, against_pods, .. } = &self.affinity;
         let own = |term: &&AffinityTerm| {
@@ -339,7 +340,7 @@ impl Evictable {
         let numbers = (0_u32..).zip(&self.taints);
         let tolerates =
             numbers.filter(|(_, taint)| spec.tolerates(taint)).map(|(number, _)| number).collect();
-        // A pod that has not started yet can be evicted without regard to budgets.
+        // Disruption budgets do not protect a pod in the phase `Pending` from eviction.
         let heeds = status.phase != "Pending";
         let selects = |(selector, budget): &(Option<Selector>, v1::DisruptionBudget)| {
             budget.namespace == metadata.namespace
@@ -396,7 +397,7 @@ impl Evictable {
         }
     }
 
-    /// Restricts each pod that has volumes to the nodes on which all its volumes are available.
+    /// Restricts each pod with volumes to the nodes where all of the pod's volumes are available.
     fn bind(&mut self) {
         for (mut alike, on) in std::mem::take(&mut self.pods) {
             let own = Bounds { only_on: alike.only_on.take(), otherwise: alike.bound_otherwise };

@@ -6,8 +6,8 @@ use kube::core::Status;
 use super::access::in_words;
 use crate::host::{Eviction, PodState};
 
-/// Converts the API server's refusal of an eviction to a result for the pod. `None` if the refusal
-/// does not concern the pod, for example because the API server is overloaded or cannot reach etcd.
+/// Interprets the API server's refusal to evict `pod`. Returns `None` if the refusal has nothing to
+/// do with the pod, for example if the API server is overloaded or cannot reach etcd.
 pub(super) fn refused(status: &Status, pod: &PodState) -> Option<Eviction> {
     let blocked = |message| Some(Eviction::Blocked { message });
     if has_two_budgets(status) {
@@ -77,8 +77,8 @@ mod tests {
 
     use super::*;
 
-    /// Builds the API server's refusal to evict a pod in the namespace `shop`, and passes it to
-    /// `refused`.
+    /// Builds an API server's refusal to evict a pod in the namespace `shop`. Returns how `refused`
+    /// interprets this response.
     fn said(code: u16, message: &str, details: &serde_json::Value) -> Option<Eviction> {
         let status = json!({"status": "Failure", "message": message, "code": code, "details": details});
         let pod = PodState { namespace: "shop".to_owned(), ..PodState::default() };

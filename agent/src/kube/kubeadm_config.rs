@@ -58,7 +58,7 @@ pub(super) fn pin_etcd(map: &Value, tag: Option<&str>) -> HostResult<Option<Valu
         tag => drop(local.insert("imageTag".to_owned(), json!(tag))),
     }
     let text = serde_saphyr::to_string(&configuration).map_err(|error| malformed(&error.to_string()))?;
-    // Parse the new YAML text again, to check that writing it has changed none of the operator's
+    // Parse the new YAML text, to check that serialization has not changed any of the operator's
     // other settings.
     if serde_saphyr::from_str::<Value>(&text).ok().as_ref() != Some(&configuration) {
         return Err(malformed(
@@ -128,7 +128,7 @@ mod tests {
     /// The operator's registry stays unchanged.
     // Invariant: ETCD-2
     #[test]
-    fn custom_etcd_image_tag_is_restored() {
+    fn custom_etcd_image_tag_is_restored_after_a_temporary_override() {
         let text = "etcd:\n  local:\n    dataDir: /data\n    imageRepository: mirror:5000/k8s\n    imageTag: 3.6.8-0\n\
                     kubernetesVersion: v1.33.7\nnetworking:\n  note: 'on'\n";
         let map = json!({"metadata": {"resourceVersion": "7"}, "data": {"ClusterConfiguration": text}});

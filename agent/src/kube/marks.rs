@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 
 use super::objects::ObjectMeta;
 
-/// The metadata and the taints of a Node. Each taint keeps all its fields.
+/// The metadata and the taints of a Node. The taints are stored as raw JSON, so none of their
+/// fields is lost.
 #[derive(Debug, Deserialize)]
 pub(super) struct Taints {
     metadata: ObjectMeta,

@@ -1,6 +1,6 @@
 //! The client for the Kubernetes API. It uses the kubelet's credentials for the node's own Node and
-//! pods. On a control plane it uses the existing admin.conf for all other requests, such as those
-//! for kubeadm's `ConfigMap`s and the node's own API server.
+//! pods. On a control plane it uses the existing admin.conf for all other requests. Examples are
+//! requests for kubeadm's `ConfigMap`s, and requests to the node's own API server.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -149,7 +149,8 @@ impl Kube for RealKube {
     }
 
     async fn nodes(&self) -> HostResult<Vec<NodeState>> {
-        // From 1.32 on a kubelet can read only its own Node (KEP-4601).
+        // Prefer admin.conf: since Kubernetes 1.32, a kubelet can read only its own Node
+        // (KEP-4601).
         let access = self.best_access().await?;
         let mut nodes = Vec::new();
         let read = each(access, "/api/v1/nodes", PAGE, |node: Node| nodes.push(NodeState::from(node))).await;
@@ -261,7 +262,7 @@ impl Kube for RealKube {
     async fn delete_pod(&self, _: &Permit, pod: &PodState, grace: Option<Duration>) -> HostResult<()> {
         let PodState { namespace, name, uid, .. } = pod;
         let path = format!("/api/v1/namespaces/{namespace}/pods/{name}");
-        // With the uid as a precondition, a newer pod with the same name is not deleted.
+        // The uid precondition prevents the deletion of a newer pod with the same name.
         let options = json!({
             "apiVersion": "v1",
             "kind": "DeleteOptions",
@@ -333,8 +334,8 @@ impl Kube for RealKube {
         let mut first: Option<LeaseSpec> = None;
         let decide = |seen: Seen<LeaderLease>| {
             let lease = seen.objects().into_iter().next()?;
-            // A new time in the Lease counts as a renewal only if the Lease names a holder. A
-            // scheduler that shuts down writes a new time too, but it removes its name from the
+            // A changed `renew_time` counts as a renewal only if the Lease names a holder. A
+            // scheduler that shuts down also updates `renew_time`, but it removes its name from the
             // Lease.
             let renewed = !lease.spec.holder_identity.is_empty()
                 && first.as_ref().is_some_and(|first| first.renew_time != lease.spec.renew_time);
@@ -525,8 +526,8 @@ impl RealKube {
         }
     }
 
-    /// If `is` is true, adds Liftlock's taint to a Node. Otherwise removes the taint. `node` is the
-    /// Node's last known state.
+    /// Adds Liftlock's taint to a Node if the argument `is` is true, and removes the taint
+    /// otherwise. `node` is the Node's last known state.
     async fn mark(&self, mut node: Taints, is: bool) -> HostResult<()> {
         let path = format!("/api/v1/nodes/{}", node.name());
         let what = format!("cannot change the taints of the Node {}", node.name());
@@ -563,7 +564,7 @@ impl RealKube {
             "apiVersion": api_version,
             "kind": "Eviction",
             "metadata": {"name": name, "namespace": namespace},
-            // With the uid as a precondition, a newer pod with the same name is not evicted.
+            // The uid precondition prevents the eviction of a newer pod with the same name.
             "deleteOptions": {"preconditions": {"uid": uid}},
         });
         let path = format!("/api/v1/namespaces/{namespace}/pods/{name}/eviction");
@@ -587,8 +588,8 @@ impl RealKube {
     }
 }
 
-/// The Secret of a bootstrap token. A machine can join with this token. The token's user belongs to
-/// kubeadm's group for new nodes.
+/// Builds the Secret for a bootstrap token, with which a machine can join the cluster. The token
+/// authenticates as a member of kubeadm's group for new nodes.
 fn secret_of(token: &BootstrapToken, node: &NodeName, ends_at_ms: u64) -> Value {
     let ends = i64::try_from(ends_at_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
     json!({

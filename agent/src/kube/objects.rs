@@ -97,8 +97,9 @@ pub(super) struct Taint {
 }
 
 impl Taint {
-    /// Whether pods need a toleration for this taint. Returns false for the taint of a cordon,
-    /// because the agent reads cordons from `spec.unschedulable`.
+    /// Whether pods need a toleration for this taint. Returns false for the taint that Kubernetes
+    /// adds to a cordoned Node, because the agent detects a cordon from `spec.unschedulable`
+    /// instead.
     pub(super) fn keeps_away(&self) -> bool {
         self.key != CORDON_TAINT && matches!(self.effect.as_str(), "NoSchedule" | "NoExecute")
     }
@@ -300,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn cordon_state_of_a_worker_is_read_from_the_field_unschedulable() {
+    fn unschedulable_field_shows_whether_a_worker_is_cordoned() {
         let read = node(recorded!("api/cordon-self"));
         assert!(read.unschedulable && !read.tainted && !read.control_plane && read.ready);
         let back = node(recorded!("api/uncordon-self"));

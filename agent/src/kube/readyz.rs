@@ -33,7 +33,7 @@ mod tests {
     }
 
     #[test]
-    fn readyz_answer_without_failing_checks_is_shown_unchanged() {
+    fn readyz_answer_is_shown_unchanged_if_it_lists_no_failed_check() {
         assert_eq!(in_short("connection refused"), "connection refused");
     }
 }

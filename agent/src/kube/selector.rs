@@ -14,7 +14,7 @@ pub struct Selector {
     match_expressions: Vec<Requirement>,
 }
 
-/// A condition for a label, or for a field of a Node.
+/// One requirement of a selector. It tests either a label or a Node's field.
 #[derive(Debug, Clone, Deserialize)]
 pub(super) struct Requirement {
     pub(super) key: String,

@@ -37,8 +37,9 @@ struct Container {
 }
 
 impl StaticPod {
-    /// Reads the manifest of this node's static pod. While etcd is being restored, the manifest is
-    /// in another folder and is read there. `None` if the manifest does not exist.
+    /// Reads the manifest of this node's static pod. A restore of etcd moves the manifest to
+    /// another folder, so this function looks there too. Returns `None` if the manifest does not
+    /// exist.
     pub async fn read(files: &dyn Files, layout: &Layout, name: &str) -> HostResult<Option<Self>> {
         let file = format!("{name}.yaml");
         let found = match files.read(&layout.manifests().join(&file)).await? {
@@ -109,7 +110,8 @@ mod tests {
         assert!(pod.required("no-such-flag").is_err());
     }
 
-    /// Also checks that a flag's value may follow an equals sign or be the next argument.
+    /// The test also covers both ways to give a flag's value: after an equals sign, and as the next
+    /// argument.
     #[test]
     fn last_value_of_a_repeated_flag_is_used() {
         let manifest = b"spec: {containers: [{name: x, command: [x, --a, '1', --b], args: [--a=2, --c]}]}";
@@ -127,7 +129,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn flag_is_found_after_arbitrary_other_flags(
+        fn flag_is_found_regardless_of_which_flags_precede_it(
             before in proptest::collection::vec("--[a-z]{1,8}(=[a-z0-9:/.,]{0,12})?", 0..6),
             value in "[a-z0-9:/.,]{1,20}",
             apart in proptest::bool::ANY,

@@ -33,7 +33,7 @@ fn refusal(code: u16, message: &str) -> Answer {
     (code, status.to_string())
 }
 
-/// The status and the body of a recorded `curl -i` answer.
+/// Parses recorded output of `curl -i` into an HTTP status code and a body.
 fn replay(recorded: &str) -> Answer {
     let (head, body) = recorded.split_once("\r\n\r\n").unwrap();
     (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
@@ -95,7 +95,7 @@ impl Server {
         server
     }
 
-    /// Starts a server, and gives the test node an admin.conf for it.
+    /// Starts a server, and gives the test node an admin.conf that points to this server.
     async fn of_admin(answers: impl IntoIterator<Item = Answer>) -> Self {
         let server = Self::start(answers).await;
         server.put("admin.conf", "admin");
@@ -195,7 +195,7 @@ async fn pod_list_of_the_kubelet_is_read_through_the_api_server() {
 }
 
 #[tokio::test]
-async fn mirror_pod_is_parsed_with_its_static_pod_uid_and_its_containers() {
+async fn static_pod_uid_and_container_names_are_read_from_a_mirror_pod() {
     let pods: Value = serde_json::from_str(recorded!("api/pods-kube-system")).unwrap();
     let pod = |prefix: &str| {
         let is_named = |pod: &&Value| pod["metadata"]["name"].as_str().unwrap().starts_with(prefix);
@@ -256,7 +256,7 @@ async fn old_api_server_gets_a_v1beta1_eviction() {
 }
 
 #[tokio::test]
-async fn eviction_blocked_by_a_disruption_budget_is_reported_without_a_retry() {
+async fn client_does_not_retry_an_eviction_that_a_disruption_budget_blocks() {
     let (eviction, asked) = evict([replay(recorded!("api/eviction-refused-by-budget"))]).await;
     let Eviction::Blocked { message } = eviction.unwrap() else { panic!("accepted") };
     assert!(
@@ -274,7 +274,7 @@ async fn pod_that_was_deleted_or_replaced_counts_as_evicted() {
     }
 }
 
-/// The uid in the delete request protects a new pod that has the same name as the old pod.
+/// The delete request names the pod's uid, so it cannot delete a new pod that has the same name.
 #[tokio::test]
 async fn pod_deletion_has_the_uid_as_a_precondition() {
     for (grace, seconds) in [(None, Value::Null), (Some(Duration::ZERO), json!(0))] {
@@ -288,7 +288,7 @@ async fn pod_deletion_has_the_uid_as_a_precondition() {
 }
 
 #[tokio::test]
-async fn refused_eviction_of_another_nodes_pod_is_not_retried() {
+async fn agent_does_not_retry_an_eviction_that_is_refused_because_the_pod_is_on_another_node() {
     let error = evict([replay(recorded!("api/eviction-refused-other-node"))]).await.0.unwrap_err();
     let HostError::Api { what, why, transient: false, .. } = &error else { panic!("{error}") };
     assert_eq!(what, "cannot evict default/app");
@@ -359,7 +359,7 @@ async fn waiting_for_a_node_continues_after_an_interrupted_watch() {
 }
 
 #[tokio::test]
-async fn timeout_error_contains_the_last_state_of_the_node() {
+async fn timeout_error_shows_the_last_observed_state_of_the_node() {
     let server = Server::start([list(&[node("v1.19.7", "True")])]).await;
     let error = server.kube().wait_for_node(CONDITION, SHORT).await.unwrap_err();
     let HostError::Timeout { what, seen, .. } = &error else { panic!("{error}") };
@@ -373,7 +373,7 @@ fn pod(uid: &str) -> Value {
 
 /// `wait_for_pods_gone` returns the pods that still exist.
 #[tokio::test]
-async fn wait_for_pods_gone_returns_as_soon_as_one_of_the_pods_is_deleted() {
+async fn waiting_for_pod_deletions_ends_as_soon_as_one_of_the_pods_is_deleted() {
     let uids = ["a".to_owned(), "b".to_owned()];
     let changes = [("MODIFIED", pod("a")), ("DELETED", pod("c")), ("DELETED", pod("b"))];
     let server = Server::start([list(&["a", "b", "c"].map(pod)), events(&changes)]).await;
@@ -610,9 +610,9 @@ fn bound_pod(name: &str, changes: &Value) -> Value {
     pod
 }
 
-/// Serves `pods` from a test server, one pod per page, and returns the groups of similar pods that
-/// the client forms. The server also lists one node, w1, and one disruption budget (policy/v1) that
-/// covers all pods.
+/// Serves `pods` from a test server, one pod per page. The client groups similar pods, and this
+/// function returns the groups. The server also lists one node, w1, and one disruption budget
+/// (policy/v1) that covers all pods.
 async fn groups(pods: &[Value]) -> Vec<liftlock_proto::v1::PodGroup> {
     let node = json!({"metadata": {"name": "w1"}, "status": {"allocatable": {"cpu": "4"}}});
     let last = pods.len() - 1;
@@ -698,7 +698,7 @@ async fn disruption_budget_is_reported_with_its_rule_and_status() {
     assert_eq!(budgets.iter().map(|one| one.unhealthy_may_go).collect::<Vec<_>>(), [false, false, true]);
 }
 
-/// An empty selector matches all pods only in `policy/v1`. In `policy/v1beta1`, it matches no pod.
+/// In `policy/v1`, an empty selector matches all pods. In `policy/v1beta1`, it matches no pod.
 #[tokio::test]
 async fn disruption_budget_with_an_empty_selector_covers_all_pods() {
     let pod = bound_pod("lone", &json!({}));

@@ -48,10 +48,10 @@ pub(super) enum Missed {
     Unasked(HostError),
 }
 
-/// Watches the objects that the API lists at `path`, until `decide` returns a result. `what` is the
-/// beginning of error messages. `path` must contain a `?`, because more parameters are added with
-/// `&`. If the API server is unavailable, for example during its upgrade, this function retries
-/// until the time limit.
+/// Watches the objects that the API lists at `path`, until `decide` returns a result. Error
+/// messages start with the text in `what`. `path` must contain a `?`, because this function appends
+/// more parameters with `&`. If the API server is unavailable, for example while it is being
+/// upgraded, this function retries until the time limit.
 pub(super) async fn watch<T, R>(
     access: &Access,
     what: &str,
@@ -84,9 +84,9 @@ where
     }
 }
 
-/// Lists the objects and then watches them for changes, without retrying. Passes the list and each
-/// change to `decide`, and returns its first result. Returns `None` if the watch ends before
-/// `decide` gives a result.
+/// Lists the objects and then watches them for changes, without retrying. Calls `decide` with the
+/// list, and then with each change. As soon as `decide` returns a result, this function returns
+/// that result. Returns `None` if the watch ends before that.
 async fn once<T, R>(
     access: &Access,
     what: &str,
@@ -111,8 +111,8 @@ where
                 Ok(WatchEvent::Added(object) | WatchEvent::Modified(object)) => decide(Seen::Is(object)),
                 Ok(WatchEvent::Deleted(object)) => decide(Seen::Gone(object)),
                 Ok(WatchEvent::Bookmark(_)) => None,
-                // 410 means that the resource version is too old. After this error or any other,
-                // list the objects again.
+                // If the API server answers with an error, list the objects again. One such error
+                // is 410, which means that the resource version is too old.
                 Ok(WatchEvent::Error(_)) | Err(Refusal::Status(_)) => return Ok(None),
                 Err(refusal) => return Err(failed(refusal)),
             };
@@ -122,8 +122,8 @@ where
         }
         Ok(None)
     };
-    // The server ends a watch after `SECONDS`. If a watch lasts much longer, the connection is
-    // broken.
+    // The API server ends a watch after `SECONDS`. If the watch lasts much longer, assume that the
+    // connection has failed.
     let patience = Duration::from_secs(SECONDS) + REQUEST;
     tokio::time::timeout(patience, reading).await.unwrap_or(Ok(None))
 }

@@ -6,8 +6,9 @@ use serde::Deserialize;
 use super::objects::ObjectMeta;
 use crate::host::Replicas;
 
-/// A Deployment or a `DaemonSet`. Each kind has only some of these counts. The API server leaves
-/// out counts that are zero, but it always sets `spec.replicas` of a Deployment.
+/// A Deployment or a `DaemonSet`, with its pod counts. Each of the two kinds has only some of the
+/// count fields. The API server omits a count that is zero, except for a Deployment's
+/// `spec.replicas`.
 #[derive(Clone, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Workload {
@@ -58,7 +59,7 @@ impl Workload {
                 && self.status.number_available >= desired)
     }
 
-    /// Whether the controller has seen the current template.
+    /// Whether the workload's controller has observed the current spec, including its pod template.
     fn is_seen(&self) -> bool {
         self.status.observed_generation >= self.metadata.generation
     }
@@ -76,9 +77,9 @@ impl Workload {
         unready.then(|| (format!("{kind} {}", self.metadata.name), pods))
     }
 
-    /// The number of ready pods with the current template. Until the controller has seen this
-    /// template, the status still counts the pods of the earlier template, so the result is 0. With
-    /// the update strategy `OnDelete`, every ready pod counts, whatever its template is.
+    /// The number of ready pods with the current template. The result is 0 until the controller has
+    /// seen this template, because until then the status counts the pods of the earlier template.
+    /// With the update strategy `OnDelete`, every ready pod counts, whatever its template is.
     fn ready(&self) -> u32 {
         let status = &self.status;
         let ready = status.ready_replicas + status.number_ready;

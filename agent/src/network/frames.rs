@@ -1,5 +1,5 @@
 //! The format of messages on the socket between the agent's root half and its network half. Each
-//! message has its length in four bytes, followed by the protobuf data. An empty message is a
+//! message starts with a four-byte length, followed by the protobuf data. An empty message is a
 //! heartbeat.
 
 use std::io;

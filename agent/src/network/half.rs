@@ -59,8 +59,8 @@ async fn session(open: OpenSession, mut requests: Requests, to_root: OwnedWriteH
     let (say, said) = mpsc::channel(1);
     let upward = async {
         while let Some(Request::Message(message)) = requests.next().await {
-            // Ignore the error. If the stream to the coordinator has ended, the stream of answers
-            // reports the reason.
+            // Ignore a send error. It means that the stream to the coordinator has ended, and the
+            // `answers` stream below reports why.
             let _ = say.send(message).await;
         }
     };

@@ -32,8 +32,8 @@ use crate::session::{Heard, Line, LineError, jitter};
 const SILENT: &str =
     "the agent's network half has stopped answering: see `systemctl status liftlock-agent-network`";
 
-/// How long the root half waits before it asks the network half again to serve metrics, for example
-/// after the network half has restarted.
+/// The pause before the root half again asks the network half to serve metrics, for example after
+/// the network half has restarted.
 const AGAIN: Duration = Duration::from_secs(5);
 
 /// The socket of the network half.
@@ -41,8 +41,8 @@ const AGAIN: Duration = Duration::from_secs(5);
 pub struct Relay(pub Utf8PathBuf);
 
 impl Relay {
-    /// Opens a connection to the network half, and returns the stream of its answers. Sends the
-    /// request `first`, which says what the connection is for, and then the requests in `rest`.
+    /// Opens a connection to the network half, and returns the stream of answers. The request in
+    /// `first` is sent first and says what the connection is for. The requests in `rest` follow.
     async fn call(
         &self,
         first: Request,

@@ -1,9 +1,10 @@
-//! Lets apt read the repository of a later Kubernetes minor while the node's own apt source files
-//! still name an earlier minor.
+//! Lets apt read the repository of a later Kubernetes minor version, although the node's apt source
+//! files still name an earlier minor.
 //!
-//! Without a lease nothing on the node may change. So apt uses separate source files and package
-//! lists in the agent's state folder. Downloaded packages go to apt's normal archive folder. apt
-//! finds them there after the node's source files are switched to the later minor.
+//! The agent must not change the node's source files without a lease. So it gives apt separate
+//! source files and package lists, which are in the agent's state folder. Downloaded packages go to
+//! apt's normal archive folder. apt can still use these packages after the agent has switched the
+//! node's source files to the later minor.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use super::minor::{SplitFile, led_to, minors_of};
 use crate::host::real::scratch::Folder;
 use crate::host::{HostResult, Lines};
 
-/// To keep apt from reading a source file or folder, the agent passes this path instead.
+/// The agent passes this path to apt in place of a source file or folder that apt must not read.
 const NOTHING: &str = "/dev/null";
 
 /// The folder with apt's source files and package lists for later minor versions.
@@ -25,8 +26,8 @@ pub(super) struct Ahead {
     folder: Folder,
 }
 
-/// Package sources for apt, as they will be after the node's source files are switched to another
-/// minor.
+/// The package sources that apt will have after the node switches to the repository of another
+/// Kubernetes minor version.
 pub(super) struct View {
     list: Utf8PathBuf,
     parts: Utf8PathBuf,
@@ -49,8 +50,8 @@ impl Ahead {
         Self { machine, folder }
     }
 
-    /// The folder with one apt source file for each repository of a later Kubernetes minor version.
-    /// The method `look` finds these repositories.
+    /// The folder with the apt source files for later Kubernetes minor versions. It has one file
+    /// for each repository that the method `look` has found.
     fn offers(&self) -> Folder {
         self.folder.below("offers")
     }
@@ -92,8 +93,8 @@ impl Ahead {
         Ok(())
     }
 
-    /// Returns the package sources that the method `look` has found for later Kubernetes minor
-    /// versions. `None` if it has found none.
+    /// Returns the package sources that `look()` has found for later Kubernetes minor versions, or
+    /// `None` if it has found no sources.
     pub(super) async fn known(&self) -> HostResult<Option<View>> {
         let offers = self.offers().path().to_owned();
         if self.machine.files.list(&offers).await?.is_empty() {

@@ -39,7 +39,8 @@ impl Apt {
         Self { machine, directory, ahead }
     }
 
-    /// The path of the file that lists the packages to set on hold again after an installation.
+    /// The path of a file with package names. The agent puts these packages back on hold after an
+    /// installation.
     fn note(&self) -> Utf8PathBuf {
         self.machine.layout.state_dir.join("packages-to-hold.json")
     }
@@ -51,14 +52,15 @@ impl Apt {
         serde_json::from_slice(&note).map_err(|error| HostError::Malformed {
             what: self.note().to_string(),
             why: format!(
-                "this list of the packages to put on hold again is damaged ({error}). If the packages of Kubernetes \
-                 should stay on hold, run `apt-mark hold kubeadm kubelet kubectl`. In any case, remove this file"
+                "this file lists the packages that must be put on hold again, but it is damaged \
+                 ({error}). If the packages of Kubernetes should stay on hold, run `apt-mark hold kubeadm \
+                 kubelet kubectl`. In any case, remove this file"
             ),
         })
     }
 
-    /// Reads the packages that must be put on hold again from the file at [`Self::note`]. Adds them
-    /// to `held`, and sorts the result.
+    /// Reads the file at [`Self::note`], which lists the packages that must be put on hold again.
+    /// Adds these packages to `held`, and sorts the result.
     async fn with_noted(&self, mut held: Vec<String>) -> HostResult<Vec<String>> {
         held.extend(self.noted().await?);
         held.sort();
@@ -66,7 +68,8 @@ impl Apt {
         Ok(held)
     }
 
-    /// Runs an installation, and sets the packages on hold again afterwards.
+    /// Runs a command that installs packages, and afterwards restores the apt holds on the
+    /// packages.
     async fn change(&self, cx: &Change<'_>, unit: &str, argv: &Argv) -> HostResult<()> {
         let Change { permit, held, lines } = *cx;
         let to_hold = self.with_noted(held.to_vec()).await?;
@@ -168,8 +171,8 @@ impl Manager for Apt {
         }
         let unit = format!("liftlock-apt-download-{}", version.bare());
         let argv = {
-            // Release the lock before the download starts. Otherwise package queries would have to
-            // wait for the download.
+            // Hold the lock only inside this block, so that package queries do not have to wait for
+            // the download.
             let _nobody_else = self.machine.scratch.lock().await;
             self.looking_for(version, argv::Apt.fetch(&KUBERNETES_PACKAGES, version, "")).await?
         };
@@ -181,7 +184,7 @@ impl Manager for Apt {
     async fn downloaded(&self, name: &str, version: KubernetesVersion) -> HostResult<Utf8PathBuf> {
         let argv = self.looking_for(version, argv::apt_print_uris(name, version)).await?;
         let package = output::package_file(&self.machine.ask(&argv).await?)?;
-        // A package from a `file:` repository stays in that repository. apt puts all other packages
+        // apt does not copy a package from a `file:` repository. It downloads all other packages
         // into its archive folder.
         let archives = self.machine.layout.at("/var/cache/apt/archives");
         let path = package.local.unwrap_or_else(|| archives.join(&package.name));
@@ -190,8 +193,8 @@ impl Manager for Apt {
         match expected.of_same_kind(self.machine.files.as_ref(), &path).await? {
             Some(found) if found == expected => Ok(path),
             Some(found) => Err(malformed(format!(
-                "its {found} differs from the repository's {expected}; remove this damaged copy. If the file belongs \
-                 to a local repository, replace it instead"
+                "its {found} differs from the repository's {expected}; remove this damaged file, or \
+                 replace it if it is part of a local repository"
             ))),
             None => Err(malformed(
                 "it is missing: apt did not download it, or a setting in /etc/apt/apt.conf.d deletes \

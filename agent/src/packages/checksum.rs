@@ -1,4 +1,4 @@
-//! Checksums of files that are too large for memory.
+//! Computes checksums of files that are too large to load into memory.
 
 use std::fmt::{self, Display, LowerHex};
 
@@ -10,8 +10,8 @@ use sha2::{Digest, Sha256, Sha512};
 use crate::host::{ChunkSink, Files, HostResult};
 
 /// The checksum of a package in the repository's list, in lower-case hexadecimal. The variants are
-/// the algorithms that apt trusts. apt also prints SHA1 and `MD5Sum` checksums, but refuses to
-/// download a package that has no stronger checksum.
+/// the algorithms that apt trusts. apt also prints SHA1 and `MD5Sum` checksums, but it downloads a
+/// package only if the package has a stronger checksum too.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Checksum {
     Sha256(String),

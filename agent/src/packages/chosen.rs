@@ -29,8 +29,8 @@ use crate::host::{Commands, Files, HostError, HostResult, Kube, Layout, Lines, P
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
 pub struct PackageSettings {
-    /// The package manager for kubeadm, kubelet and kubectl. By default the one that installed
-    /// them.
+    /// The package manager for kubeadm, kubelet and kubectl. The default is the package manager
+    /// that installed these programs.
     pub manager: Option<PackageManager>,
     /// The folder on the node with packages and images, as an absolute path. If it is set, nothing
     /// is downloaded from a network.
@@ -54,7 +54,8 @@ pub struct NodePackages {
     dnf: Rpm,
     zypper: Rpm,
     plain: PlainFiles,
-    /// The configured package manager, or the detected one after the first successful detection.
+    /// The node's package manager, as set in the configuration. If the configuration names no
+    /// package manager, this field stays empty until the agent has detected one.
     manager: OnceLock<PackageManager>,
 }
 

@@ -25,7 +25,7 @@ use crate::trust::distrust;
 
 pub(super) const LIST: &str = "SHA256SUMS";
 
-/// The folder with the agent's copies of packages and images, inside the state folder.
+/// The subfolder of the state folder in which the agent keeps its copies of packages and images.
 pub(super) const TAKEN: &str = "packages";
 
 #[derive(Clone)]
@@ -33,7 +33,7 @@ pub(super) struct Directory {
     layout: Layout,
     files: Arc<dyn Files>,
     trees: Arc<dyn Trees>,
-    /// The path of the folder with packages, on this machine.
+    /// The local path of the folder that contains the package files.
     path: Utf8PathBuf,
     format: PackageFormat,
 }
@@ -42,7 +42,7 @@ pub(super) struct Directory {
 /// as a plain executable.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Offer {
-    /// The program's name: `kubeadm`.
+    /// The program's name, such as `kubeadm`.
     pub(super) name: String,
     /// The version as the package manager writes it, such as `1.31.2-1.1`. For a program file that
     /// is not a package, it is the plain version, such as `1.31.2`.
@@ -107,7 +107,7 @@ impl Directory {
         }
     }
 
-    /// The target of the symbolic link at a path of the node; `None` if there is no link.
+    /// The target of the symbolic link at `path` on the node; `None` if `path` is not a link.
     pub(super) async fn link_at(&self, path: &Utf8Path) -> HostResult<Option<String>> {
         let found = self.trees.survey(Survey::at(path)).await?.root;
         Ok(match found.map(|entry| entry.kind) {
@@ -211,8 +211,9 @@ impl Directory {
         self.take_offer(&self.listed().await?, name, wanted).await
     }
 
-    /// Finds the newest listed build of a version. Prefers builds for this machine's architecture,
-    /// because one package folder may serve nodes with different architectures.
+    /// Finds the newest build of the wanted package version among the files in `listed`. Prefers
+    /// builds for the local CPU architecture, because one package folder may serve nodes with
+    /// different architectures.
     fn offer_of<'a>(
         &self,
         listed: &'a BTreeMap<String, String>,
@@ -264,15 +265,16 @@ impl Directory {
         let sum = listed.get(file).ok_or_else(|| HostError::Malformed {
             what: format!("the file {path}"),
             why: format!(
-                "{LIST} no longer lists it; add the file to the list, then run `liftlock retry` for this node"
+                "the file is no longer listed in {LIST}; add it to the list, then run `liftlock retry` \
+                 for this node"
             ),
         })?;
         self.take(file, sum).await
     }
 
-    /// Copies a file from the package folder to the agent's state folder, and checks that the copy
-    /// has the SHA-256 `expected`. Overwrites an earlier copy, because somebody may have changed
-    /// it.
+    /// Copies a file from the package folder to the agent's state folder, and checks that the
+    /// copy's SHA-256 equals `expected`. An earlier copy is never reused, because somebody may have
+    /// changed that copy. It is overwritten instead.
     async fn take(&self, file: &str, expected: &str) -> HostResult<Utf8PathBuf> {
         let (path, copy) = (self.path.join(file), self.taken().join(file));
         let refused = |why: String| HostError::Malformed { what: format!("the file {path}"), why };
@@ -553,7 +555,7 @@ mod tests {
     }
 
     #[test]
-    fn program_and_version_are_read_from_file_names() {
+    fn program_name_and_version_are_parsed_from_the_name_of_a_package_file() {
         use PackageFormat::{Deb, Program, Rpm};
         for (format, file, expected) in [
             (Deb, "kubeadm_1.31.2-1.1_amd64.deb", Some(("kubeadm", "1.31.2-1.1"))),

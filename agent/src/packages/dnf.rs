@@ -4,9 +4,9 @@
 //! to prevent accidental upgrades. Liftlock does not remove this setting from the file. Instead it
 //! passes an option that makes dnf ignore the setting.
 //!
-//! dnf caches a repository's metadata by the repository's URL. So metadata that was downloaded in
-//! advance for another minor is still found after the node's repository files are switched to that
-//! minor.
+//! dnf caches a repository's metadata by the repository's URL. So the agent can download the
+//! metadata for another minor version in advance. dnf still finds this metadata after the node's
+//! repository files are switched to that version.
 
 use liftlock_proto::argv;
 use liftlock_proto::packages::PackageManager;

@@ -1,9 +1,10 @@
 //! Creates the configuration file for `kubeadm config images list`. The agent runs this command
 //! with the new kubeadm before it installs that kubeadm.
 //!
-//! `kubeadm config images list --config` validates the whole configuration. It refuses fields that
-//! its minor no longer supports, such as a removed feature gate of kubeadm. `kubeadm upgrade` only
-//! prints a warning for them. So the agent passes only the fields that select images.
+//! `kubeadm config images list --config` validates the whole configuration. The command refuses
+//! fields that the new kubeadm no longer supports, such as a removed kubeadm feature gate.
+//! (`kubeadm upgrade` only prints a warning for such fields.) To avoid this refusal, the agent
+//! passes only the fields that select images.
 
 use liftlock_proto::version::KubernetesVersion;
 use serde::{Deserialize, Serialize};
@@ -44,8 +45,8 @@ struct Image {
 struct Etcd {
     #[serde(skip_serializing_if = "Option::is_none")]
     local: Option<Image>,
-    /// The endpoints of an external etcd. With an external etcd, kubeadm needs no etcd image, but
-    /// it still requires these endpoints.
+    /// The endpoints of an external etcd. kubeadm needs no image for an external etcd, but it
+    /// requires the endpoints in its configuration.
     #[serde(skip_serializing_if = "Option::is_none")]
     external: Option<External>,
 }
@@ -74,15 +75,15 @@ mod tests {
 
     const TO: KubernetesVersion = KubernetesVersion::new(1, 33, 2);
 
-    /// Returns the configuration that the agent passes to `kubeadm config images list` if the
-    /// cluster's `ClusterConfiguration` is `configuration`.
+    /// Takes a cluster's `ClusterConfiguration`. Returns the configuration that the agent would
+    /// pass to `kubeadm config images list` for that cluster.
     fn given(configuration: &str) -> Value {
         let map = json!({"data": {"ClusterConfiguration": configuration}}).to_string();
         serde_saphyr::from_str(&image_configuration(&map, TO).unwrap()).unwrap()
     }
 
     #[test]
-    fn configuration_for_listing_images_has_only_image_related_fields() {
+    fn only_image_settings_are_passed_to_kubeadm_when_it_lists_the_required_images() {
         let configuration = "apiServer: {extraArgs: [{name: v, value: '2'}]}\napiVersion: kubeadm.k8s.io/v1beta4\n\
                              controlPlaneEndpoint: lb:6443\ndns: {imageRepository: registry:5000/dns, imageTag: '1.10'}\n\
                              encryptionAlgorithm: RSA-2048\netcd:\n  local: {dataDir: /var/lib/etcd, imageTag: 3.5.26-0}\n\
@@ -103,7 +104,7 @@ mod tests {
 
     /// For an external etcd, `kubeadm config images list` gets the endpoints but no certificates.
     #[test]
-    fn kubeadm_config_images_list_gets_no_certificates_for_an_external_etcd() {
+    fn kubeadm_config_images_list_is_not_given_the_certificates_of_an_external_etcd() {
         let configuration = "apiVersion: kubeadm.k8s.io/v1beta3\nkind: ClusterConfiguration\nkubernetesVersion: v1.32.1\n\
                              dns: {}\netcd:\n  external:\n    caFile: /etc/ca.crt\n    endpoints: ['https://10.0.0.7:2379']\n";
         let given = given(configuration);
@@ -112,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn configuration_of_a_real_cluster_is_parsed() {
+    fn image_configuration_is_built_from_the_kubeadm_config_of_a_real_cluster() {
         let recorded = recorded!("api/configmap-kubeadm-config");
         let given = image_configuration(recorded, TO).unwrap();
         assert!(given.lines().any(|line| line == "kubernetesVersion: v1.33.2"), "{given}");

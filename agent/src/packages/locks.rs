@@ -25,8 +25,8 @@ const PATIENCE: Duration = Duration::from_mins(15);
 const BRIEFLY: Duration = Duration::from_secs(40);
 const PAUSE: Duration = Duration::from_secs(3);
 
-/// Runs commands, and repeats a command that failed because of a lock. Such a command has changed
-/// nothing.
+/// Runs commands, and repeats a command that failed because of a lock. Repeating is safe, because
+/// such a command has changed nothing.
 pub(super) struct WaitingForLocks {
     commands: Arc<dyn Commands>,
     patience: Duration,
@@ -73,7 +73,8 @@ impl WaitingForLocks {
         }
     }
 
-    /// Like [`Commands::run_undisturbing`], but waits for locks.
+    /// Like [`Commands::run_undisturbing`], but waits and retries while another program holds a
+    /// lock of the package manager.
     pub(super) async fn run_undisturbing(
         &self,
         unit: &str,
@@ -91,7 +92,8 @@ impl WaitingForLocks {
         }
     }
 
-    /// Like [`Commands::upgrade_agent`], but waits for locks.
+    /// Like [`Commands::upgrade_agent`], but waits while another process holds the package
+    /// manager's lock.
     pub(super) async fn upgrade_agent(&self, idle: &Idle, argv: &Argv, limits: Limits) -> HostResult<()> {
         let mut wait = Wait::new(self, &Silent);
         loop {
@@ -124,7 +126,7 @@ impl<'a> Wait<'a> {
         New { lines: self.lines, said: &self.said, saying: &self.saying }
     }
 
-    /// Prints which lock another process holds, and waits a moment. Fails if the time limit has
+    /// Prints that another process holds `lock`, and waits a moment. Fails if the time limit has
     /// passed.
     async fn pause(&mut self, lock: String) -> HostResult<()> {
         if self.since.elapsed() >= self.terms.patience {
@@ -137,8 +139,8 @@ impl<'a> Wait<'a> {
         self.said.append(self.saying.get_mut().unwrap_or_else(PoisonError::into_inner));
         let line = format!("waiting for another package manager to end: {lock}");
         if !self.said.contains(&line) {
-            // Also log the line, because nobody sees the output of the queries that run while a
-            // plan is made.
+            // Also write the line to the log. Package queries run during planning too, and nobody
+            // sees their output at that stage.
             tracing::info!("{line}");
             self.lines.line(&line);
             self.said.insert(line);
@@ -175,7 +177,7 @@ fn held<T>(ended: &HostResult<T>) -> Option<String> {
     let Err(HostError::Command { output, .. }) = ended else { return None };
     let lock = |line: &str| {
         let by_apt = line.strip_prefix("E: ").filter(|line| {
-            // apt before 2.0 does not name the process.
+            // Before version 2.0, apt does not say which process holds the lock.
             line.starts_with("Could not get lock ")
                 && (line.contains(". It is held by process ") || line.contains(" (11: "))
         });

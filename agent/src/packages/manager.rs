@@ -1,5 +1,5 @@
-//! The interface that all package managers implement. This file also defines `Machine`, through
-//! which they access the node's files and run commands.
+//! The interface that all package managers implement. This file also defines `Machine`. The package
+//! managers use it to access the node's files and to run commands.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,9 +31,9 @@ pub(super) const INSTALL: Limits = Limits { time: Duration::from_mins(20), silen
 /// The time limit for queries.
 pub(super) const ASKING: Duration = Duration::from_mins(1);
 
-/// The maximum number of later Kubernetes minor versions for which the agent looks for a package
-/// repository. The search starts after the newest minor in the node's package sources. Kubernetes
-/// releases about three minors a year.
+/// The maximum number of Kubernetes minor versions for which the agent looks for a package
+/// repository. The agent looks only at minors that are newer than every minor in the node's package
+/// sources. For comparison, Kubernetes releases about three minors a year.
 pub(super) const FURTHEST: u16 = 8;
 
 /// The operations that differ between package managers. A method without a comment does the same as
@@ -43,11 +43,11 @@ pub(super) const FURTHEST: u16 = 8;
 /// were installed without packages, because such nodes have no repositories.
 #[async_trait]
 pub(super) trait Manager: Send + Sync {
-    /// The package manager's name in the settings.
+    /// The name by which the settings refer to this package manager.
     fn name(&self) -> PackageManager;
     /// The folder with packages, if the configuration names one.
     fn directory(&self) -> Option<&Directory>;
-    /// Refuses a version of the package manager that Liftlock does not support.
+    /// Fails if Liftlock does not support the installed version of the package manager.
     async fn admit(&self) -> HostResult<()> {
         Ok(())
     }
@@ -61,8 +61,8 @@ pub(super) trait Manager: Send + Sync {
     async fn known(&self) -> HostResult<Vec<KubernetesVersion>> {
         Err(no_directory())
     }
-    /// The Kubernetes versions that the repositories of later minor versions offer. Only for nodes
-    /// whose package repositories are split by minor version.
+    /// Returns the available Kubernetes releases of later minor versions. Applies only to nodes
+    /// that use a separate package repository for each minor version.
     async fn known_ahead(&self) -> HostResult<Vec<KubernetesVersion>> {
         Err(no_directory())
     }
@@ -74,10 +74,10 @@ pub(super) trait Manager: Send + Sync {
     async fn refresh_from(&self, _: &Permit, _: &[Utf8PathBuf], _: &dyn Lines) -> HostResult<()> {
         Ok(())
     }
-    /// Downloads the packages of kubeadm, kubelet and kubectl, or copies them from the folder with
-    /// packages.
+    /// Downloads the kubeadm, kubelet and kubectl packages, or copies them from the configured
+    /// package folder.
     async fn download(&self, version: KubernetesVersion, lines: &dyn Lines) -> HostResult<()>;
-    /// The file of a package that was downloaded from a repository.
+    /// Returns the path of a package file that was downloaded from a repository.
     async fn downloaded(&self, _package: &str, _: KubernetesVersion) -> HostResult<Utf8PathBuf> {
         Err(no_directory())
     }
@@ -129,8 +129,8 @@ pub(super) struct Machine {
     /// Runs the commands that download or change packages. These commands wait if another process
     /// holds the package manager's lock.
     pub(super) commands: WaitingForLocks,
-    /// Runs queries. A query waits only briefly if another process holds the package manager's
-    /// lock.
+    /// Runs the commands that query the package manager. If another process holds the package
+    /// manager's lock, these commands wait only briefly.
     asking: WaitingForLocks,
     /// A lock that the agent holds while it uses the scratch folder or the copies of package source
     /// files.
@@ -165,7 +165,8 @@ impl Machine {
         match self.refresh(unit, argv, lines).await {
             Err(error) if error.ended_badly() => {
                 lines.line(&format!(
-                    "v1.{minor} and later are not offered, because their package repository does not answer: {error}"
+                    "cannot list the available versions from v1.{minor} on, because the package \
+                     repository for v1.{minor} does not answer: {error}"
                 ));
                 Ok(false)
             }
@@ -173,8 +174,8 @@ impl Machine {
         }
     }
 
-    /// Returns the restrictions for an installation of packages. Protected paths of the class
-    /// `sealed` are read-only, except the paths into which packages may install files.
+    /// Returns the limits that apply while packages are installed. Protected paths of the class
+    /// `sealed` are read-only, except for the paths where packages may install files.
     pub(super) async fn bounds(&self) -> HostResult<Bounds> {
         let rules = Rules::load_from(self.files.as_ref(), &self.layout).await?;
         Ok(rules.bounds(Program::PackageManager, &self.layout, INSTALL))
@@ -186,12 +187,12 @@ impl Machine {
         split_files(self.files.as_ref(), &self.layout).await
     }
 
-    /// Fills the folder `to` with the files that define the package sources for another Kubernetes
-    /// minor.
+    /// Fills the folder `to` with the package source files for another Kubernetes minor version.
     ///
-    /// `from` is the node's folder with the original files. The parameter `led` lists the files
-    /// that must change for the other minor, each with its new content. These files are written to
-    /// `to`. If `all` is true, `to` also gets a link to each remaining file in `from`.
+    /// `from` is the node's folder with the original files. `led` lists the files that need
+    /// different content for the other version, each with that content. This method writes the
+    /// listed files to `to`. If `all` is true, it also creates a link in `to` for each remaining
+    /// file of `from`.
     pub(super) async fn copy_sources(
         &self,
         from: &str,

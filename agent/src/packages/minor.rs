@@ -15,7 +15,8 @@ use crate::host::{Files, HostResult, Layout};
 /// every URL on this server as a repository for a single minor, whatever the URL's path is.
 const HOST: &str = "pkgs.k8s.io";
 
-/// apt's main source file. apt reads it in addition to its files in [`FOLDERS`].
+/// apt's main source file. apt also reads the source files in `/etc/apt/sources.list.d` (see
+/// [`FOLDERS`]).
 const APT_LIST: &str = "/etc/apt/sources.list";
 
 /// The folders in which apt, dnf and zypper look for repository definitions. Each folder is listed
@@ -35,8 +36,9 @@ pub struct SplitFile {
     pub content: String,
 }
 
-/// Finds the node's package source files that refer to a repository for a single Kubernetes minor
-/// version. The result is empty if one repository has all minor versions.
+/// Finds the node's package source files that refer to a per-minor Kubernetes repository. Such a
+/// repository serves only one minor version. The result is empty if the node uses a single
+/// repository for all minor versions.
 pub async fn split_files(files: &dyn Files, layout: &Layout) -> HostResult<Vec<SplitFile>> {
     let mut paths = vec![layout.at(APT_LIST)];
     for (folder, endings) in FOLDERS {
@@ -64,10 +66,10 @@ pub fn minors_of(files: &[SplitFile]) -> BTreeSet<u16> {
     files.iter().flat_map(|file| minors(&file.content)).collect()
 }
 
-/// Switches package source files to the minor version `minor`, in memory only. Returns the changed
-/// files with their new content. If the files refer to several minor versions, only the URLs of the
-/// newest version are changed. If any file already refers to `minor`, nothing is changed and the
-/// result is empty.
+/// Rewrites package source files so that their URLs refer to the minor version `minor`. Returns the
+/// changed files with their new content, and writes nothing to disk. If the files refer to several
+/// minor versions, only the URLs of the newest version are changed. If any file already refers to
+/// `minor`, nothing is changed and the result is empty.
 pub fn led_to(files: &[SplitFile], minor: u16) -> Vec<SplitFile> {
     let there = minors_of(files);
     let Some(newest) = there.last().copied().filter(|_| !there.contains(&minor)) else { return Vec::new() };
@@ -95,9 +97,9 @@ fn led(content: &str, from: u16, to: u16) -> String {
     words(content).map(lead).collect()
 }
 
-/// Splits a package source file into words. Each item is a pair: a word with the separator that
-/// follows it, and whether the word's line is active. A line is active unless it is commented out
-/// or disabled.
+/// Splits a package source file into words. Each word includes the separator that follows it. Each
+/// word is paired with a flag that says whether its line is active. A line is active unless it is
+/// commented out or disabled.
 fn words(content: &str) -> impl Iterator<Item = (&str, bool)> {
     lines(content)
         .into_iter()
@@ -108,9 +110,9 @@ fn separates(letter: char) -> bool {
     letter.is_whitespace() || "=,\"'<>[]".contains(letter)
 }
 
-/// Returns each line of a package source file, including its newline, and whether the line is
-/// active. Comments are not active. The lines of a disabled section (dnf) or stanza (apt's
-/// `.sources`) are not active either.
+/// Splits a package source file into lines. Returns each line with its newline, and a flag that
+/// says whether the line is active. A line is inactive if it is a comment, or if it belongs to a
+/// disabled section (dnf) or a disabled stanza (apt's `.sources`).
 fn lines(content: &str) -> Vec<(&str, bool)> {
     let lines: Vec<&str> = content.split_inclusive('\n').collect();
     let is_section = |line: &str| line.trim().starts_with('[') && line.trim().ends_with(']');

@@ -1,8 +1,8 @@
-//! Compares two builds of a package in the order of its package manager: `1.30.4-1.10` is newer
-//! than `1.30.4-1.9`.
+//! Compares the versions of two package builds in the same way as the package manager. For example,
+//! `1.30.4-1.10` is newer than `1.30.4-1.9`.
 //!
-//! dpkg uses the order in Debian's policy (section 5.6.12). rpm uses the order of its function
-//! `rpmvercmp`.
+//! dpkg sorts versions as the Debian Policy specifies (section 5.6.12). rpm sorts them with its
+//! function `rpmvercmp`.
 
 use std::cmp::Ordering;
 
@@ -38,10 +38,12 @@ fn dpkgs_part(mut one: &str, mut other: &str) -> Ordering {
     Ordering::Equal
 }
 
-/// Splits the text of a Debian version into three parts: the characters before its first number,
-/// this number, and the rest. Each character of the first part is returned as its rank in dpkg's
-/// sort order. From lowest to highest, this order is: a tilde, the end of the first part, letters,
-/// all other characters.
+/// Splits a Debian version into three parts: the text before its first number, that number, and the
+/// rest.
+///
+/// The first part is returned as a list of sort keys: one for each character, and a final one that
+/// marks the end. The keys follow dpkg's order: a tilde comes first, then the end marker, then
+/// letters, then all other characters.
 fn dpkgs_next(text: &str) -> ((Vec<i64>, Number<'_>), &str) {
     let weight = |letter| match letter {
         '~' => -1,
@@ -66,11 +68,11 @@ fn rpms_part(mut one: &str, mut other: &str) -> Ordering {
 /// A segment of a version, as rpm compares it. The variants are sorted as rpm sorts them.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Segment<'a> {
-    /// A tilde. A version with a tilde is lower than the same version without it.
+    /// A tilde. A suffix that starts with a tilde makes a version lower: `1.0~rc1 < 1.0`.
     Tilde,
     End,
-    /// A caret. A version with a caret is higher than the same version without it, but lower than
-    /// longer versions: `1.0 < 1.0^1 < 1.0.1`.
+    /// A caret. A suffix that starts with a caret makes a version higher, but not as high as a
+    /// suffix that starts with a dot: `1.0 < 1.0^1 < 1.0.1`.
     Caret,
     Letters(&'a str),
     Number(Number<'a>),
@@ -166,7 +168,7 @@ mod tests {
     proptest! {
         // Invariant: PKG-4
         #[test]
-        fn build_with_the_larger_number_is_newer(one in 0_u32.., other in 0_u32..) {
+        fn package_version_with_a_higher_build_number_is_newer(one in 0_u32.., other in 0_u32..) {
             for format in FORMATS {
                 let version = |build: u32| format!("1.30.4-1.{build}");
                 prop_assert_eq!(compare(format, &version(one), &version(other)), one.cmp(&other));

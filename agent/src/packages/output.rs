@@ -18,7 +18,7 @@ pub(super) type Rows = Vec<(String, String)>;
 /// A package in the output of `apt-get download --print-uris`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct PackageFile {
-    /// The package's path, if its repository is a folder on this machine.
+    /// The path of the package file, if the package's repository is a local folder on the node.
     pub(super) local: Option<Utf8PathBuf>,
     /// The file name in apt's archive folder.
     pub(super) name: String,
@@ -37,7 +37,8 @@ pub(super) fn installed(text: &str) -> BTreeMap<String, String> {
     let whole = |line: &str| {
         let mut fields = line.split('\t');
         let (package, version, status) = (fields.next()?, fields.next()?, fields.next()?);
-        // The second letter is the state (`i`: installed), the third an error flag.
+        // The second letter of `status` is the package's state (`i` means installed). The third
+        // letter is an error flag.
         let mut letters = status.chars().skip(1);
         let sound = letters.next() == Some('i') && letters.next().is_none_or(|error| error == ' ');
         sound.then(|| (package.to_owned(), version.to_owned()))
@@ -112,8 +113,8 @@ pub(super) fn kubectl_version(text: &str) -> HostResult<KubernetesVersion> {
     version.parse().map_err(|error| malformed(format!("{error}")))
 }
 
-/// The Kubernetes versions in which all of `packages` are available, according to `apt-cache
-/// madison`. The oldest version comes first.
+/// Reads the output of `apt-cache madison`. Returns each Kubernetes version for which all of
+/// `packages` are available, oldest first.
 pub(super) fn offered(text: &str, packages: &[&str]) -> Vec<KubernetesVersion> {
     let rows = text.lines().filter_map(|line| {
         let mut fields = line.split('|').map(str::trim);
@@ -122,8 +123,9 @@ pub(super) fn offered(text: &str, packages: &[&str]) -> Vec<KubernetesVersion> {
     in_all(rows, packages)
 }
 
-/// The Kubernetes version in `1.20.2-00` or `1.30.4-1.1`. `None` for a pre-release such as
-/// `1.31.0~rc.1-1`, because Liftlock does not upgrade to it.
+/// Extracts the Kubernetes version from a package version such as `1.20.2-00` or `1.30.4-1.1`.
+/// Returns `None` for a pre-release such as `1.31.0~rc.1-1`, because Liftlock does not upgrade to
+/// pre-releases.
 fn upstream(package_version: &str) -> Option<KubernetesVersion> {
     let (version, _revision) = package_version.rsplit_once('-')?;
     version.parse().ok()
@@ -224,7 +226,7 @@ mod tests {
 
     // Invariant: PKG-7
     #[test]
-    fn older_of_two_installed_versions_is_identified_in_the_output_of_rpm() {
+    fn rpm_parser_finds_the_older_version_if_two_versions_of_a_package_are_installed() {
         let real = recorded!("rpm/query");
         assert_eq!(installed_once(real).get("kubeadm").map(String::as_str), Some("1.30.4-150500.1.1"));
         assert_eq!((installed_once(real).len(), older_of_two(real)), (3, Vec::new()));
@@ -243,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn path_of_a_package_in_a_local_repository_is_parsed() {
+    fn file_path_of_a_package_is_parsed_only_if_the_repository_is_local() {
         let sum = "0b49b1e868178e44b5f673aa6f550c8a30560f09f87429093e786b3cc70657fc";
         let local = format!(
             "'file:/srv/x y/./kubectl_1.20.2-00_amd64.deb' kubectl_1.20.2-00_amd64.deb 7859752 SHA256:{sum}\n"
@@ -295,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn each_line_of_the_image_list_from_kubeadm_is_one_image() {
+    fn kubeadms_image_list_is_parsed_as_one_image_per_line() {
         let images = lines(recorded!("kubeadm/images-list-target"));
         assert_eq!((images.len(), &*images[0]), (7, "k8s.gcr.io/kube-apiserver:v1.20.2"));
     }
@@ -310,7 +312,7 @@ mod tests {
         }
 
         #[test]
-        fn offered_versions_are_a_sorted_list_of_the_versions_available_for_every_package(
+        fn offered_versions_are_sorted_and_each_is_available_for_all_three_packages(
             rows in proptest::collection::vec((0_usize..3, 0_u16..4, 0_u16..4), 0..30)
         ) {
             let row = |(package, minor, patch): &(usize, u16, u16)| {

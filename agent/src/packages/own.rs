@@ -32,8 +32,8 @@ struct Own {
     version: String,
 }
 
-/// Finds the installed version of the agent's package, and a newer one that the package manager can
-/// install.
+/// Returns the installed version of the agent's package. Also returns a newer version, if the
+/// package manager offers one.
 pub async fn describe(host: &Host, wanted: &DescribeAgentPackage) -> HostResult<AgentPackage> {
     let own = Own::find(host).await?;
     if wanted.refresh {
@@ -45,8 +45,10 @@ pub async fn describe(host: &Host, wanted: &DescribeAgentPackage) -> HostResult<
     Ok(AgentPackage { installed: own.version, offered })
 }
 
-/// Installs a version of the agent's package. The version is one that [`describe`] has found. A
-/// successful installation restarts the agent before the package manager exits. So this function
+/// Installs `version` of the agent's package. `version` must be a version that [`describe`] has
+/// found.
+///
+/// A successful installation restarts the agent before the package manager exits. So this function
 /// returns only if something fails.
 pub async fn upgrade(host: &Host, idle: &Idle, version: &str) -> HostError {
     match install(host, idle, version).await {
@@ -67,7 +69,7 @@ async fn install(host: &Host, idle: &Idle, version: &str) -> HostResult<()> {
     tracing::info!(
         from = own.version,
         to = version,
-        "upgrading the package of this agent, which restarts the agent"
+        "upgrading this agent's package; the upgrade restarts the agent"
     );
     let Some(installer) = own.installer else {
         return own.commands.upgrade_agent(idle, &argv::apt_upgrade(NAME, &version), INSTALL).await;
@@ -90,8 +92,8 @@ impl Own {
         };
         if by_dpkg.is_empty() && by_rpm.is_empty() {
             return Err(malformed(
-                "Liftlock cannot upgrade the agent, because no package manager has installed it; install the package \
-                 once by hand",
+                "Liftlock cannot upgrade the agent, because the agent was not installed by a package \
+                 manager; install the agent's package once by hand",
             ));
         }
         let (installer, mut versions) = if by_rpm.is_empty() {
@@ -102,8 +104,9 @@ impl Own {
         };
         let version = versions.remove(NAME).ok_or_else(|| {
             malformed(
-                "its installation has not ended. If no package manager is still running on this node, complete the \
-                 installation yourself; on a node with apt, run `dpkg --configure -a`",
+                "its installation is incomplete. Make sure that no package manager is still running on \
+                 this node, then complete the installation yourself; on a node with apt, run `dpkg \
+                 --configure -a`",
             )
         })?;
         Ok(Self { commands, installer, version })
@@ -173,7 +176,8 @@ mod tests {
     use crate::host::testing::{commands, recorded};
     use crate::packages::testing::{run, twin};
 
-    /// apt has the versions 0.1.0, 0.2.0 and 0.3.0, but a pin forbids the newest one.
+    /// apt's repository offers the versions 0.1.0, 0.2.0 and 0.3.0, but an apt pin forbids
+    /// installing 0.3.0.
     const POLICY: &str = "liftlock-agent:
   Installed: 0.1.0-1
   Candidate: 0.2.0-1
@@ -206,9 +210,10 @@ mod tests {
         run(&twin, describe(&host, &wanted))
     }
 
-    /// Also checks that a request for a specific version offers no other version.
+    /// The test also requests specific versions. The agent must then offer the requested version or
+    /// nothing.
     #[test]
-    fn newest_allowed_agent_version_is_offered_by_default() {
+    fn agent_offers_its_newest_allowed_version_if_no_version_is_requested() {
         for (by_dnf, wanted, offered) in [
             (false, "", "0.2.0-1"),
             (false, "0.2.0", "0.2.0-1"),

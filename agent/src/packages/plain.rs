@@ -1,8 +1,8 @@
-//! kubeadm, kubelet and kubectl as plain files that do not belong to a package.
+//! Manages kubeadm, kubelet and kubectl if they are installed as plain files, without a package.
 //!
-//! New programs come from the configured package folder. Before a program is replaced, a copy is
-//! kept in the agent's state folder, so a rollback needs nothing else. The replacement is a rename,
-//! so the program always exists.
+//! New programs come from the configured package folder. Before the agent replaces a program, it
+//! keeps a copy in its state folder. A rollback needs only this copy. The agent replaces a program
+//! with a rename, so the program is never missing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,8 @@ pub(super) struct PlainFiles {
     machine: Arc<Machine>,
     /// The folders in which the agent looks for kubeadm, kubelet and kubectl.
     path: Vec<Utf8PathBuf>,
-    /// The configured folder with new programs. Without this folder, no versions are offered.
+    /// The configured folder that contains new versions of kubeadm, kubelet and kubectl. Without
+    /// this folder, no version is available to install.
     directory: Option<Directory>,
 }
 
@@ -60,9 +61,9 @@ impl PlainFiles {
                 return Err(HostError::Malformed {
                     what: format!("the program {place}"),
                     why: format!(
-                        "it is a symbolic link to {target}, and the agent does not replace links; make the folder of \
-                         the real program the first entry of `path` in /etc/liftlock/agent.toml, and restart \
-                         liftlock-agent"
+                        "it is a symbolic link to {target}, and the agent does not replace links; put the \
+                         folder of the real program first in `path` in /etc/liftlock/agent.toml, and \
+                         restart liftlock-agent"
                     ),
                 });
             }
@@ -95,7 +96,7 @@ impl PlainFiles {
                 files.restore_file(cx.permit, &place, &kept).await?;
             }
         }
-        cx.lines.line(&format!("replacing {place} with {by}"));
+        cx.lines.line(&format!("replacing the program {place} with the file {by}"));
         files.install_program(cx.permit, by, &place).await
     }
 }
@@ -174,7 +175,8 @@ mod tests {
         content(twin, format!("/usr/local/bin/{program}"))
     }
 
-    /// A node whose programs belong to no package, and a folder with newer programs.
+    /// Creates a node on which kubeadm, kubelet and kubectl were installed without packages. The
+    /// node's package folder contains newer versions of these programs.
     fn node() -> (Twin, NodePackages) {
         let twin = twin();
         let mut list = String::new();

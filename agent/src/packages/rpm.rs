@@ -21,8 +21,8 @@ use crate::host::{HostError, HostResult, Lines};
 /// The folder for downloaded packages, inside the state folder.
 pub(super) const RPMS: &str = "rpms";
 
-/// The file that lists the versions available in the repositories of later Kubernetes minors. It
-/// has one version on each line.
+/// The name of a file that lists package versions, one on each line. These versions are available
+/// in the repositories of later Kubernetes minors.
 const OFFERS: &str = "offers";
 
 /// A package manager that installs rpm packages.
@@ -33,8 +33,8 @@ pub(super) struct Installer {
     pub(super) repositories: &'static str,
     /// Whether the package manager uses all of the node's repositories when it downloads a package
     /// of a later Kubernetes minor. If false, it uses only the repository files that were switched
-    /// to that minor. The value is false for zypper, which would otherwise download the metadata of
-    /// all other repositories again.
+    /// to that minor. The value is false for zypper, so that zypper does not download the metadata
+    /// of all other repositories again.
     pub(super) looks_at_all: bool,
     /// Refuses a version of the package manager that Liftlock does not support.
     pub(super) admit: fn(version: &str) -> HostResult<()>,
@@ -111,8 +111,9 @@ impl Rpm {
         self.ahead.write(OFFERS, &offers.join("\n")).map(drop)
     }
 
-    /// Runs a dnf or zypper command that changes packages. Such a command also completes an
-    /// interrupted transaction. The command runs in a systemd unit whose name ends in `name`.
+    /// Runs a dnf or zypper command that changes packages. If an earlier package transaction was
+    /// interrupted, the command also completes that transaction. The command runs in a systemd unit
+    /// whose name ends with `name`.
     async fn change(&self, permit: &Permit, name: &str, argv: &Argv, lines: &dyn Lines) -> HostResult<()> {
         let unit = format!("liftlock-{}-{}-{name}", permit.token(), self.name().name());
         let bounds = self.machine.bounds().await?;
@@ -168,7 +169,7 @@ impl Manager for Rpm {
         }
         let names: Vec<&str> =
             KUBERNETES_PACKAGES.into_iter().filter(|name| installed.contains_key(*name)).collect();
-        // Download the packages even if this version is already installed, because the agent needs
+        // Download the packages even if this version is already installed, because the agent runs
         // the downloaded kubeadm to list the images. Do not reuse an existing package file, because
         // it may come from another repository.
         let into = self.machine.layout.state_dir.join(RPMS);
@@ -227,8 +228,9 @@ impl Manager for Rpm {
         self.change(cx.permit, &format!("install-{}", names.join("-")), &argv, cx.lines).await
     }
 
-    /// Installs packages that are already downloaded. Passes their file paths to dnf or zypper,
-    /// because with package names both would download the packages again.
+    /// Installs packages that are already downloaded. Passes the paths of the package files to dnf
+    /// or zypper, because both programs would download the packages again if they were given
+    /// package names.
     async fn install_downloaded(
         &self,
         cx: &Change<'_>,

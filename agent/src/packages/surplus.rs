@@ -1,8 +1,8 @@
 //! Removes packages and programs that earlier upgrades left on a node.
 //!
-//! A file is kept as long as its version is installed, or one of the node's backups needs this
-//! version. So the packages for a rollback are always available. The number of files depends on the
-//! number of backups, not on the number of upgrades.
+//! A file is kept if it belongs to the installed version, or to a version that one of the node's
+//! backups needs. So the packages for a rollback are always available. The number of files depends
+//! on the number of backups, not on the number of upgrades.
 
 use std::collections::BTreeSet;
 
@@ -25,9 +25,9 @@ const APT_ARCHIVES: &str = "/var/cache/apt/archives";
 
 const FORMATS: [PackageFormat; 3] = [PackageFormat::Deb, PackageFormat::Rpm, PackageFormat::Program];
 
-/// Removes the package files and program files that are not needed for an upgrade or a rollback,
-/// and returns their paths. Removes nothing if any complete backup lacks its package list, because
-/// the needed versions are then unknown.
+/// Removes unneeded package files and program files, and returns their paths. A file is unneeded if
+/// no upgrade or rollback would use it. If a complete backup has no package list, the needed
+/// versions are unknown, so nothing is removed.
 pub async fn remove(host: &Host, node: &NodeName, idle: &Idle) -> HostResult<Vec<Utf8PathBuf>> {
     let Some(needed) = needed(host, node).await? else {
         return Ok(Vec::new());
@@ -112,7 +112,8 @@ mod tests {
         inventory.backups.into_iter().map(|backup| backup.name).collect()
     }
 
-    /// Creates the package and program files of these versions, for every package manager.
+    /// Creates the files of Kubernetes packages and binaries for each of `versions`. It does so for
+    /// every supported package manager.
     fn put_all(twin: &Twin, versions: &[&str]) {
         let mut world = twin.world();
         world.change(NODE, |machine| {
@@ -170,11 +171,11 @@ mod tests {
 
     // Invariant: PKG-5
     #[test]
-    fn cleanup_keeps_all_package_files_if_a_complete_backup_does_not_list_its_packages() {
+    fn cleanup_deletes_no_package_file_if_a_finished_backup_has_no_package_list() {
         let twin = node_with_backups(&[(9, true)]);
         put_all(&twin, &["1.26.0"]);
         assert_eq!(removed(&twin), 0);
-        // The cleanup keeps no package files for an unfinished backup.
+        // If the backup is unfinished, the cleanup keeps no package files for it.
         let twin = node_with_backups(&[(9, false)]);
         put_all(&twin, &["1.26.0"]);
         assert_eq!(removed(&twin), 5 + 1);

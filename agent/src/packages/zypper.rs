@@ -53,7 +53,7 @@ fn end(ended: HostResult<()>, lines: &dyn Lines) -> HostResult<()> {
     if let Err(HostError::Command { status, .. }) = &ended
         && let Some((_, meaning)) = DONE.iter().find(|(done, _)| done == status)
     {
-        lines.line(&format!("zypper succeeded with {status}: {meaning}"));
+        lines.line(&format!("zypper ended with {status}, which counts as success: {meaning}"));
         return Ok(());
     }
     ended

@@ -10,14 +10,17 @@ use serde::{Deserialize, Serialize};
 pub enum Class {
     /// Identity, configuration or data that must stay exactly the same.
     Sealed,
-    /// The class of /etc/kubernetes. kubeadm may change its own files there. All other files must
-    /// stay exactly the same.
+    /// The protection class for /etc/kubernetes. kubeadm may change its own files in this folder.
+    /// All other files must stay exactly the same.
     Managed,
-    /// A path whose content changes during normal work. After an upgrade, a folder must still be
-    /// the same folder on the same mount, and a log must still begin with its earlier content. The
-    /// content of folders is never read.
+    /// The class for a path whose content changes during normal operation.
+    ///
+    /// If the path is a folder, an upgrade must not replace the folder or move it to another mount.
+    /// The agent never reads the folder's content. If the path is a log file, the only allowed
+    /// change is appending to the file.
     Live,
-    /// The class for exceptions: the path is inside a protected path, but its changes are ignored.
+    /// The class for exceptions. The agent ignores changes to such a path, although it lies inside
+    /// a protected path.
     Except,
 }
 

@@ -15,18 +15,19 @@ pub enum Difference {
     New,
     /// The type changed, for example from a file to a folder.
     Type,
-    /// The file has other content.
+    /// The file's content has changed.
     Content,
-    /// The link has another target.
+    /// The link's target has changed.
     Target,
-    /// The file or folder has another owner or group.
+    /// The owner or group of the file or folder has changed.
     Owner,
     /// The permission bits of the file or folder have changed.
     Mode,
     /// The extended attributes of the file or folder have changed. POSIX ACLs and capabilities
     /// count as extended attributes.
     Attributes,
-    /// The file has another modification time. Times of folders are not compared.
+    /// The file's modification time has changed. The modification times of folders are not
+    /// compared.
     Time,
     /// The file's hard links within the protected path have changed.
     Links,
@@ -59,7 +60,8 @@ impl fmt::Display for Difference {
     }
 }
 
-/// The differences of each changed file or folder, by its path relative to the protected path.
+/// The differences of each changed file or folder. Each key is the path of a file or folder,
+/// relative to the protected path.
 pub type Differences = BTreeMap<Name, BTreeSet<Difference>>;
 
 /// Compares two states of a protected path that must not change, and returns all differences.
@@ -96,8 +98,9 @@ pub fn sealed(before: &Tree, now: &Tree, skip: impl Fn(&Name) -> bool) -> Differ
     differences
 }
 
-/// Compares a protected path of the class `live` with its earlier state, and returns the
-/// difference. `None` if there is no difference, or if the path did not exist before.
+/// Compares a protected path with its earlier state. This function is for paths of the class
+/// `live`, whose content may change. Returns the difference, or `None` if there is no difference or
+/// the path did not exist before.
 pub fn live(before: &Tree, now: &Tree) -> Option<Difference> {
     let was = before.root.as_ref()?;
     let Some(is) = now.root.as_ref() else {
@@ -143,8 +146,8 @@ fn of_entries(was: &Entry, is: &Entry) -> BTreeSet<Difference> {
     found
 }
 
-/// Finds the files that have several hard links within `tree`. Returns a map from the path of each
-/// link to the same file's first path in alphabetical order.
+/// Finds each group of paths in `tree` that are hard links to the same file. Maps every path in a
+/// group to the group's first path in alphabetical order.
 pub fn first_names(tree: &Tree) -> BTreeMap<Name, Name> {
     let mut groups: HashMap<(u64, u64), Vec<Name>> = HashMap::new();
     for (path, entry) in tree.entries() {
@@ -285,7 +288,7 @@ mod tests {
         assert!(sealed(&without(&was, "d"), &was, skip).is_empty());
     }
 
-    /// `live` is the class of protected paths whose content may change. Such a path must not be
+    /// If a protected path has the class `live`, its content may change. But the path must not be
     /// removed, replaced, or moved to another mount.
     #[test]
     fn protected_path_of_class_live_counts_as_changed_if_it_is_replaced_or_removed() {

@@ -19,8 +19,8 @@ use crate::replaced_system::Record;
 /// A protected file or folder that changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// The absolute path as the node itself sees it, so on a simulated node it does not start with
-    /// the node's root folder. Use it only in messages. To open the file, use `place`.
+    /// The absolute path on the node. Use it only in messages, and use `place` to open the file. On
+    /// a simulated node, this path does not include the node's root folder.
     pub path: Utf8PathBuf,
     /// The location of the file or folder, in two parts: the protected path that contains it, and
     /// its relative path below that protected path.
@@ -50,8 +50,8 @@ pub enum Cure {
     Follows,
     /// The file or folder cannot be restored. The field gives the reason.
     None(&'static str),
-    /// Do not restore the file. The upgrade has no write access to it, so somebody else must have
-    /// changed it on purpose.
+    /// Do not restore the file. The upgrade has no write access to this file, so somebody else must
+    /// have changed the file on purpose.
     Left,
 }
 
@@ -75,7 +75,7 @@ impl Finding {
         !matches!(self.cure, Cure::Follows | Cure::None(_) | Cure::Left)
     }
 
-    /// Whether the agent keeps the changed version of this file in the backup folder when it
+    /// Whether the agent saves the changed version of this file to the backup folder before it
     /// restores the original.
     pub fn is_kept_aside(&self) -> bool {
         let replaced = [Difference::Content, Difference::Type];
@@ -107,9 +107,9 @@ pub async fn find(
         match rules.class_of(&tree.path).unwrap_or(tree.class) {
             Class::Except => {}
             Class::Sealed | Class::Managed if tree.class.is_compared() => {
-                // `written` says whether the upgrade may have written to this path. This is true
-                // for every path if the node's whole system was replaced, because the new image may
-                // have files anywhere.
+                // `written` says whether the upgrade may have written to this path. If the node's
+                // whole system was replaced, `written` is true for every path, because the new
+                // image may have files anywhere.
                 let written =
                     came_back.is_some() || tree.class == Class::Managed || packages_bring_files(&tree.path);
                 findings.extend(sealed(host, rules, manifest, tree, written).await?);
@@ -125,8 +125,8 @@ pub async fn find(
     Ok(findings)
 }
 
-/// Finds the changes below a protected path of the class `sealed` or `managed`. `written` is true
-/// if the upgrade may write to this path.
+/// Finds the changes below a protected path that is classified as [`Class::Sealed`] or
+/// [`Class::Managed`]. `written` is true if the upgrade may write to this path.
 async fn sealed(
     host: &Host,
     rules: &Rules,
@@ -135,9 +135,9 @@ async fn sealed(
     written: bool,
 ) -> HostResult<Vec<Finding>> {
     let now = look(host, rules, &tree.path, tree.class, Some(Arc::clone(&tree.tree))).await?;
-    // The comparison below skips nested paths that have their own rules. Collect the paths that
-    // have such rules now, and those that had them when the earlier state (`manifest`) was
-    // recorded.
+    // Collect the nested paths that have their own protection rules, so that the comparison below
+    // can skip these paths. Use both the current rules and the rules from the time when `manifest`
+    // was recorded.
     let mut others = rules.below(&tree.path);
     others.extend(below(&tree.path, manifest.trees.iter().map(|other| other.path.as_path())));
     let skip = |path: &Name| {
@@ -179,7 +179,7 @@ async fn in_use(host: &Host, rules: &Rules, tree: &Protected, moved: bool) -> Ho
     }))
 }
 
-/// Decides how to restore each changed file or folder below one protected path.
+/// Decides how to restore the changed files and folders of a single protected path.
 struct Cures<'a> {
     manifest: &'a Manifest,
     tree: &'a Protected,

@@ -1,5 +1,5 @@
-//! `protected.pack` contains copies of the protected files of the class `sealed`. All copies are in
-//! this one file, so that one sync makes them durable.
+//! Copies the protected files that must not change (the class `sealed`). All copies go into one
+//! file, `protected.pack`, so that a single sync makes them durable.
 //!
 //! The files that hold a node's identity and configuration are small enough to copy. A protected
 //! path with more than [`TREE_LIMIT`] bytes, such as a large /root, is checked for changes but not
@@ -22,8 +22,8 @@ use crate::host::{HostError, HostResult};
 /// is in the backup folder.
 pub const NAME: &str = "protected.pack";
 
-/// The maximum size of a protected path whose files the agent copies, in bytes. If the files at a
-/// path are larger in total, the agent does not copy them.
+/// The size limit for copying a protected path, in bytes. If the total size of the files under a
+/// path exceeds this limit, the agent does not copy them.
 pub const TREE_LIMIT: u64 = 16 << 20;
 
 /// The largest total size of the copies of protected files, in bytes. The agent reads all copies
@@ -34,9 +34,9 @@ pub const LIMIT: u64 = 64 << 20;
 /// the same disk and must not run out of space.
 const MARGIN: u64 = 64 << 20;
 
-/// Copies the files under the protected paths into `protected.pack`. Skips a protected path if its
-/// files are too large in total. Records the position of each copy in `manifest`, the description
-/// of the protected paths. Fails if a file changes while it is copied.
+/// Copies the files under the protected paths into `protected.pack`, and records the position of
+/// each copy in `manifest`. `manifest` describes the protected paths. Skips a protected path if its
+/// files are too large in total. Fails if a file changes while it is being copied.
 pub async fn pack(cx: &Context, folder: &Folder, manifest: &mut Manifest) -> Result<FileDigest, StepFailure> {
     choose(manifest);
     require_space(cx, folder, manifest).await?;
@@ -54,9 +54,9 @@ pub async fn pack(cx: &Context, folder: &Folder, manifest: &mut Manifest) -> Res
             let place = Place { root: cx.host.layout.at(tree.path.as_str()), path };
             let slice = pack.add(cx, &place, hash).await?.ok_or_else(|| {
                 StepFailure::Unproven(format!(
-                    "{} changed while the agent copied it. Stop the program that writes there. Or, if the \
-                     path may change, add the line `except PATH` to a .conf file in /etc/liftlock/protect.d. \
-                     Then run `liftlock retry {}`",
+                    "{} changed while the agent was copying it. Either stop the program that writes to \
+                     this path or, if the path is allowed to change, add the line `except PATH` to a \
+                     .conf file in /etc/liftlock/protect.d. Then run `liftlock retry {}`",
                     place.display(),
                     cx.node
                 ))
@@ -88,8 +88,8 @@ impl Contents {
         Ok(Self(bytes))
     }
 
-    /// Returns the copy of a protected file that is stored at `slice`. Returns `None` if the copy
-    /// is missing or its hash differs from `hash`.
+    /// Returns the saved copy of a protected file. `slice` gives the position of the copy. Returns
+    /// `None` if the copy is missing or its hash differs from `hash`.
     pub fn get(&self, slice: Slice, hash: Hash) -> Option<Vec<u8>> {
         let start = usize::try_from(slice.offset).ok()?;
         let end = start.checked_add(usize::try_from(slice.length).ok()?)?;

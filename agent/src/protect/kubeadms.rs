@@ -38,7 +38,7 @@ mod tests {
     use crate::places::CERTIFICATES;
 
     #[test]
-    fn kubeadm_may_change_its_own_files_but_not_the_files_of_a_ca() {
+    fn kubeadm_may_change_its_own_files_but_not_ca_certificates_or_ca_keys() {
         for its in
             ["manifests/etcd.yaml", "admin.conf", "pki/apiserver.key", "pki/etcd/peer.crt", "kubelet.conf"]
         {

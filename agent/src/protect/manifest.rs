@@ -1,4 +1,5 @@
-//! `protected.json`: the state of the protected paths before the first change.
+//! The file `protected.json`. It records the state of the protected paths before the upgrade
+//! changes anything.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,8 +30,8 @@ pub struct Manifest {
     format: u32,
     /// One entry for each protected path, sorted by path.
     pub trees: Vec<Protected>,
-    /// The folder with kubeadm's certificates. Older agents did not store this field. Without it,
-    /// kubeadm's default folder is used.
+    /// The folder with kubeadm's certificates. Older agents did not store this field. If the field
+    /// is missing, kubeadm's default folder is used.
     #[serde(default = "usual", skip_serializing_if = "is_usual")]
     pub certificates: Utf8PathBuf,
     /// Maps the hash of each copied file to the position of its content in `protected.pack`.
@@ -52,12 +53,13 @@ pub struct Protected {
     /// The absolute path. On a simulated node, it does not include the node's root folder as a
     /// prefix.
     pub path: Utf8PathBuf,
-    /// The condition that the path must satisfy after an upgrade.
+    /// The path's protection class, such as `sealed`. The class defines what must be true of the
+    /// path after an upgrade.
     pub class: Class,
-    /// Whether the agent copied the contents of the path's files.
+    /// Whether the agent has copied the contents of the files at this path.
     pub kept: bool,
-    /// The files and folders at the path, with metadata and digests. For a folder of the class
-    /// `live`, this is only the folder itself without its content.
+    /// The files and folders at the path, with metadata and digests. If the path is a folder of the
+    /// class `live`, the tree contains only that folder, without its content.
     pub tree: Arc<Tree>,
 }
 
@@ -65,7 +67,7 @@ pub struct Protected {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Slice {
-    /// The position of the range's first byte in the file.
+    /// The offset in the file at which the range starts, in bytes.
     pub offset: u64,
     /// The length of the range, in bytes.
     pub length: u64,
@@ -94,8 +96,8 @@ impl Manifest {
         Self::read(host, &backup.folder, &backup.index).await
     }
 
-    /// Finds the most recent state of the protected paths in the earlier backups of this node. With
-    /// this state, the agent need not read unchanged files again. Damaged records are skipped.
+    /// Searches this node's earlier backups for the newest record of the protected paths. The agent
+    /// uses this record to avoid reading unchanged files again. Damaged records are skipped.
     pub async fn earlier(cx: &Context) -> HostResult<Option<Self>> {
         for folder in Folder::all(cx).await? {
             if let Ok(Some(index)) = Index::read(&cx.host, &folder).await
@@ -112,8 +114,8 @@ impl Manifest {
         self.trees.iter().find(|tree| tree.path == path)
     }
 
-    /// Reads the state of the protected paths from the backup in `folder`. `index` is the index of
-    /// this backup. `None` if the backup does not contain the state.
+    /// Reads the recorded state of the protected paths from the backup in `folder`. `index` must be
+    /// the index of that backup. Returns `None` if the backup has no such record.
     pub async fn read(host: &Host, folder: &Folder, index: &Index) -> HostResult<Option<Self>> {
         let Some(entry) = index.entries.iter().find(|entry| entry.path == NAME) else {
             return Ok(None);

@@ -1,13 +1,15 @@
-//! Protected paths: files and folders that an upgrade must not change. Their classes are in
-//! [`class`]. There are three defences:
+//! Protected paths: files and folders that an upgrade must not change. The module [`class`] defines
+//! the classes of protection. The agent protects the paths in three ways.
 //!
-//! * *prevent*: kubeadm and the package manager run without write access to sealed paths
-//!   ([`rules::Rules::bounds`]);
-//! * *prove*: before the first change, the agent records the metadata and BLAKE3 digests of the
-//!   paths. At the end of the lease, the paths are compared with this record ([`manifest`],
-//!   [`compare`]);
-//! * *restore*: changed sealed files are restored from copies that were made together with the
-//!   record ([`findings`], [`repair`]).
+//! It prevents changes. kubeadm and the package manager run without write access to paths of the
+//! class `sealed` ([`rules::Rules::bounds`]).
+//!
+//! It detects changes. Before the agent changes the node, it records the metadata and BLAKE3
+//! digests of the paths. At the end of the lease, it compares the paths with this record
+//! ([`manifest`], [`compare`]).
+//!
+//! It restores changed files of the class `sealed`. For this, it uses copies that it made together
+//! with the record ([`findings`], [`repair`]).
 
 pub mod class;
 pub mod compare;

@@ -9,8 +9,8 @@ use crate::engine::context::Context;
 use crate::host::trees::{Hash, Place};
 use crate::host::{ChunkSink, HostResult, NewFile};
 
-/// Writes the contents of many files into one file, the pack. The pack appears on the disk when it
-/// is [finished](Self::finish).
+/// Concatenates the contents of many files into a single output file. The output file appears on
+/// the disk only when [`Self::finish`] is called.
 pub struct Pack {
     file: Box<dyn NewFile>,
     /// The hash of the file that is being added.
@@ -19,13 +19,14 @@ pub struct Pack {
 }
 
 impl Pack {
-    /// An empty pack that writes to this file.
+    /// Creates an empty `Pack`. The file contents that are added to it are written to `file`.
     pub fn new(file: Box<dyn NewFile>) -> Self {
         Self { file, hasher: blake3::Hasher::new(), length: 0 }
     }
 
-    /// Adds a file and returns its position in the pack. Returns `None` if the file no longer
-    /// exists or its content does not match `hash`.
+    /// Appends the content of the file at `place` to the combined file that this writer creates.
+    /// Returns the content's offset and length in the combined file. Returns `None` if the file at
+    /// `place` no longer exists, or if its content does not match `hash`.
     pub async fn add(&mut self, cx: &Context, place: &Place, hash: Hash) -> HostResult<Option<Slice>> {
         let offset = self.length;
         self.hasher.reset();
@@ -34,7 +35,7 @@ impl Pack {
         Ok(whole.then_some(Slice { offset, length: self.length - offset }))
     }
 
-    /// Syncs the pack to the disk, and then gives the file its final name.
+    /// Syncs the file with the copies to disk, and then gives it its final name.
     pub async fn finish(self) -> HostResult<()> {
         self.file.finish().await
     }

@@ -1,8 +1,8 @@
 //! Restores changed files of the protection class `sealed`. The changed versions are kept in the
 //! backup folder, so that an intended change is not lost.
 //!
-//! The agent restores only files that the upgrade could have written. If any other file has
-//! changed, somebody else changed it, and restoring an old copy would destroy that work.
+//! The agent restores only files that the upgrade could have written. A change to any other file
+//! was not made by the upgrade, and restoring an old copy would destroy somebody else's work.
 //!
 //! Even a file that the upgrade can write may have been changed on purpose, by a person or a
 //! network add-on. So the rollout's status names every restored file, and says where its changed
@@ -29,7 +29,7 @@ use crate::host::{ChunkSink, HostResult, NewFile};
 /// other paths that must be hard links to this file.
 const ROUNDS: usize = 3;
 
-/// The largest number of paths in an error message. The log contains all of them.
+/// The maximum number of paths that an error message lists. The log has the complete list.
 const NAMED: usize = 20;
 
 /// Restores the protected paths that have changed. If some of them cannot be restored, fails with
@@ -56,7 +56,7 @@ pub async fn restore(cx: &Context) -> Result<(), StepFailure> {
     verdict(cx, &left)
 }
 
-/// Tells operators which files were restored, and where the newer versions are.
+/// Tells operators which files were restored, and where the agent has saved the changed versions.
 fn report_restored(cx: &Context, restored: &[Finding], aside: &Utf8Path) {
     if restored.is_empty() {
         return;

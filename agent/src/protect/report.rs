@@ -21,10 +21,11 @@ struct Seal {
 }
 
 impl Seal {
-    /// Finds the newest record of the state of the protected paths, and the backup that contains
-    /// this record. `None` if the node has no such record. A damaged record is an error. The
-    /// function does not fall back to an older record, because a comparison would then also report
-    /// changes from before the last upgrade.
+    /// Finds the most recently recorded state of the protected paths, and the backup that contains
+    /// it. Returns `None` if no state was recorded on this node.
+    ///
+    /// Fails if the record is damaged. An older record is not used instead, because a comparison
+    /// with it would also report changes from before the last upgrade.
     async fn newest(host: &Host, node: &NodeName) -> HostResult<Option<Self>> {
         for Stored { name, folder, index, .. } in Inventory::take(host, node).await?.backups.into_iter().rev()
         {

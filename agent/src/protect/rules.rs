@@ -3,7 +3,7 @@
 //! the other two.
 //!
 //! ```text
-//! # one absolute path per line; sealed unless a class precedes it
+//! # Each line has an optional protection class and an absolute path. The default class is sealed.
 //! /srv/shop/settings
 //! live /srv/shop/spool
 //! except /root/.terraform.d
@@ -25,17 +25,19 @@ pub const FOLDER: &str = "/etc/liftlock/protect.d";
 /// On the Jelastic platform, this file lists the paths to keep, one on each line.
 pub const REDEPLOY: &str = "/etc/jelastic/redeploy.conf";
 
-/// The folders in which the package manager may write even to paths of the class `sealed`.
-/// Kubernetes packages install files in these folders. `/etc/default` and `/etc/sysconfig` contain
-/// their configuration files. dpkg replaces a configuration file by renaming a new file over it, so
-/// dpkg needs write access to the whole folder. `/etc/cni` is needed only for old packages of the
-/// network plugins.
+/// The folders that stay writable for the package manager, even if paths in them have the
+/// protection class `sealed`.
+///
+/// Kubernetes packages install their configuration files in `/etc/default` and `/etc/sysconfig`.
+/// dpkg replaces a configuration file by renaming a new file over it, so dpkg needs write access to
+/// the whole folder. Only old packages of the network plugins install files in `/etc/cni`.
 const OF_PACKAGES: [&str; 3] = ["/etc/cni", "/etc/default", "/etc/sysconfig"];
 
 /// A protected path and its class.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rule {
-    /// The absolute path, without the root folder of a simulated node.
+    /// The absolute path on the node. On a simulated node, the path is not prefixed with the node's
+    /// root folder.
     pub path: Utf8PathBuf,
     /// The class of the path.
     pub class: Class,
@@ -50,9 +52,10 @@ pub struct Rules(Vec<Rule>);
 /// The program whose write access is restricted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Program {
-    /// kubeadm, which must not write to any path of the class `sealed`.
+    /// kubeadm. It must not write to any protected path of the class `sealed`.
     Kubeadm,
-    /// The package manager. It may install files in some paths of the class `sealed`.
+    /// The package manager. It is allowed to install files in some of the protected paths that have
+    /// the protection class `sealed`.
     PackageManager,
 }
 
@@ -86,9 +89,11 @@ impl Rules {
         })
     }
 
-    /// Combines the default list, Liftlock's own folders, and the node's rules. `etcd` lists etcd's
-    /// data folders. `redeploy` is the content of [`REDEPLOY`]. `files` has the path and content of
-    /// each file in [`FOLDER`]. If a line is invalid, the error names it.
+    /// Combines three sources of protected paths: the default list, Liftlock's own folders, and the
+    /// node's rules. If a line of the node's rules is invalid, the error names that line.
+    ///
+    /// The argument `etcd` lists etcd's data folders. `redeploy` is the content of the file
+    /// [`REDEPLOY`]. `files` has the path and content of each file in [`FOLDER`].
     pub fn read(
         state_dir: &Utf8Path,
         etcd: &[Utf8PathBuf],
@@ -151,7 +156,8 @@ impl Rules {
         self.0.iter()
     }
 
-    /// The class of the rule for `path` itself. Rules for its parent folders are ignored.
+    /// The protection class of the rule for exactly this `path`. Rules for parent folders are
+    /// ignored.
     pub fn class_of(&self, path: &Utf8Path) -> Option<Class> {
         self.0.iter().find(|rule| rule.path == path).map(|rule| rule.class)
     }
@@ -181,7 +187,7 @@ impl Rules {
     }
 }
 
-/// Selects the paths that are below `above`, and returns them relative to `above`.
+/// Selects the paths that lie inside the folder `above`. Returns each path relative to that folder.
 pub(super) fn below<'a>(above: &Utf8Path, paths: impl Iterator<Item = &'a Utf8Path>) -> Vec<Name> {
     let below = paths.filter_map(|path| path.strip_prefix(above).ok());
     below.filter(|rest| !rest.as_str().is_empty()).map(|rest| rest.as_str().into()).collect()
@@ -222,7 +228,8 @@ fn class(word: &str) -> Result<Class, String> {
             class by default"
         )),
         other => Err(format!(
-            "{other:?} is not a class; write `sealed`, `live` or `except` before the path, or write only the path"
+            "{other:?} is not a protection class; write `sealed`, `live` or `except` before the path, or \
+             write only the path"
         )),
     }
 }
@@ -255,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn operators_can_add_protected_paths_and_override_their_classes() {
+    fn operators_can_add_protected_paths_and_change_how_a_path_is_protected() {
         let text = "# ours\n\n/srv/shop/settings/\n  live   /srv/my spool \nlive /data\nexcept /root/x\n";
         let rules = read(None, &[("a.conf", text)]).unwrap();
         assert_eq!(class_of(&rules, "/srv/shop/settings"), Some(Class::Sealed));
@@ -298,7 +305,7 @@ mod tests {
             ("/srv//x", "a part that is empty"),
             ("/srv/\tx", "control characters"),
             ("live srv/x", "is not an absolute path"),
-            ("frozen /srv/x", "\"frozen\" is not a class"),
+            ("frozen /srv/x", "\"frozen\" is not a protection class"),
             ("managed /srv/x", "only /etc/kubernetes can have the class `managed`"),
             ("/var/lib/liftlock/journal", "Liftlock writes there itself"),
             ("live /etc/kubernetes/tmp", "Liftlock writes there itself"),
@@ -321,7 +328,7 @@ mod tests {
     /// `/etc/default/kubelet`.
     // Invariant: PROTECT-5
     #[test]
-    fn sealed_protected_paths_are_read_only_for_kubeadm() {
+    fn sealed_paths_are_read_only_for_kubeadm() {
         let rules = read(None, &[("a.conf", "/srv\nlive /srv/spool\n")]).unwrap();
         let layout = Layout { root: "/node".into(), state_dir: "/node/var/lib/liftlock".into() };
         let kubeadm = rules.bounds(Program::Kubeadm, &layout, limits());

@@ -23,12 +23,11 @@ use crate::protect::pack::Pack;
 use crate::protect::rules::{REDEPLOY, Rules};
 
 /// Two paths that the agent always saves before the node's system is replaced. The first is the
-/// agent's configuration folder. The second is the file that lists the paths to keep on Jelastic, a
-/// hosting platform.
+/// agent's configuration folder. The second is a file of the hosting platform Jelastic. It lists
+/// the paths that must survive the replacement.
 const OURS: [&str; 2] = ["/etc/liftlock", REDEPLOY];
 
-/// The space that an export needs in addition to the saved files, in bytes. It is for the export's
-/// index.
+/// The extra space that an export needs for its index, in bytes.
 const MARGIN: u64 = 64 << 20;
 
 /// Encryption adds one byte of overhead for every `AGE_OVERHEAD` bytes of data.
@@ -70,8 +69,8 @@ pub async fn export(cx: &Context, replacement: &Replacement) -> Result<Export, S
                 cx.permit()?;
                 let slice = pack.add(cx, &place, hash).await?.ok_or_else(|| {
                     StepFailure::Unproven(format!(
-                        "{} changed while the agent copied it; stop the program that writes there, then run \
-                         `liftlock retry {}`",
+                        "{} changed while the agent was copying it; stop the program that writes there, \
+                         then run `liftlock retry {}`",
                         place.display(),
                         cx.node
                     ))
@@ -92,8 +91,8 @@ pub async fn export(cx: &Context, replacement: &Replacement) -> Result<Export, S
     Ok(export)
 }
 
-/// Reads the state of all paths that must be saved before the node's system is replaced. Adds the
-/// results to `index`.
+/// Adds the state of each path that must be saved to `index`. These paths are saved before the
+/// node's operating system is replaced.
 async fn look(cx: &Context, replacement: &Replacement, index: &mut Index) -> Result<(), StepFailure> {
     let (host, layout) = (&cx.host, &cx.host.layout);
     let rules = Rules::load(host).await?;
@@ -129,8 +128,8 @@ async fn look(cx: &Context, replacement: &Replacement, index: &mut Index) -> Res
     Ok(())
 }
 
-/// Whether `path` is inside `exported`, which means that it is already saved. Returns false if
-/// `path` is on another file system that is mounted below `exported`.
+/// Whether `path` is inside `exported` and is therefore already saved. Returns false if `path` is
+/// on another file system that is mounted below `exported`.
 fn holds(exported: &Exported, path: &Utf8Path) -> bool {
     let seen =
         |tree: &Tree, path: &Name| tree.entry(path).is_some_and(|entry| entry.kind != Kind::MountPoint);
@@ -150,10 +149,11 @@ async fn require_space(cx: &Context, store: &Utf8Path, index: &Index) -> Result<
     let largest: Vec<String> =
         largest.iter().take(3).map(|(size, path)| format!("{path} {} MiB", mebibytes(*size))).collect();
     Err(StepFailure::Refused(format!(
-        "the files that the agent must save need {} MiB in {store}, but only {} MiB are free (the largest folders are \
-         {}); free some space. Or exclude these folders from the saved files: put them on file systems that survive \
-         the replacement of this node's system, add the folders to `keeps` in /etc/liftlock/agent.toml, and restart \
-         liftlock-agent. Then run `liftlock retry {}`",
+        "the files that the agent must save need {} MiB in {store}, but only {} MiB are free. The largest \
+         folders to save are {}. Either free some space, or exclude these folders. To exclude them, put \
+         them on file systems that survive the replacement of this node's operating system, add the \
+         folders to `keeps` in /etc/liftlock/agent.toml, and restart liftlock-agent. Then run `liftlock \
+         retry {}`",
         mebibytes(need),
         mebibytes(free),
         largest.join(", "),

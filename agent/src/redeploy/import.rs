@@ -2,11 +2,12 @@
 //! an import.
 //!
 //! The files were saved under a lease. If the current system has already seen that lease or a newer
-//! one, it is not a new system, and the import changes nothing.
+//! one, the system was not replaced, and the import changes nothing.
 //!
-//! The import writes the fencing token last, so an interrupted import starts again from the
-//! beginning. Just before the token, it writes the kubelet's kubeconfig. The kubelet cannot start
-//! without this file, so it cannot start etcd while etcd's data is incomplete.
+//! The import writes the fencing token last. After an interruption the token is still missing, so
+//! the import starts again from the beginning. The kubelet's kubeconfig is written just before the
+//! token. The kubelet cannot start without its kubeconfig, so it cannot start etcd while etcd's
+//! data is incomplete.
 
 use std::mem::discriminant;
 
@@ -30,13 +31,14 @@ const FENCE: &str = "fence";
 /// The name of the journals' folder, which is inside the agent's state folder.
 const JOURNALS: &str = "journal";
 
-/// If a file of the new system is in the way of a saved file, the import renames the new system's
-/// file. The new name ends with this suffix.
+/// The suffix for files that the import renames. The new system may already have a file of another
+/// type at the path of a saved file. The import then renames the existing file to
+/// `.NAME.liftlock-found`.
 const FOUND: &str = ".liftlock-found";
 
 /// Proof that this node's operating system is freshly installed, so that restoring the saved files
-/// cannot overwrite newer data. The system counts as fresh if it has no record of the lease under
-/// which the files were saved, or of any newer lease.
+/// cannot overwrite newer data. The system counts as fresh if it has no record of the lease that
+/// saved the files, and no record of a newer lease.
 struct Bare(());
 
 impl Clearance for Bare {}
@@ -48,7 +50,7 @@ pub enum Imported {
     Nothing(String),
     /// All data were imported.
     Back {
-        /// The plan under which the system was replaced.
+        /// The plan that replaced the node's operating system.
         plan: PlanId,
         /// The fencing token of the lease under which the data were exported.
         token: FencingToken,
@@ -63,19 +65,21 @@ pub enum ImportError {
     /// An operation on the machine failed.
     #[error(transparent)]
     Host(#[from] HostError),
-    /// The folder in which files are saved before the host's system is replaced is missing. The
-    /// agent therefore cannot tell whether any files were saved.
+    /// The folder for saved files is missing. So the agent cannot tell whether any files were saved
+    /// before the host's system was replaced.
     #[error(
-        "the folder {0} is missing, so the agent cannot tell whether the replaced system saved any files to restore. \
-         Nothing was changed; mount the folder, then run `systemctl start liftlock-agent`, which also restores the \
-         files"
+        "the folder {0} is missing, so the agent cannot tell whether any files were saved before this \
+         node's operating system was replaced. Nothing was changed; mount the folder, then run `systemctl \
+         start liftlock-agent`, which also restores the saved files"
     )]
     NoStore(Utf8PathBuf),
-    /// The folder for saved files contains files of other nodes, but none of this node.
+    /// The folder contains files that other nodes have saved, but no files that this node has
+    /// saved.
     #[error(
-        "the folder {store} contains saved files of {others} but none of {node}. Nothing was changed. If this \
-         machine is {node}, mount the folder with its saved files at {store}. Otherwise give this machine's name: \
-         `liftlock-agent redeploy import --node NAME`"
+        "the folder {store} contains files saved by {others}, but no files saved by {node}. Nothing was \
+         changed. If this machine is {node}, find the folder that contains its saved files, and mount \
+         that folder at {store}. Otherwise specify this machine's name: `liftlock-agent redeploy import \
+         --node NAME`"
     )]
     OtherNodes {
         /// The folder for the saved files.
@@ -88,10 +92,11 @@ pub enum ImportError {
     /// The file with the fencing token is damaged, and no journal shows which leases this system
     /// has seen.
     #[error(
-        "the file {fence} is damaged. It records this node's newest lease, so the agent cannot tell whether the saved \
-         files in {saved} are outdated. Nothing was changed. If this node has been in use since these files were \
-         saved, move {saved} to another folder. If the node's system is new and still needs these files, remove \
-         {fence}. Then run `systemctl start liftlock-agent`"
+        "the file {fence}, which records this node's newest lease, is damaged. Without it, the agent \
+         cannot tell whether the saved files in {saved} are outdated. Nothing was changed. If this node \
+         has been in use since these files were saved, move {saved} to another folder. If the node's \
+         system is new and still needs these files, remove {fence}. Then run `systemctl start \
+         liftlock-agent`"
     )]
     Fence {
         /// The path of the damaged file.
@@ -101,13 +106,15 @@ pub enum ImportError {
     },
     /// Users other than root can write to the folder for the saved files.
     #[error(
-        "{0}; then run `systemctl start liftlock-agent`, which also restores the files. Nothing was changed"
+        "{0}; then run `systemctl start liftlock-agent`, which also restores the saved files. Nothing was \
+         changed"
     )]
     Distrusted(String),
     /// Data that should have survived the replacement of the node's system is missing.
     #[error(
-        "{0} should have survived the replacement of the system but is missing or empty. Nothing was changed; mount \
-         this path, then run `systemctl start liftlock-agent`, which also restores the files"
+        "{0} should have survived the replacement of the operating system but is missing or empty. \
+         Nothing was changed; mount this path, then run `systemctl start liftlock-agent`, which also \
+         restores the saved files"
     )]
     NotKept(Utf8PathBuf),
     /// The content of a file in the export is damaged or missing.
@@ -126,8 +133,8 @@ pub enum ImportError {
 
 /// Restores this node's newest complete set of saved files from the folder `store`.
 ///
-/// Only a newly installed system needs these files. The function does nothing if this system has
-/// already seen the lease under which the files were saved, or a later lease.
+/// Only a newly installed system needs these files. The files were saved during a lease. If this
+/// system has already seen that lease or a later one, the function does nothing.
 ///
 /// If `key_file` is given, the files must be encrypted and authenticated with that key.
 pub async fn import(
@@ -148,9 +155,9 @@ pub async fn import(
     }
     let Some(export) = whole.iter().rfind(|export| export.node == *node) else {
         let others: Vec<&str> = whole.iter().map(|export| export.node.as_str()).collect();
-        // The store has no export of this node. This is an error only if the system is new and the
-        // store contains exports of other nodes. If the system has a stored fencing token, it has
-        // had a lease before, so it is not new.
+        // The folder `store` has no export of this node. This is an error only if the operating
+        // system is newly installed and the folder contains exports of other nodes. If the node has
+        // a stored fencing token, its system has already had a lease and is not new.
         if others.is_empty() || fence.is_some() {
             return Ok(Imported::Nothing(format!("the folder {store} contains no saved files of {node}")));
         }
@@ -174,7 +181,7 @@ pub async fn import(
     let index = Index::read(host, &export.folder, key.as_ref()).await?;
     if (&index.node, index.token) != (&export.node, export.token) {
         let why = format!(
-            "their index does not belong to them: it describes the files that were saved during lease {} on {}; \
+            "the index in this folder describes other files, which were saved during lease {} on {}; \
              replace the folder with an intact copy",
             index.token, index.node
         );
@@ -190,12 +197,15 @@ pub async fn import(
     Import { host, export, index: &index, key, by: Bare(()) }.all().await
 }
 
-/// Checks whether this system has already seen the lease under which the files were exported, or a
-/// newer lease. If so, this is not a newly installed system. `fence` is the content of the fencing
-/// token file. If that file is missing or damaged, the function searches the journals instead.
+/// Checks whether the node's current system knows the export's lease or a newer lease. The export's
+/// lease is the one under which the files were exported. A system that knows such a lease is not
+/// newly installed.
 ///
-/// If the token file is missing, the function ignores an open journal of the export's lease. An
-/// interrupted import may have restored this journal, but not yet the token file.
+/// `fence` is the content of the fencing token file. If that file is missing or damaged, the
+/// function searches the journals for such a lease.
+///
+/// If the token file is missing, an open journal of the export's lease does not count. An
+/// interrupted import may have restored that journal without writing the token file.
 async fn seen_since(
     host: &Host,
     export: &Export,
@@ -265,8 +275,9 @@ impl Import<'_> {
         let damaged = || ImportError::Damaged { folder: self.export.folder.clone(), path: place.display() };
         let content = match &entry.kind {
             Kind::MountPoint if self.host.files.exists(&place.display()).await? => return Ok(()),
-            // The import creates only the mount point's folder, and mounts nothing. Whatever
-            // mounted the file system before the replacement must mount it again.
+            // The import creates only the folder for the mount point, and mounts nothing. The file
+            // system must be mounted again in the same way as before the operating system was
+            // replaced.
             Kind::MountPoint => {
                 let folder = Entry { kind: Kind::Folder, ..entry.clone() };
                 return Ok(self.put(&place, &folder, Content::Present).await?);
@@ -308,8 +319,8 @@ impl Import<'_> {
         let root = Record::path(&self.host.layout);
         let json = serde_json::to_vec(&record)
             .map_err(|error| HostError::Malformed { what: root.to_string(), why: error.to_string() })?;
-        // The file records that the system was replaced. Give it the same owner as the agent's
-        // state folder.
+        // This file is the record that the system was replaced. Give the file the same owner as the
+        // agent's state folder.
         let folders = self.index.trees.iter().filter_map(|exported| {
             let below = root.parent()?.strip_prefix(self.host.layout.at(exported.path.as_str())).ok()?;
             exported.tree.entry(&below.as_str().into())
@@ -331,8 +342,8 @@ impl Import<'_> {
         }
     }
 
-    /// `entry` is the saved entry that will replace the file or folder at `place`. If the two have
-    /// different file types, moves the existing one aside. Returns whether something was moved.
+    /// Moves the file or folder at `place` aside if its file type differs from that of `entry`, the
+    /// saved entry that will replace it. Returns whether something was moved.
     async fn gave_way(&self, place: &Place, entry: &Entry) -> HostResult<bool> {
         let path = place.display();
         let there = self.host.trees.survey(Survey::at(&*path)).await?.root;

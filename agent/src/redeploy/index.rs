@@ -37,10 +37,10 @@ pub struct Index {
     pub plan: PlanId,
     /// The fencing token of the lease under which the data were exported.
     pub token: FencingToken,
-    /// The exported paths with their content, sorted.
+    /// The exported paths in sorted order, each with its content.
     pub trees: Vec<Exported>,
-    /// The parent folders of the exported paths, the highest first. The import creates those that
-    /// the new system does not have.
+    /// The parent folders of the exported paths, outermost first. If such a folder is missing on
+    /// the new system, the import creates it.
     pub above: Vec<(Utf8PathBuf, Entry)>,
     /// The paths that must survive the replacement of the node's system. Each of them existed and
     /// was not empty when the export was made.
@@ -53,7 +53,8 @@ pub struct Index {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Exported {
-    /// The absolute path, without the root folder of a simulated node.
+    /// The absolute path on the node. On a simulated node, the path is not prefixed with the node's
+    /// root folder.
     pub path: Utf8PathBuf,
     /// The exported files and folders.
     pub tree: Arc<Tree>,
@@ -92,8 +93,8 @@ impl Index {
         serde_json::to_vec(&Sealed { sha256: self.sha256()?, index: self })
     }
 
-    /// Reads the index of an export. Fails if the export is incomplete or the index is damaged. With a
-    /// key, also fails unless the index is encrypted and authenticated with this key.
+    /// Reads the index of an export. Fails if the export is incomplete or the index is damaged. If
+    /// `key` is given, the index must also be encrypted and authenticated with that key.
     pub async fn read(host: &Host, folder: &Utf8Path, key: Option<&SecretKey>) -> HostResult<Self> {
         let path = key::path(folder, NAME, key.is_some());
         let malformed = |why: String| HostError::Malformed { what: format!("the index {path}"), why };

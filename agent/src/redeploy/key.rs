@@ -1,11 +1,12 @@
 //! Protects an export with the key in `key-file`. An export consists of the files that a node saves
-//! before its system is replaced. It contains the node's secrets, and other users may be able to
-//! read or change the file system on which it is stored.
+//! before its system is replaced. The export contains the node's secrets. It needs protection
+//! because other users may be able to read or write the file system that stores it.
 //!
-//! The export's index and its pack of file contents are encrypted with age. Encryption alone does
-//! not show who made a file, because anybody with the public key can encrypt. To authenticate the
-//! export, the index is preceded by its keyed hash, which only a holder of the secret key can
-//! compute. The index in turn lists the hash of every saved file.
+//! The export has an index and an archive of the file contents. Both are encrypted with the age
+//! format. Encryption alone does not show who made a file, because anybody with the public key can
+//! encrypt. To authenticate the export, a keyed hash of the index is stored in front of the index.
+//! Only a holder of the secret key can compute this hash. The index in turn lists the hash of every
+//! saved file.
 
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -43,7 +44,8 @@ pub(super) fn path(folder: &Utf8Path, name: &str, encrypted: bool) -> Utf8PathBu
     folder.join(if encrypted { format!("{name}.age") } else { name.to_owned() })
 }
 
-/// Adds a keyed hash to the index of a node's saved files, and encrypts the hash and the index.
+/// Computes a keyed hash of `index`, the index of a node's saved files. Then encrypts the hash and
+/// the index together.
 pub(super) fn lock(key: &SecretKey, index: &[u8]) -> io::Result<Vec<u8>> {
     encryption::encrypt(&[key.recipient()], &[keyed_hash(key, index).as_bytes(), index].concat())
 }

@@ -19,8 +19,8 @@ use crate::trust::distrust;
 /// The default time limit of the command that replaces the system.
 const TIME: Duration = Duration::from_hours(1);
 
-/// The default limit on how long the command that replaces the system may run without printing
-/// anything. Unpacking an image can take a long time and produce no output.
+/// How long the replacement command may run without printing anything, by default. Unpacking an
+/// image can take a long time and produce no output.
 const SILENCE: Duration = Duration::from_mins(30);
 
 /// The settings for replacing the whole system of this node.
@@ -29,7 +29,8 @@ const SILENCE: Duration = Duration::from_mins(30);
 pub struct Replacement {
     /// The absolute path of the program that replaces the system, and its arguments.
     pub command: Argv,
-    /// The folder for the exported data, which survives the replacement. The path is absolute.
+    /// The absolute path of the folder for the exported data. This folder survives the replacement
+    /// of the system.
     pub store: Utf8PathBuf,
     /// The paths, besides `store`, that survive the replacement of the system. The agent does not
     /// export them.
@@ -86,7 +87,7 @@ impl TryFrom<Words> for Replacement {
 }
 
 impl Replacement {
-    /// The path of the folder for the exported data on this machine.
+    /// The path at which this machine finds the folder for the exported data.
     pub fn store(&self, layout: &Layout) -> Utf8PathBuf {
         layout.at(self.store.as_str())
     }
@@ -96,8 +97,8 @@ impl Replacement {
         self.keeps.iter().any(|kept| path.starts_with(kept))
     }
 
-    /// Whether `path` survives the replacement of the system. It survives if it or one of its
-    /// ancestor folders is listed in `keeps`. It also survives if it is on the same mount as the
+    /// Whether `path` survives the replacement of the system. A path survives if `keeps` lists the
+    /// path or one of its ancestor folders. A path also survives if it is on the same mount as the
     /// node's saved files, unless that mount is the root file system. `path` is absolute, and is
     /// not prefixed with the root folder of a simulated node.
     pub async fn outlives(&self, host: &Host, path: &Utf8Path) -> HostResult<bool> {
@@ -207,7 +208,7 @@ mod tests {
     /// of this volume is mounted separately, that folder survives too.
     // Invariant: HOST-1
     #[test]
-    fn mount_is_part_of_a_volume_only_if_its_root_is_the_volume_or_a_folder_in_it() {
+    fn mount_belongs_to_a_volume_only_if_its_source_is_the_volume_or_a_subfolder() {
         let mount = |root: &str| Mount {
             point: "/x".to_owned(),
             kind: "ext4".to_owned(),
@@ -226,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn redeploy_settings_require_only_the_fields_command_and_store() {
+    fn redeploy_settings_require_only_the_keys_command_and_store() {
         let text =
             "command = ['/usr/local/sbin/replace-system', '--all']\nstore = '/mnt/persistent/liftlock/'\n";
         let replacement = read(text).unwrap();

@@ -1,6 +1,6 @@
-//! Handles exports. An export is a copy of a node's data that is made before the node's system is
-//! replaced. Exports are kept in the store, the folder that survives the replacement. Each export
-//! is a subfolder named `<node>-<token>`.
+//! Handles exports. An export is a copy of a node's data, made before the node's operating system
+//! is replaced. Exports are kept in a folder that survives the replacement; this module calls that
+//! folder the store. Each export is a subfolder named `<node>-<token>`.
 
 use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_proto::name::{FencingToken, NodeName};
@@ -10,7 +10,8 @@ use super::{index, key};
 use crate::host::idle::Idle;
 use crate::host::{Host, HostResult};
 
-/// A folder in the store that holds the exported data of one node. The export may be incomplete.
+/// The folder in which a node saves its data before its system is replaced. This folder is inside
+/// the store folder, which holds all exports. The saved data may be incomplete.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Export {
     /// The node whose system was exported.
@@ -22,8 +23,8 @@ pub struct Export {
 }
 
 impl Export {
-    /// Describes one export in the folder `store`: the files that `node` saves during the lease
-    /// `token`.
+    /// Returns the `Export` for the files that `node` saves during the lease `token`. The export's
+    /// folder is inside the folder `store`.
     pub fn of(store: &Utf8Path, node: &NodeName, token: FencingToken) -> Self {
         Self { node: node.clone(), token, folder: store.join(format!("{node}-{token}")) }
     }
@@ -42,7 +43,8 @@ impl Export {
     }
 }
 
-/// The exports of all nodes, the oldest first.
+/// Lists the saved files (exports) that any node has written to the folder `store`. The oldest
+/// export comes first.
 pub async fn exports(host: &Host, store: &Utf8Path) -> HostResult<Vec<Export>> {
     let names = host.files.list(store).await?;
     let mut exports: Vec<Export> = names.iter().filter_map(|name| Export::parse(store, name)).collect();
@@ -67,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn folder_for_saved_files_is_named_after_the_node_and_the_fencing_token() {
+    fn name_of_an_export_folder_consists_of_the_node_name_and_the_fencing_token() {
         let store = Utf8Path::new("/mnt/store");
         let export = Export::of(store, &"ip-10-0-0-1.internal".parse().unwrap(), FencingToken(7));
         assert_eq!(Export::parse(store, export.folder.file_name().unwrap()), Some(export));

@@ -1,6 +1,6 @@
 //! Tests that export and import real files in a temporary folder. They do not need to run as root.
 
-#![expect(clippy::disallowed_methods, reason = "tests check files without the code under test")]
+#![expect(clippy::disallowed_methods, reason = "tests inspect files without using the code under test")]
 
 use std::fs;
 use std::ops::Range;
@@ -174,7 +174,7 @@ async fn restored_files_keep_their_metadata() {
 }
 
 #[tokio::test]
-async fn saved_files_are_stored_in_a_private_deduplicated_pack() {
+async fn redeploy_saves_identical_files_only_once_in_a_private_folder() {
     let bench = Bench::new();
     bench.put("data/one", &"x".repeat(100_000));
     bench.put("data/two", &"x".repeat(100_000));
@@ -213,10 +213,10 @@ async fn restore_renames_an_existing_entry_if_it_has_the_wrong_file_type() {
     }
 }
 
-/// A persistent folder is one that is listed in the `keeps` setting.
+/// A folder counts as persistent if the setting `keeps` lists it.
 // Invariant: HOST-4
 #[tokio::test]
-async fn restoring_fails_if_a_persistent_folder_has_lost_its_content() {
+async fn restore_after_a_redeploy_fails_if_a_persistent_folder_has_lost_its_content() {
     let mut bench = Bench::new();
     for (kept, inside) in [("var/lib/etcd", "var/lib/etcd/db"), ("data/large", "data/large/file")] {
         fs::create_dir_all(bench.at(kept)).unwrap();
@@ -247,7 +247,7 @@ async fn redeploy_is_refused_if_the_agents_state_folder_would_survive_it() {
 
 // Invariant: HOST-4
 #[tokio::test]
-async fn world_writable_folder_is_refused_as_the_location_for_saved_files() {
+async fn redeploy_refuses_to_keep_its_files_in_a_world_writable_folder() {
     let bench = Bench::new();
     bench.export().await;
     bench.replace();
@@ -289,7 +289,7 @@ async fn kubelet_cannot_start_before_all_saved_files_are_restored() {
 }
 
 #[tokio::test]
-async fn restore_of_saved_files_ignores_unknown_files_and_incomplete_copies() {
+async fn redeploy_ignores_unknown_files_and_incomplete_copies_when_it_restores_saved_files() {
     let bench = Bench::new();
     bench.put("data/one", "content");
     bench.export().await;
@@ -301,14 +301,13 @@ async fn restore_of_saved_files_ignores_unknown_files_and_incomplete_copies() {
 }
 
 #[tokio::test]
-async fn import_without_saved_files_fails_only_on_a_newly_installed_system() {
+async fn import_that_finds_no_files_for_its_node_fails_only_on_a_newly_installed_system() {
     let bench = Bench::new();
     bench.export().await;
     let store = bench.replacement.store(&bench.host.layout);
     let other = "w2".parse().unwrap();
-    // A system does not count as newly installed if it has the file that stores the fencing token.
-    // This is true even if the token is 0, because an operator repairs a damaged file by writing 0
-    // into it.
+    // If the fencing token file exists, the system does not count as newly installed. This is true
+    // even if the file contains 0, because an operator writes 0 to repair a damaged file.
     for token in [7, 0] {
         bench.put("var/lib/liftlock/fence", &fence::encode(FencingToken(token)));
         let imported = import(&bench.host, &other, &store, None).await.unwrap();
@@ -318,8 +317,8 @@ async fn import_without_saved_files_fails_only_on_a_newly_installed_system() {
         );
     }
     bench.replace();
-    // On a new system, the same import fails, because the store has saved files only of other
-    // nodes. This may mean that the wrong store is mounted.
+    // On a new system, the same import fails, because the folder `store` contains only the saved
+    // files of other nodes. Such a folder may be a sign that the wrong volume is mounted.
     let refused = import(&bench.host, &other, &store, None).await;
     assert!(matches!(refused, Err(ImportError::OtherNodes { .. })), "{refused:?}");
 }
@@ -340,8 +339,8 @@ impl Bench {
 async fn encrypted_saved_files_can_be_read_only_with_the_right_key() {
     let mut bench = Bench::new();
     bench.new_key();
-    // The first file is so large that the second file starts in a later block of the encrypted
-    // pack.
+    // The export stores all file contents in one encrypted archive. Make the first file large, so
+    // that the second file starts in a later encryption block.
     let large = "a large secret ".repeat(5000);
     bench.put("root/large", &large);
     bench.put("root/small", "a small secret");
@@ -366,7 +365,7 @@ async fn encrypted_saved_files_can_be_read_only_with_the_right_key() {
 /// The attacker who forges the saved files knows the public key, and can compute every checksum.
 // Invariant: HOST-8
 #[tokio::test]
-async fn node_with_an_encryption_key_refuses_forged_saved_files() {
+async fn redeploy_refuses_to_restore_forged_files_if_the_node_has_an_encryption_key() {
     let mut bench = Bench::new();
     bench.put("root/authorized_keys", "the forger's key");
     let folder = bench.export().await;

@@ -55,14 +55,14 @@ pub struct RealRuntime {
 }
 
 impl RealRuntime {
-    /// Creates the client. `endpoint` is a path, or `unix://` and a path. `None` uses the kubelet's
-    /// socket.
+    /// Creates the client. `endpoint` is the path of the runtime's socket, with or without the
+    /// prefix `unix://`. If it is `None`, the client uses the same socket as the kubelet.
     pub fn new(layout: Layout, files: Arc<dyn Files>, endpoint: Option<String>) -> Self {
         Self { layout, files, endpoint, v1alpha2: AtomicBool::new(false) }
     }
 
-    /// Calls a method such as `RuntimeService/ListContainers`. `what` is the beginning of the error
-    /// message: `cannot pull the image …`.
+    /// Calls a CRI method such as `RuntimeService/ListContainers`. If the call fails, the error
+    /// message begins with `what`, for example `cannot pull the image …`.
     async fn call<M, R>(&self, what: &str, method: &str, limit: Duration, message: M) -> HostResult<R>
     where
         M: Message + Clone + 'static,
@@ -79,8 +79,8 @@ impl RealRuntime {
             let channel = connect(socket.clone()).await.map_err(|why| error(why, true))?;
             if !self.v1alpha2.load(Ordering::Relaxed) {
                 match call(&channel, "v1", method, message.clone()).await {
-                    // The runtime does not support v1. Repeat the call with v1alpha2, and use that
-                    // from now on.
+                    // The runtime does not support CRI v1. Repeat the call with v1alpha2. If the
+                    // call succeeds, use v1alpha2 from now on.
                     Err(status) if status.code() == Code::Unimplemented => {}
                     answer => return answer.map_err(|status| error(in_words(&status), transient(&status))),
                 }
@@ -238,8 +238,8 @@ fn transient(status: &Status) -> bool {
 fn in_our_words(container: &Container, images: &[Image]) -> RunningContainer {
     let label = |key: &str| container.labels.get(key).cloned().unwrap_or_default();
     let asked_for = container.image.as_ref().map(|image| image.image.clone()).unwrap_or_default();
-    // In a container's image reference, containerd gives the image's id and CRI-O gives a digest.
-    // They do so even if the pod has requested the image by a tag.
+    // containerd refers to a container's image by its id, and CRI-O refers to it by a digest. Both
+    // do so even if the pod requested the image by a tag.
     let is_it = |image: &&Image| {
         let names = || std::iter::once(&image.id).chain(&image.repo_digests);
         names().any(|name| *name == container.image_ref || *name == asked_for)

@@ -1,4 +1,4 @@
-//! Finds the socket of the container runtime, in the same places as the kubelet.
+//! Finds the socket of the container runtime. Looks in the places that the kubelet uses.
 
 use camino::{Utf8Path, Utf8PathBuf};
 use serde::Deserialize;
@@ -16,8 +16,9 @@ const FLAGS: &str = "/var/lib/kubelet/kubeadm-flags.env";
 const CONFIGURATION: &str = "/var/lib/kubelet/config.yaml";
 
 /// Finds the container runtime's socket. Looks in these places, in this order: Liftlock's
-/// configuration, the kubelet's flags (where kubeadm writes it until 1.26), the kubelet's
-/// configuration (since 1.27), and the default socket paths.
+/// configuration, the kubelet's flags, the kubelet's configuration, and the default socket paths.
+/// Up to Kubernetes 1.26, kubeadm writes the socket's path into the kubelet's flags. From
+/// Kubernetes 1.27 on, the kubelet's configuration can contain the path.
 pub(super) async fn find(
     layout: &Layout,
     files: &dyn Files,
@@ -61,7 +62,7 @@ pub(super) async fn are_several(layout: &Layout, files: &dyn Files) -> HostResul
     Ok(found > 1)
 }
 
-/// The path in an endpoint, which may start with `unix://`.
+/// Returns the path of the endpoint's socket. Removes the prefix `unix://` if the endpoint has it.
 fn socket(endpoint: &str) -> &Utf8Path {
     Utf8Path::new(endpoint.strip_prefix("unix://").unwrap_or(endpoint))
 }
@@ -96,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn runtime_socket_is_read_from_a_space_separated_kubelet_flag() {
+    fn runtime_socket_flag_of_the_kubelet_is_parsed_if_a_space_precedes_its_value() {
         let found = |text| in_flags(text).as_deref().map(socket).map(ToString::to_string);
         let text = "KUBELET_KUBEADM_ARGS=\"--a=b --container-runtime-endpoint unix:///run/crio.sock --c\"\n";
         assert_eq!(found(text).as_deref(), Some("/run/crio.sock"));

@@ -19,13 +19,13 @@ use crate::engine::recovery::Journals;
 use crate::host::HostError;
 use crate::session::duties::Workplace;
 
-/// The file in the state folder that stores the last signed lease that this node has accepted. See
-/// [`Last`].
+/// The name of a file in the state folder. The file stores the last signed lease that this node has
+/// accepted. See [`Last`].
 const LAST: &str = "signed-lease.json";
 
-/// The file in the state folder that stores the CA of this machine's cluster. The agent writes the
-/// file before the machine leaves or joins a cluster. The machine then joins only a cluster with
-/// this CA.
+/// The name of a file in the state folder. The file stores the CA of this machine's cluster. The
+/// agent writes the file before the machine leaves or joins a cluster. Once the file exists, the
+/// machine can join only a cluster that has this CA.
 pub const PINNED_CA: &str = "cluster-ca.json";
 
 /// Why this node does not carry out an order.
@@ -42,8 +42,9 @@ pub(crate) enum Refused {
     )]
     Differs(String),
     #[error(
-        "this plan is outdated, because the node has already run a plan that was signed later. If the later signature has a wrong \
-         date, remove {LAST} from the agent's state folder (/var/lib/liftlock). In any case, run `liftlock abort`, and apply your plan again"
+        "this plan is outdated, because the node has already run a plan with a newer signature. Run \
+         `liftlock abort` and apply your plan again. If the date of that newer signature is wrong, first \
+         remove {LAST} from the agent's state folder (/var/lib/liftlock)"
     )]
     Outdated,
     #[error(
@@ -52,8 +53,8 @@ pub(crate) enum Refused {
     )]
     OtherCluster { signed: String, own: String },
     #[error(
-        "this node refuses to run `kubeadm reset`, because the coordinator did not order {0} first. Check who has \
-         access to the coordinator's machine"
+        "this node refuses to run `kubeadm reset`, because the coordinator's order lacks {0} before the \
+         reset. Check who has access to the coordinator's machine"
     )]
     BareReset(&'static str),
     #[error("the key of the joining machine is invalid: {0}")]
@@ -91,8 +92,8 @@ struct Last {
     is_done: bool,
 }
 
-/// Checks that a signed plan allows these preparation steps, if this node requires signatures.
-/// Returns the SHA-256 of each package that may be used. If the list is empty, any package is
+/// If this node requires signatures, checks that a signed plan allows these preparation steps.
+/// Returns the SHA-256 digests of the allowed packages. An empty list means that every package is
 /// allowed.
 pub(crate) async fn preparations(
     place: &Workplace,
@@ -108,17 +109,18 @@ pub(crate) async fn preparations(
     Ok(share.package_digests)
 }
 
-/// Checks whether this node may run a lease, before the first step starts. Stores the signed lease
-/// and the cluster's CA, so that later orders can be checked against them.
+/// Checks whether this node may run a lease. The check happens before the lease's first step
+/// starts. Also stores the signed lease and the cluster's CA, so that the agent can check later
+/// orders against both.
 pub(crate) async fn lease(
     place: &Workplace,
     journals: &Journals,
     lease: &Header,
     approval: Option<&Approval>,
 ) -> Result<Admitted, Refused> {
-    // If the lease has a journal, this node has already accepted the lease, and its steps must
-    // match those in the journal. Such a lease continues even if its signatures have expired, so
-    // that the node does not stay half upgraded.
+    // If the lease has a journal, this node has already accepted the lease. The lease's steps must
+    // then match the steps in the journal. Such a lease continues even if its signatures have
+    // expired, so that the node does not stay half upgraded.
     let (share, is_done) = if journals.has(&lease.plan, lease.token)? {
         let last = read::<Last>(place, LAST)?.filter(|last| last.token == lease.token);
         (last.map(|last| last.share), false)
@@ -133,8 +135,8 @@ pub(crate) async fn lease(
         let Some(last) = last else {
             tracing::warn!(
                 plan = %lease.plan,
-                "this node runs a plan without checking a signature, so whoever controls the coordinator controls this \
-                 node: add [signing] to /etc/liftlock/agent.toml"
+                "this node does not check the signatures of plans, so anyone who controls the coordinator \
+                 also controls this node: add [signing] to /etc/liftlock/agent.toml"
             );
             return Ok(Admitted { cluster_ca: pinned(place, lease)?, ..Admitted::default() });
         };
@@ -204,9 +206,11 @@ async fn signed_lease(
     Ok(Last { token: lease.token, share, is_rollback, is_done: is_done && !is_rollback })
 }
 
-/// Parses `approval`, and returns one node's part of the signed plan, with the signatures. Fails if
-/// that part is for a node other than `node`, or for another cluster. Also fails if it is older
-/// than the part for the last signed lease. The caller must check the signatures.
+/// Parses `approval`. Returns the node's part of the signed plan, and the signatures. The caller
+/// must check the signatures.
+///
+/// Fails if the part is for a node other than `node`, or for another cluster. Also fails if the
+/// node's last signed lease had a newer part.
 async fn open(
     place: &Workplace,
     node: &NodeName,
@@ -230,10 +234,12 @@ fn same<T: PartialEq + ?Sized>(what: &str, signed: &T, ordered: &T) -> Result<()
     if signed == ordered { Ok(()) } else { Err(Refused::Differs(format!("{what} does not match"))) }
 }
 
-/// Refuses a lease that runs `kubeadm reset` without a drain right before it. If this node runs
-/// etcd, the lease must also check etcd's quorum before the reset. The quorum check is not required
-/// if the machine joined the cluster under the same plan: after a failed join, its etcd member may
-/// be unhealthy and must still be able to leave.
+/// Refuses a lease that runs `kubeadm reset`, unless the step directly before the reset is a drain.
+/// If this node runs etcd, the lease must also check etcd's quorum before the reset.
+///
+/// The quorum check is not required if the machine joined the cluster under the same plan. That
+/// join may have failed and left an unhealthy etcd member, and the machine must still be able to
+/// leave the cluster.
 async fn refuse_bare_reset(place: &Workplace, journals: &Journals, lease: &Header) -> Result<(), Refused> {
     let Some(reset) = lease.steps.iter().position(|step| matches!(step, Step::KubeadmReset { .. })) else {
         return Ok(());

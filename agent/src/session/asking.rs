@@ -18,8 +18,8 @@ use crate::host::{Clock, HostError, HostResult};
 use crate::invitation::{Invitation, Invitations};
 use crate::session::outbox::Outbox;
 
-/// How long the agent waits for the credentials that this machine needs to join the cluster. After
-/// this time it asks again, because the stream to the coordinator may have broken.
+/// How long the agent waits for an answer after it has requested the credentials for joining the
+/// cluster. After this time it asks again, because the stream to the coordinator may have broken.
 const ANSWER: Duration = Duration::from_secs(30);
 
 /// How long to wait after a refusal before asking again.
@@ -43,7 +43,8 @@ impl Mailbox {
         self.came.notify_one();
     }
 
-    /// Waits for the answer for this lease. Answers for other leases are dropped.
+    /// Waits until the coordinator answers the join request of the lease `token`. Answers that
+    /// belong to other leases are dropped.
     async fn take(&self, token: FencingToken) -> Option<Outcome> {
         loop {
             let came = self.came.notified();

@@ -5,15 +5,17 @@ use std::time::Duration;
 const FIRST: Duration = Duration::from_millis(200);
 const LONGEST: Duration = Duration::from_secs(10);
 
-/// The waits between attempts to connect: exponential backoff with full jitter. So after a restart
-/// of the coordinator, its agents do not all reconnect at the same moment.
+/// Computes the delays between connection attempts, using exponential backoff with full jitter. The
+/// jitter prevents all agents from reconnecting at the same moment after a restart of the
+/// coordinator.
 #[derive(Debug, Default)]
 pub(crate) struct Backoff {
     failures: u32,
 }
 
 impl Backoff {
-    /// Counts another failure and returns how long to wait. `random` may be any number.
+    /// Counts another failure and returns how long to wait. `random` sets the jitter: 0 gives no
+    /// wait, and `u32::MAX` gives the longest wait that the backoff currently allows.
     pub(crate) fn next(&mut self, random: u32) -> Duration {
         let ceiling = self.ceiling();
         self.failures = self.failures.saturating_add(1);

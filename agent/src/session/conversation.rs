@@ -1,4 +1,5 @@
-//! One stream to the coordinator, from the `Hello` until the stream breaks.
+//! Handles one gRPC stream to the coordinator, from the agent's `Hello` message until the stream
+//! breaks.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,9 +26,9 @@ use crate::session::{Agent, StartError};
 /// How long to wait for the coordinator's `Welcome`.
 const WELCOME: Duration = Duration::from_secs(15);
 
-/// The capacity of the channel from the agent's queue of outgoing messages to the network. The
-/// capacity is small for two reasons. The agent can no longer discard a message once it is in the
-/// channel. And a lease renewal must wait behind all messages in the channel.
+/// The capacity of the channel that carries messages from the agent's outgoing queue to the
+/// network. The capacity is small for two reasons. First, the agent cannot discard a message that
+/// is already in the channel. Second, a lease renewal must wait behind all messages in the channel.
 const IN_FLIGHT: usize = 4;
 
 /// How long to wait for a new certificate before requesting it again.
@@ -57,7 +58,7 @@ pub(crate) enum Broken {
     State(#[from] StartError),
 }
 
-/// The next event that the agent must handle on its stream to the coordinator.
+/// The next event that the agent must handle while it is connected to the coordinator.
 enum Next<'a> {
     Heard(Result<Option<CoordinatorMessage>, Status>),
     Say(Permit<'a, AgentMessage>, Due),
@@ -95,8 +96,8 @@ impl Agent {
         let clock = Arc::clone(&self.place.host.clock);
         let outbox = Arc::clone(&self.outbox);
         let (say, said) = mpsc::channel(IN_FLIGHT);
-        // First process the work that ended while there was no connection, so that the `Hello` is
-        // up to date.
+        // Some work may have finished while the agent was disconnected. Process its results first,
+        // so that the `Hello` message is up to date.
         while let Some(finished) = self.duties.finished().now_or_never() {
             self.duties.take(finished).await?;
         }
@@ -214,8 +215,8 @@ impl Agent {
             }
             Order::LeaseRenewed(renewed) => {
                 // The coordinator answers renewal requests in the order in which they were sent. So
-                // this answer belongs to the oldest open request with the same token. Requests for
-                // earlier leases are dropped.
+                // this answer belongs to the oldest unanswered request that has the answer's
+                // fencing token. Unanswered requests for earlier leases are dropped.
                 let token = FencingToken(renewed.fencing_token);
                 while let Some((asked, sent)) = talk.renewals.pop_front() {
                     if asked == token {

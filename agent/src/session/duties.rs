@@ -1,4 +1,5 @@
-//! The work that this node does for the coordinator. The work continues when a connection breaks.
+//! The work that this node does for the coordinator. The work continues even if the connection
+//! breaks.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -36,8 +37,8 @@ use crate::session::tasks::{Task, TaskFailed, Tasks};
 use crate::session::tidying::tidy;
 use crate::session::unchanged::is_unchanged;
 
-/// A function that finds the code for a step that runs under a lease. It returns `None` for a step
-/// that needs no lease, such as a download.
+/// A function that returns the [`StepRunner`] for a step. It returns `None` for a step that needs
+/// no lease, such as a download.
 pub type LeasedSteps = dyn Fn(&Step, &Resources) -> Option<Box<dyn StepRunner>> + Send + Sync;
 
 /// A function that finds the code for a preparation: a step that needs no lease, such as a
@@ -55,11 +56,12 @@ pub struct Workplace {
     pub node: NodeName,
     /// The agent's own files.
     pub disk: Arc<dyn Disk>,
-    /// A function that returns the implementation of a step that needs a lease.
+    /// Looks up the implementation of each step that needs a lease.
     pub steps: Arc<LeasedSteps>,
-    /// Finds the code that runs a preparation.
+    /// Finds the code that runs a preparation step, such as a download.
     pub preparations: Arc<PreparationTable>,
-    /// Starts background tasks, which run concurrently with the session with the coordinator.
+    /// Starts background tasks. They run concurrently with the agent's session with the
+    /// coordinator.
     pub tasks: Arc<dyn Tasks>,
     /// How the agent reaches the coordinator.
     pub line: Arc<dyn Line>,
@@ -100,16 +102,17 @@ struct Held {
 }
 
 enum Stage {
-    /// The lease's journal is open, but no step runs, because the agent was restarted or the lease
-    /// expired. The agent continues when the coordinator grants the lease again.
+    /// The lease has not ended, but no step is running: the agent was restarted, or could not renew
+    /// the lease in time. The agent continues when the coordinator grants the lease again.
     Open,
-    /// An engine runs the lease.
+    /// The engine is running the steps of the lease.
     Running(Running),
     /// The coordinator revoked the lease while no engine was running it. Commands that started
     /// under the lease, such as kubeadm, may still be running. The agent closes the journal as soon
     /// as these commands have ended.
     AwaitingCommands(Task<()>),
-    /// The lease ended on this node. The agent reports this until the coordinator confirms it.
+    /// The lease has ended on this node. The agent keeps reporting the end until the coordinator
+    /// confirms the report.
     Ended(v1::LeaseEnd),
 }
 
@@ -140,7 +143,7 @@ pub(crate) enum Finished {
     Report(Box<Message>),
 }
 
-/// How an engine stopped.
+/// The reason why the engine stopped running a lease.
 pub(crate) enum Outcome {
     /// The lease has ended. The field says whether it succeeded or failed.
     Ended(End),
@@ -172,8 +175,8 @@ pub(crate) enum Done {
 pub(crate) struct EngineFailed(String);
 
 impl Duties {
-    /// Opens the journals, and the file that stores the highest fencing token. Finds the lease that
-    /// an earlier agent process was working on.
+    /// Opens the journals and the file with the highest fencing token. Then finds the lease that an
+    /// earlier agent process was working on.
     pub(crate) fn open(place: Workplace, outbox: Arc<Outbox>) -> Result<Self, StartError> {
         let state_dir = place.host.layout.state_dir.clone();
         let folder = state_dir.join("journal");
@@ -189,18 +192,20 @@ impl Duties {
         let held = match journals.held() {
             Ok(journal) => journal.as_ref().map(Held::of),
             Err(error) => {
-                // The agent keeps running, so that it can report this error: first with its facts,
-                // and later as the refusal of each lease.
+                // Keep running, so that the agent can report this error. The agent includes the
+                // error in its facts. It also refuses every later lease, with this error as the
+                // reason.
                 tracing::error!(%error, "the agent cannot read its journal, so this node refuses every lease");
                 unreadable = Some(error.to_string());
                 None
             }
         };
         if let Some(held) = &held {
-            tracing::info!(plan = %held.plan, token = %held.token, "this node holds a lease that had not ended when the agent stopped");
-            // The success of a lease is written twice: first to the journal, and then to a record
-            // that the agent uses to check later signed leases. The agent may have died between the
-            // two writes, so write the record now.
+            tracing::info!(plan = %held.plan, token = %held.token, "this node still holds a lease from \
+                before the agent's restart");
+            // When a lease succeeds, the agent first writes the success to the journal. Then it
+            // updates its record of the last signed lease, which it uses to check later leases. The
+            // agent may have died between these two writes, so update the record now.
             if matches!(&held.stage, Stage::Ended(end) if end.failure.is_empty()) {
                 record_success(&place, held.token);
             }
@@ -251,7 +256,8 @@ impl Duties {
             // An error can be normal here: if the lease has just arrived, its journal does not
             // exist yet.
             Err(error) => {
-                tracing::debug!(%error, "cannot read the lease's journal, so the agent does not send its earlier step reports again");
+                tracing::debug!(%error, "cannot read the journal of the lease, so the agent cannot resend \
+                    its earlier step reports to the coordinator");
                 Vec::new()
             }
         }
@@ -282,17 +288,17 @@ impl Duties {
         }
     }
 
-    /// Starts a new session with the coordinator. Facts that were requested in the previous session
-    /// no longer count as the answer to a request. The agent also sends its step reports again,
-    /// because the coordinator may have missed them.
+    /// Starts a new session with the coordinator. The agent does not answer any request for facts
+    /// from the previous session. The agent sends its step reports again, because the coordinator
+    /// may have missed them.
     pub(crate) fn of_another_session(&mut self) {
         self.inquiry.of_another_session();
         self.outbox.forget_what_facts_answer();
         self.outbox.repeat(self.step_reports());
     }
 
-    /// Reads the node's facts for the coordinator. The coordinator needs facts that are newer than
-    /// its request. So if a read is already running, another read follows it.
+    /// Reads the node's facts for the coordinator. The facts must be newer than the coordinator's
+    /// request. So if a read is already running, a second read starts when the first has ended.
     ///
     /// If the journal was unreadable, this function first tries to read the journal again, because
     /// an operator may have moved the damaged file away.
@@ -300,7 +306,7 @@ impl Duties {
         // Read the journals again only if no lease runs, because a running lease writes to its
         // journal.
         if self.unreadable.is_some() && self.held.is_none() && matches!(self.journals.held(), Ok(None)) {
-            tracing::info!("the unreadable journal is gone, so this node accepts leases again");
+            tracing::info!("the unreadable journal has been removed, so this node accepts leases again");
             self.unreadable = None;
         }
         self.inquiry.ask(&self.place, asked);
@@ -314,8 +320,8 @@ impl Duties {
         self.questions.ask(&self.place, question, idle, lease);
     }
 
-    /// Cleans up after a successful rollout: removes old backups according to the retention
-    /// settings, and other files that are no longer needed.
+    /// Cleans up after a successful rollout. Removes old backups according to the retention
+    /// settings. Also removes other files that are no longer needed.
     pub(crate) fn tidy(&self) {
         let idle = match idle(&self.turn, self.held.as_ref(), self.unreadable.as_deref()) {
             Ok(idle) => idle,
@@ -499,9 +505,11 @@ impl Duties {
         self.held = Some(Held { plan, token, stage: Stage::Running(running) });
     }
 
-    /// Closes the journal of the current lease and forgets the lease. If the coordinator revoked
-    /// the lease, the agent reports that no step of it runs any more. A coordinator whose store was
-    /// restored from an older copy waits for this report before it grants another lease.
+    /// Closes the journal of the current lease and forgets the lease.
+    ///
+    /// If the coordinator revoked the lease, the agent also reports that none of the lease's steps
+    /// is running. A coordinator whose store was restored from an older copy waits for this report
+    /// before it grants another lease.
     async fn put_away(&mut self) -> Result<(), StartError> {
         if let Some(Held { plan, token, stage }) = self.held.take() {
             if let Stage::Open = stage {
@@ -544,12 +552,14 @@ impl Stage {
             let waits = |unit: &str| {
                 let line = left_running(unit);
                 tracing::warn!("{line}");
-                // The message needs no fields for the plan and the step, because `line` contains
-                // the name of the systemd unit, which includes both.
+                // The message's fields for the plan and the step stay empty. `line` already
+                // contains the name of the systemd unit, and that name includes the plan and the
+                // step.
                 outbox.push(Message::OutputLine(v1::OutputLine { line, ..v1::OutputLine::default() }));
             };
             while let Err(error) = host.commands.until_idle(&waits).await {
-                tracing::warn!(%error, "cannot find out whether commands of the revoked lease still run; trying again");
+                tracing::warn!(%error, "the lease was revoked, but the agent cannot find out whether \
+                    commands of this lease are still running; the agent checks again");
                 host.clock.sleep(RETRY_AFTER).await;
             }
         };
@@ -574,16 +584,16 @@ impl Held {
     }
 }
 
-/// Records that a lease has succeeded. The agent uses this record when it checks later signed
-/// leases.
+/// Records that the work under a lease has succeeded. The agent uses this record later, when it
+/// checks a new lease for a signed plan.
 fn record_success(place: &Workplace, token: FencingToken) {
     if let Err(error) = admission::succeeded(place, token) {
         tracing::warn!(%error, "cannot record that this node has completed the signed plan");
     }
 }
 
-/// Returns `Ok` with an `Idle` guard if no lease runs on this node. Otherwise the error says why
-/// the node may be busy.
+/// Returns an `Idle` guard if this node holds no lease and the agent has no other task. Otherwise
+/// the error says why the node may be busy.
 fn idle(turn: &Turn, held: Option<&Held>, unreadable: Option<&str>) -> Idleness {
     match (held, unreadable) {
         (Some(held), _) => {
@@ -600,8 +610,8 @@ fn idle(turn: &Turn, held: Option<&Held>, unreadable: Option<&str>) -> Idleness 
     }
 }
 
-/// Waits until the engine has stopped, or until the commands of a revoked lease have ended. Never
-/// returns if there is no running engine and no such command to wait for.
+/// Waits until the engine has stopped, or until the commands of a revoked lease have ended. If
+/// there is nothing to wait for, the function never returns.
 async fn engine(held: &mut Option<Held>) -> Result<Outcome, TaskFailed> {
     match held {
         Some(Held { stage: Stage::Running(running), .. }) => (&mut running.engine).await,
@@ -663,8 +673,8 @@ async fn carry_out(fence: &Mutex<Fence>, journals: &Journals, mut header: Header
     }
 }
 
-/// Creates the result of a lease that ended without a record of its end in a journal. `failure`
-/// says why the lease failed, or is `None` if there was nothing to do.
+/// Creates the result of a lease whose end is not recorded in any journal. `failure` says why the
+/// lease failed, or is `None` if there was nothing to do.
 fn not_run(failure: Option<String>) -> End {
     End { failure, lease_ms: 0, spent: Spent::default(), blocked: false }
 }

@@ -1,4 +1,5 @@
-//! Enrols the agent. If the node boots before the coordinator, this waits for the coordinator.
+//! Enrols the agent. If the node boots before the coordinator has started, the agent waits for the
+//! coordinator.
 
 use camino::Utf8Path;
 use liftlock_proto::address::CoordinatorUrl;

@@ -12,8 +12,8 @@ use crate::resources::Resources;
 use crate::session::duties::Workplace;
 use crate::session::tasks::Task;
 
-/// Handles the coordinator's requests for the node's facts. Holds the task for the current request,
-/// and the request that is waiting.
+/// Handles the coordinator's requests for the node's facts. This value contains the task that
+/// collects facts for the current request. It also contains the next request, if one is waiting.
 #[derive(Default)]
 pub(crate) struct Inquiry {
     /// The number of the coordinator's current request for facts, and the task that is collecting
@@ -26,8 +26,8 @@ pub(crate) struct Inquiry {
 }
 
 impl Inquiry {
-    /// Reads the node's facts for the coordinator. If they are being read already, reads them again
-    /// afterwards, because the coordinator needs facts that are read after its request.
+    /// Collects the node's facts for the coordinator. If a collection is already running, queues
+    /// another one, because the coordinator needs facts that were collected after its request.
     pub(crate) fn ask(&mut self, place: &Workplace, asked: FactsRequest) {
         if self.under_way.is_some() {
             // If another request is already queued, merge the two. Use the smaller `pause_ms` (the

@@ -109,8 +109,8 @@ pub(crate) fn reports(header: &Header, events: &[(u64, Event)]) -> Vec<StepRepor
                 started = *attempt;
                 started
             }
-            // The attempt number is 0, because these events do not report a run of the step. They
-            // report that the step was already complete, or that it was undone.
+            // These events report that the step was already complete, or that it was undone.
+            // Neither event is an attempt to run the step, so the attempt number is 0.
             Event::Adopted { .. } | Event::Undone { .. } => 0,
             _ => started,
         };

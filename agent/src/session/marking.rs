@@ -14,7 +14,7 @@ use crate::host::{Host, HostError, HostResult, Marked};
 use crate::session::duties::Workplace;
 use crate::session::tasks::Task;
 
-/// The time limit for setting and removing the taints of one request. There is a limit because the
+/// The time limit for all taint changes that one request asks for. A limit is needed because the
 /// coordinator waits for the answer before it continues.
 const LIMIT: Duration = Duration::from_secs(20);
 
@@ -38,8 +38,8 @@ pub(crate) struct Marking {
 
 impl Marking {
     /// Starts to set and remove taints as the coordinator requests. If an earlier request is still
-    /// running, the new request waits for its end. At most one request waits: a newer request
-    /// replaces it.
+    /// running, the new request waits until that request has finished. If another request is
+    /// already waiting, the new request replaces it.
     pub(crate) fn ask(&mut self, place: &Workplace, order: Order) {
         if self.under_way.is_some() {
             self.next = Some(order);
@@ -85,8 +85,8 @@ async fn carry_out(host: Host, order: Order) -> HostResult<Marked> {
         }
     };
     if marked != Marked::default() {
-        tracing::info!(added = ?marked.added, removed = ?marked.removed, "updated the taint that marks Nodes as not \
-            yet upgraded");
+        tracing::info!(added = ?marked.added, removed = ?marked.removed, "updated the taint on the Nodes \
+            that are not upgraded yet");
     }
     Ok(marked)
 }

@@ -47,8 +47,8 @@ pub enum StartError {
     /// The agent cannot read or write its own files.
     #[error(transparent)]
     Journal(#[from] JournalError),
-    /// The file with the highest fencing token cannot be read or written, so the agent does not
-    /// know which leases it must refuse.
+    /// The file that stores the highest fencing token cannot be read or written, so the agent does
+    /// not know which leases it must refuse.
     #[error(transparent)]
     Fence(#[from] FenceError),
     /// A thread of the agent failed.
@@ -81,8 +81,9 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Creates the agent from its state folder, including any lease that was unfinished when the
-    /// agent last stopped. No work starts before the coordinator asks for it.
+    /// Creates the agent from the files in its state folder. If a lease was unfinished when the
+    /// agent last stopped, loads that lease too. The agent starts no work until the coordinator
+    /// asks for it.
     pub async fn open(
         place: Workplace,
         store: IdentityStore,

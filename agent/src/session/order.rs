@@ -47,8 +47,8 @@ pub(crate) fn marks(message: &MarkNodes) -> Result<marking::Order, Unreadable> {
     Ok(marking::Order { id: message.id, nodes, pause: Duration::from_millis(message.pause_ms.into()) })
 }
 
-/// Parses a `Grant` message. Returns the lease with its steps, and the lease's duration, counted
-/// from the arrival of the message.
+/// Parses a `Grant` message. Returns the lease with its steps, and the duration of the lease. The
+/// duration counts from the arrival of the message.
 pub(crate) fn lease(message: Grant, node: &NodeName) -> Result<(Box<Header>, Duration), Unreadable> {
     let bad = unreadable("a lease");
     let plan: PlanId = message.plan_id.parse().map_err(|error| bad(&error))?;

@@ -1,4 +1,5 @@
-//! Runs preparations, which need no lease, and reports how they ended.
+//! Runs the steps that prepare a node for a plan, and reports their result. These steps need no
+//! lease.
 
 use std::sync::Arc;
 
@@ -43,7 +44,8 @@ impl Preparing {
         self.0 = Some((plan, Task::start(place.tasks.as_ref(), work)));
     }
 
-    /// Waits for the end of the preparation, or forever if there is none.
+    /// Waits until the running preparation ends. If no preparation is running, this method never
+    /// returns.
     pub(crate) async fn done(&mut self) -> PrepareReport {
         let Some((plan, work)) = &mut self.0 else {
             return std::future::pending().await;

@@ -36,12 +36,13 @@ use crate::session::duties::Workplace;
 use crate::session::inquiry::ToLog;
 use crate::session::tasks::{Task, TaskFailed};
 
-/// The largest number of operators' questions that the agent answers at the same time. Each answer
-/// may have to read a whole disk.
+/// The maximum number of questions from operators that the agent answers at the same time. For each
+/// answer, the agent may have to read a whole disk.
 const AT_ONCE: usize = 4;
 
-/// The size limit for the message that describes the cluster's workloads, in bytes. The coordinator
-/// accepts messages of up to 1 MiB from agents.
+/// The maximum size, in bytes, of the message that describes the cluster's workloads. The limit is
+/// needed because a coordinator from Liftlock's first release accepts at most 1 MiB in a message
+/// from an agent.
 const LARGEST_DESCRIPTION: usize = 1000 * 1024;
 
 /// The tasks that are computing answers to operators' questions, each with the number of its
@@ -69,8 +70,9 @@ pub(crate) type Idleness = Result<Idle, String>;
 
 impl Questions {
     /// Starts to answer a question. An unknown question is refused with a reason. If answering
-    /// would change the node or the cluster, this method first calls `idle` to make sure that no
-    /// lease runs. `lease` is the token of the current lease, or 0.
+    /// would change the node or the cluster, this method first calls `idle` to check that the agent
+    /// is not working under a lease. `lease` is the fencing token of the current lease, or 0 if
+    /// there is none.
     pub(crate) fn ask(
         &mut self,
         place: &Workplace,
@@ -81,7 +83,8 @@ impl Questions {
         let node = &place.node;
         let asked = match question.asked.and_then(|asked| asked.kind) {
             None => Err(NoReply::Refused(format!(
-                "the agent on {node} {UNKNOWN_QUESTION}: install the same version of Liftlock on both machines"
+                "the agent on {node} {UNKNOWN_QUESTION}: install the same version of Liftlock on this \
+                 node and on the coordinator"
             ))),
             // The limit `AT_ONCE` does not apply to a request for join credentials. A joining
             // machine must not have to wait until the agent has answered operators' questions.
@@ -122,8 +125,8 @@ fn outcome(reply: Result<ReplyKind, NoReply>) -> Outcome {
     }
 }
 
-/// Whether this kind of question may be answered only while no lease is running. True if the agent
-/// must change this node or the cluster in order to answer.
+/// Whether the agent may answer this kind of question only while no lease is running. This is the
+/// case if answering changes the node or the cluster.
 fn needs_idleness(kind: &Kind) -> bool {
     matches!(
         kind,
@@ -162,8 +165,8 @@ async fn reply(
         Kind::CompareProtectedPaths(_) => {
             let verdict = report::verify(host, node).await?.ok_or_else(|| {
                 NoReply::Refused(format!(
-                    "Liftlock has not recorded the protected paths of {node} yet: the next upgrade records them before \
-                     it changes the node"
+                    "the protected paths of {node} have not been recorded yet: Liftlock records them \
+                     during the next upgrade, before it changes the node"
                 ))
             })?;
             Ok(ReplyKind::ProtectedPathsVerdict(verdict))
@@ -249,7 +252,8 @@ async fn invitation(place: &Workplace, idle: &Idle, wanted: v1::Invite) -> Resul
     let key = key.await.map_err(|error| refused(&error))?;
     match invitation::make(&place.host, idle, &joining, role).await {
         Ok(invitation) => {
-            tracing::info!(node = %joining, role = role.name(), "created the credentials with which a new machine joins the cluster");
+            tracing::info!(node = %joining, role = role.name(), "created credentials for a new machine \
+                that will join the cluster");
             Ok(ReplyKind::Invitation(invitation.for_key(key)?))
         }
         Err(NotInvited::Refused(why)) => Err(NoReply::Refused(why)),
@@ -264,8 +268,8 @@ fn refused(error: &dyn std::error::Error) -> NoReply {
 
 fn idleness(idle: Option<Idleness>) -> Result<Idle, NoReply> {
     let asked = idle.unwrap_or_else(|| {
-        Err("the agent refuses this request because of a bug in Liftlock: the agent did not check whether this node \
-            has a lease. Report this bug"
+        Err("the agent refuses this request, because it has not checked whether this node holds a lease. \
+            This is a bug in Liftlock: please report it"
             .to_owned())
     });
     asked.map_err(NoReply::Refused)
@@ -293,7 +297,8 @@ async fn rehearsed(host: &Host, node: &NodeName, idle: &Idle, name: &str) -> Res
     let Verdict { findings, .. } = Verdict::of(host, backup).await?;
     if !findings.is_empty() {
         return Err(NoReply::Refused(format!(
-            "the backup {name} on {node} is damaged, so the agent does not test its restore: {}",
+            "the backup {name} on {node} is damaged, so the agent does not test whether it can be \
+             restored: {}",
             findings.join("; ")
         )));
     }

@@ -87,7 +87,8 @@ impl Issuer for FakeLine {
     }
 }
 
-/// Waits for a message that matches the pattern, and returns a part of it.
+/// Waits for a message that matches `$pattern`. Returns `$part`, which can use the pattern's
+/// bindings.
 macro_rules! hear {
     ($stream:expr, $pattern:pat $(if $condition:expr)? => $part:expr) => {
         $stream
@@ -104,7 +105,7 @@ impl Stream {
         self.tell.send(Ok(CoordinatorMessage { message: Some(message) })).await.unwrap();
     }
 
-    /// Waits for a message that the test wants. Other messages are kept for later.
+    /// Waits for a message for which `wanted` returns `Some`. Other messages are kept for later.
     async fn hear<T>(&mut self, wanted: impl Fn(&Said) -> Option<T>) -> T {
         if let Some(at) = self.passed.iter().position(|said| wanted(said).is_some()) {
             return self.passed.remove(at).and_then(|said| wanted(&said)).unwrap();
@@ -214,8 +215,8 @@ struct Node {
     /// While the test holds this lock, the fake step cannot finish.
     hold: Arc<tokio::sync::Mutex<()>>,
     permitted: Arc<Mutex<Vec<bool>>>,
-    /// This lock simulates a command that the agent started before it was restarted. The command
-    /// runs until the test releases the lock.
+    /// This lock simulates a command that still runs from before the agent's restart. The command
+    /// ends when the test releases the lock.
     command: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -373,7 +374,8 @@ impl Bench {
         (stream, hello)
     }
 
-    /// Keeps the fake step of the next lease from finishing until the returned guard is dropped.
+    /// Blocks the fake step of the next lease. The step can finish only after the returned guard is
+    /// dropped.
     async fn hold(&self) -> OwnedMutexGuard<()> {
         Arc::clone(&self.node.hold).lock_owned().await
     }
@@ -423,8 +425,8 @@ async fn leased() -> (Bench, Running, Stream, OwnedMutexGuard<()>) {
 async fn restarted() -> (Bench, Running, Stream, v1::Hello, OwnedMutexGuard<()>) {
     let (mut bench, agent, _stream, held) = leased().await;
     agent.stop().await;
-    // The stopped agent's engine still exists, because it runs in the test's process. That engine
-    // still uses the old `Node`, where its step stays blocked. So give the new agent a new `Node`.
+    // The stopped agent's engine still exists, because it runs in the test's process. The engine's
+    // step is still blocked on the old `bench.node`, so the new agent needs a fresh one.
     bench.node = Node::default();
     let agent = bench.start().await;
     let (stream, hello) = bench.connected().await;
@@ -503,7 +505,7 @@ async fn steps_are_reported_again_after_a_reconnect_or_an_agent_restart() {
 }
 
 #[tokio::test]
-async fn restarted_agent_continues_its_lease_only_after_a_new_grant() {
+async fn restarted_agent_resumes_work_only_after_its_lease_is_granted_again() {
     let (bench, agent, mut stream, hello, _held) = restarted().await;
     let lease = hello.held.unwrap();
     assert_eq!((lease.fencing_token, lease.ended), (7, None));
@@ -520,7 +522,8 @@ async fn agent_renews_its_lease_while_a_step_runs() {
     let ttl = Duration::from_secs(2);
     stream.tell(Told::Grant(grant(7, ttl))).await;
     let started = RealClock.monotonic();
-    // After twice the TTL, only renewals can have kept the lease alive.
+    // Renew the lease for twice its TTL. Without the renewals, the lease would expire during this
+    // time.
     while RealClock.monotonic() < started + 2 * ttl {
         assert_eq!(hear!(stream, Said::RenewLease(renew) => renew.fencing_token), 7);
         let ttl_ms = u32::try_from(ttl.as_millis()).unwrap();
@@ -608,7 +611,7 @@ async fn revoked_lease_ends_only_after_its_running_command_exits() {
 
 // Invariant: CRASH-5
 #[tokio::test]
-async fn newer_lease_waits_for_the_running_command_of_the_older_lease() {
+async fn new_lease_does_not_start_while_a_command_of_the_previous_lease_is_running() {
     let (bench, agent, mut stream, _, _held) = restarted().await;
     let kubeadm = Arc::clone(&bench.node.command).lock_owned().await;
     stream.tell(long_grant(8)).await;
@@ -621,7 +624,7 @@ async fn newer_lease_waits_for_the_running_command_of_the_older_lease() {
 }
 
 #[tokio::test]
-async fn step_report_says_when_its_event_happened_and_when_it_was_sent() {
+async fn step_report_contains_the_time_of_the_event_and_the_time_of_sending() {
     let (_bench, agent, mut stream) = connected().await;
     let before = RealClock.unix_ms();
     stream.tell(long_grant(7)).await;
@@ -631,7 +634,7 @@ async fn step_report_says_when_its_event_happened_and_when_it_was_sent() {
 }
 
 #[tokio::test]
-async fn newer_lease_starts_after_the_step_of_the_older_lease_has_stopped() {
+async fn new_lease_does_not_start_until_the_running_step_of_the_previous_lease_has_stopped() {
     let (bench, agent, mut stream, held) = leased().await;
     stream.tell(long_grant(8)).await;
     stream.errors().await;
@@ -655,7 +658,7 @@ async fn lease_with_a_lower_fencing_token_is_refused_with_a_reason() {
     stream.tell(long_grant(6)).await;
     let end = stream.lease_end().await;
     assert_eq!(end.fencing_token, 6);
-    assert!(end.failure.contains("lease 6 is older than lease 7"), "{}", end.failure);
+    assert!(end.failure.contains("lease 7, which is newer than lease 6"), "{}", end.failure);
     agent.stop().await;
 }
 
@@ -663,9 +666,9 @@ async fn lease_with_a_lower_fencing_token_is_refused_with_a_reason() {
 #[tokio::test]
 async fn rollback_without_a_journal_succeeds_only_on_an_unchanged_node() {
     let (_bench, agent, mut stream) = connected().await;
-    // The node has kubeadm v1.19.7. If the plan installs v1.20.2, the installed version proves that
-    // the plan has not changed the node. If the plan installs v1.19.7, the installed version may be
-    // the result of the plan.
+    // The node has kubeadm v1.19.7. If the plan's target is v1.20.2, the plan cannot have installed
+    // this kubeadm, so the node counts as unchanged. If the target is v1.19.7, the plan may have
+    // installed it.
     for (token, to, is_unchanged) in [(7, "v1.20.2", true), (8, "v1.19.7", false)] {
         let steps = vec![Step::InstallKubeadm { version: to.parse().unwrap() }.into()];
         let purpose = v1::Purpose::RollBack.into();
@@ -678,7 +681,7 @@ async fn rollback_without_a_journal_succeeds_only_on_an_unchanged_node() {
 
 // Invariant: LEASE-3
 #[tokio::test]
-async fn damaged_fencing_token_file_does_not_let_an_old_lease_start() {
+async fn old_lease_is_refused_even_if_the_fencing_token_file_is_damaged() {
     let mut bench = Bench::new();
     LocalDisk.create_folder(&bench.state_dir().join("journal")).unwrap();
     LocalDisk.replace(&bench.journal("ended"), b"the journal of lease 7").unwrap();
@@ -687,12 +690,12 @@ async fn damaged_fencing_token_file_does_not_let_an_old_lease_start() {
     let (mut stream, _) = bench.connected().await;
     stream.tell(long_grant(6)).await;
     let end = stream.lease_end().await;
-    assert!(end.failure.contains("lease 6 is older than lease 7"), "{}", end.failure);
+    assert!(end.failure.contains("lease 7, which is newer than lease 6"), "{}", end.failure);
     agent.stop().await;
 }
 
 #[tokio::test]
-async fn invalid_message_ends_the_stream_but_not_the_agent() {
+async fn agent_closes_the_stream_and_reconnects_after_an_invalid_message() {
     let (mut bench, agent, mut stream) = connected().await;
     let nonsense = [
         None,
@@ -712,7 +715,7 @@ async fn invalid_message_ends_the_stream_but_not_the_agent() {
 }
 
 #[tokio::test]
-async fn damaged_journal_is_reported_and_every_lease_is_refused() {
+async fn agent_with_a_damaged_journal_reports_the_damage_and_refuses_every_lease() {
     let mut bench = Bench::new();
     LocalDisk.create_folder(&bench.state_dir().join("journal")).unwrap();
     LocalDisk.replace(&bench.journal("journal"), b"not a journal at all").unwrap();
@@ -818,7 +821,7 @@ async fn backups_can_be_listed_but_not_pruned_during_a_lease() {
 }
 
 #[tokio::test]
-async fn agent_refuses_an_unknown_question_and_stays_connected() {
+async fn agent_refuses_an_unknown_question_from_the_coordinator_and_stays_connected() {
     let (_bench, agent, mut stream) = connected().await;
     for id in [1, 2] {
         stream.is_refused(id, None, "install the same version").await;

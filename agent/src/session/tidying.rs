@@ -9,10 +9,10 @@ use crate::packages::surplus;
 use crate::redeploy::store;
 use crate::session::Workplace;
 
-/// Removes old backups, packages and journals. Also removes old exports, which contain the files
-/// that were saved before the host's operating system was replaced. Backups are removed first,
-/// because the remaining backups determine which other files must stay. If something cannot be
-/// removed, the next call tries again.
+/// Removes old backups, packages, journals and exports. An export holds the files that the agent
+/// saved before the host's operating system was replaced. Backups are removed first, because the
+/// remaining backups determine which other files must stay. If something cannot be removed, the
+/// next call tries again.
 pub(crate) async fn tidy(place: &Workplace, journals: &Journals, idle: &Idle) {
     let Workplace { host, node, retention, resources, .. } = place;
     let wish = Wish { retention: *retention, kubeadm_leftovers: false, dry_run: false };
@@ -35,7 +35,8 @@ pub(crate) async fn tidy(place: &Workplace, journals: &Journals, idle: &Idle) {
             }
         }
         Err(error) => {
-            tracing::warn!(%error, "cannot list the backups, so the agent keeps all old journals: a backup may still need them");
+            tracing::warn!(%error, "cannot list the backups; the agent keeps all old journals, because a \
+                backup may still need them");
         }
     }
 }

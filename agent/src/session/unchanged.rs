@@ -64,7 +64,8 @@ mod tests {
     use crate::host::HALF_REMOVED;
     use crate::twin::{Machine, Shape, Twin};
 
-    /// A node with v1.30.4. Its disk was full when it got the lease for the upgrade to v1.31.2.
+    /// A node that runs v1.30.4. The node's disk was full when its agent received the lease for the
+    /// upgrade to v1.31.2.
     struct Node {
         twin: Twin,
         journals: Journals,
@@ -130,9 +131,9 @@ mod tests {
         }
     }
 
-    /// A node with a journal counts as changed. Without a journal, the agent can prove that the
-    /// node is unchanged only if the lease installs kubeadm or the kubelet. With any other lease,
-    /// the node counts as changed too.
+    /// The test also covers a second case: the node has no journal, and its lease installs neither
+    /// kubeadm nor the kubelet. Such a node counts as changed too, because the agent cannot prove
+    /// that the node is unchanged.
     // Invariant: BACK-2
     #[test]
     fn node_with_a_journal_counts_as_changed() {

@@ -1,4 +1,4 @@
-//! Repeats requests while an API server or the container runtime is unavailable for a moment.
+//! Retries requests during a short outage of an API server or the container runtime.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use crate::host::{HostError, HostResult};
 /// that the server is available again.
 pub(super) const ASK_EVERY: Duration = Duration::from_secs(1);
 
-/// Repeats a request while it fails with a transient API error. Returns the last error when the
-/// configured API timeout has passed. Returns any other error at once.
+/// Repeats a request while it fails with a transient API error. When the configured API timeout has
+/// passed, returns the last of these errors. An error that is not transient is returned at once.
 pub(super) async fn patiently<T, A>(cx: &Context, mut ask: impl FnMut() -> A) -> HostResult<T>
 where
     A: Future<Output = HostResult<T>>,

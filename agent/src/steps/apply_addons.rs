@@ -1,5 +1,5 @@
-//! Applies the add-ons of the new version from manifests on this node. Deletes the objects that
-//! Liftlock applied before and that are no longer in the manifests.
+//! Applies the add-ons of the new version from manifests on this node. Deletes an object if
+//! Liftlock applied it earlier and the manifests no longer contain it.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -32,7 +32,8 @@ pub(super) struct ApplyAddons {
     pub(super) addons: Arc<Addons>,
 }
 
-/// How long one workload may take to roll out. Its images may have to be pulled.
+/// How long the agent waits for the rolling update of one workload. The time includes any image
+/// pulls.
 const ROLLOUT: Duration = Duration::from_mins(5);
 /// How long an API server may take to serve a kind after its `CustomResourceDefinition` was
 /// applied.
@@ -107,8 +108,8 @@ impl StepRunner for ApplyAddons {
         }
     }
 
-    /// The engine tries the step twice, because the rollout of a workload may take longer than the
-    /// step waits in one attempt.
+    /// The engine makes up to two attempts at this step, because one attempt may time out before a
+    /// workload's rolling update is complete.
     fn policy(&self) -> StepPolicy {
         StepPolicy { attempts: 2, ..StepPolicy::default() }
     }
@@ -155,8 +156,8 @@ async fn write(cx: &Context, record: &Record) -> Result<(), StepFailure> {
     Ok(patiently(cx, || record.write(cx)).await?)
 }
 
-/// The API path at which the API server serves a kind. `None` if the API server does not know the
-/// kind.
+/// Returns the API path for the kind of the object `name`, or `None` if the API server does not
+/// know this kind.
 async fn resource(cx: &Context, name: &ObjectName) -> HostResult<Option<Resource>> {
     patiently(cx, || cx.host.objects.resource(&name.api_version, &name.kind)).await
 }
@@ -240,9 +241,9 @@ async fn wait_for(cx: &Context, name: &ObjectName) -> Result<(), StepFailure> {
     cx.timed(TimeSpent::Wait, waiting).await
 }
 
-/// Deletes an object that Liftlock has applied, unless its uid is listed in `but`. Objects of some
-/// kinds, such as Namespaces, are never deleted, because this would also delete objects that others
-/// have created.
+/// Deletes an object that Liftlock has applied. Keeps the object if its uid is in the list of
+/// exceptions, `but`. Some kinds, such as Namespaces, are never deleted: deleting them could also
+/// delete objects that Liftlock did not create.
 async fn delete(cx: &Context, name: &ObjectName, but: &[String]) -> Result<(), StepFailure> {
     let Some(resource) = resource(cx, name).await? else { return Ok(()) };
     let found = patiently(cx, || cx.host.objects.object(&resource, name)).await?;

@@ -21,8 +21,8 @@ use crate::engine::step::{Observed, PreState, StepFailure, StepRunner};
 use crate::host::{HostError, HostResult};
 use crate::places;
 
-/// The `ConfigMap`s that kubeadm writes, except `kubelet-config`. The name of that `ConfigMap` is
-/// not constant: before Kubernetes 1.24, it ends in the minor version.
+/// The `ConfigMap`s that kubeadm writes. `kubelet-config` is not listed, because its name varies:
+/// before Kubernetes 1.24, the name ends in the minor version.
 const CONFIG_MAPS: [&str; 3] = ["kubeadm-config", "kube-proxy", "coredns"];
 const KUBELET_CONFIG_MAPS: &str = "kubelet-config";
 
@@ -60,8 +60,8 @@ impl BackUpNode {
     pub(super) async fn sources(cx: &Context) -> HostResult<Vec<String>> {
         let (files, layout) = (&cx.host.files, &cx.host.layout);
         let certificates = places::certificates(files.as_ref(), layout).await?;
-        // Resolve the path. If it is a symbolic link, the backup would otherwise contain only the
-        // link.
+        // Resolve symbolic links in the path. Otherwise the backup could contain only a link
+        // instead of the certificates.
         let certificates = files.resolve(&layout.at(certificates.as_str())).await?;
         let mut sources =
             vec!["/etc/kubernetes/manifests".to_owned(), layout.on_node(&certificates).into_string()];
@@ -126,7 +126,8 @@ impl BackUpNode {
 /// the patches and the edited files.
 async fn keep_edits(cx: &Context, role: Role, folder: &Folder) -> HostResult<(Vec<Entry>, Vec<EditedFile>)> {
     let host = &cx.host;
-    // A machine that is about to join does not have this file, and may not have kubeadm.
+    // A machine that is about to join has no kubelet configuration yet, and kubeadm may not be
+    // installed on it.
     if !host.files.exists(&host.layout.at(KUBELET_CONFIGURATION)).await? {
         return Ok(Default::default());
     }
@@ -153,8 +154,8 @@ async fn keep_edits(cx: &Context, role: Role, folder: &Folder) -> HostResult<(Ve
     Ok((entries, edits.files))
 }
 
-/// Finds the manifests of static pods that differ from what kubeadm would write. Returns an empty
-/// list if the installed kubeadm and the API server have different minor versions.
+/// Finds the static pod manifests that differ from the manifests that kubeadm would write. Returns
+/// an empty list if the installed kubeadm and the API server have different minor versions.
 async fn manifests(cx: &Context, kubeadm: KubernetesVersion) -> HostResult<Vec<diff::Difference>> {
     let running = static_pods::Manifest::read(cx, "kube-apiserver").await?;
     let Some(running) = running.and_then(|manifest| manifest.version()) else { return Ok(Vec::new()) };
@@ -162,8 +163,8 @@ async fn manifests(cx: &Context, kubeadm: KubernetesVersion) -> HostResult<Vec<d
         cx.reporter.remark(
             cx.step,
             &format!(
-                "any custom changes in the manifests of static pods will be lost, because the agent cannot detect such \
-                 changes on {}: {why}",
+                "any edits of the static pod manifests on {} will be lost, because the agent cannot \
+                 detect them: {why}",
                 cx.node
             ),
         );
@@ -176,8 +177,8 @@ async fn manifests(cx: &Context, kubeadm: KubernetesVersion) -> HostResult<Vec<d
 
 #[async_trait]
 impl StepRunner for BackUpNode {
-    /// The step is done if the backup is complete. A damaged backup is an error, and the step does
-    /// not replace it: a new backup would already contain the changes of the upgrade.
+    /// The step is done if the backup is complete. A damaged backup is an error. The step does not
+    /// make a new backup in that case, because the upgrade may already have changed the node.
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         let Some(backup) = Backup::find(cx).await? else { return Ok(Observed::Absent) };
         backup.verify(&cx.host).await?;
@@ -191,8 +192,8 @@ impl StepRunner for BackUpNode {
     async fn run(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
         let folder = chosen_folder(cx, pre)?;
         folder.create(cx).await?;
-        // First record the path of the container runtime's socket in the Node object. The next
-        // calls run kubeadm, which may need this path.
+        // First write the path of the container runtime's socket to the Node object. The next calls
+        // run kubeadm, which may need this path.
         kubelet::name_runtime(cx).await?;
         // Run these in parallel: the disk, the API and the package manager do not depend on each
         // other.

@@ -1,7 +1,7 @@
 //! The common part of `kubeadm upgrade apply` and `kubeadm upgrade node` on a control plane.
 //!
 //! kubeadm does not sync the files that it writes, so the agent syncs them. Otherwise a power cut
-//! half a minute later could empty a manifest or restore the old one.
+//! could empty a manifest or bring back its old content, even half a minute after kubeadm wrote it.
 
 use std::time::Duration;
 
@@ -41,8 +41,7 @@ pub(super) async fn observe(cx: &Context, version: KubernetesVersion) -> Result<
     Ok(Observed::Absent)
 }
 
-/// Prepares the node for kubeadm, runs it, and waits until the control plane's containers run
-/// `version`.
+/// Prepares the node, runs kubeadm, and waits until the control plane's containers run `version`.
 pub(super) async fn upgrade(
     cx: &Context,
     version: KubernetesVersion,
@@ -74,9 +73,9 @@ pub(super) async fn wait_until_kubeadm_can_run(cx: &Context, backup: &Backup) ->
     missing_mirror_pods::wait_until_created(cx, &static_pods::expected(cx, Some(backup)).await?).await
 }
 
-/// Waits until every control plane is Ready. kubeadm refuses to run while a control plane is not
-/// Ready, for example after a power cut. Also, this control plane must not stop while another one
-/// is still starting.
+/// Waits until every control plane is Ready. One may not be, for example after a power cut. There
+/// are two reasons to wait. kubeadm refuses to run until all control planes are Ready. And this
+/// node's control plane must not be stopped while another control plane is still starting.
 async fn wait_until_all_are_ready(cx: &Context) -> HostResult<()> {
     let clock = &cx.host.clock;
     let deadline = clock.monotonic() + READY_WITHIN;
@@ -95,7 +94,10 @@ async fn wait_until_all_are_ready(cx: &Context) -> HostResult<()> {
                 return Err(HostError::Timeout { what, limit: READY_WITHIN, seen });
             }
             if unready != said {
-                cx.reporter.line(cx.step, &format!("waiting for control planes that are {seen}"));
+                cx.reporter.line(
+                    cx.step,
+                    &format!("waiting for these control planes to be Ready: {}", unready.join(", ")),
+                );
                 said = unready;
             }
             clock.sleep(ASK_EVERY).await;

@@ -35,8 +35,11 @@ pub(super) async fn wait_until_led(cx: &Context) -> HostResult<()> {
     if are_led(cx).await {
         return Ok(());
     }
-    cx.reporter
-        .line(cx.step, "waiting up to 6 min until kube-controller-manager and kube-scheduler have leaders");
+    cx.reporter.line(
+        cx.step,
+        "waiting up to 6 min for kube-controller-manager and kube-scheduler to elect their \
+            leaders",
+    );
     led_within(cx, LIMIT).await
 }
 
@@ -59,19 +62,21 @@ async fn led_within(cx: &Context, limit: Duration) -> HostResult<()> {
     cx.timed(TimeSpent::Wait, try_join_all(leaders)).await.map(drop)
 }
 
-/// The maximum number of nodes in a cluster where a drain waits for the new kube-proxy pods. This
-/// limit applies if the drain evicts only pods in `kube-system`, as most drains of control planes
-/// do. Other drains use the higher limit [`FEW_NODES`]. The wait matters less for pods in
-/// `kube-system`: the important ones have a second replica, and DNS clients retry.
+/// The largest cluster, in nodes, in which a drain of only `kube-system` pods waits for the new
+/// kube-proxy pods. Most drains of control planes evict only `kube-system` pods. Drains that evict
+/// other pods use the higher limit [`FEW_NODES`].
+///
+/// Waiting for kube-proxy matters less for pods in `kube-system`: the important pods there have a
+/// second replica, and DNS clients retry.
 const FEW_NODES_WITHOUT_APPS: u32 = 3;
 
 /// How long the new kube-proxy of one node may take to start. A 1.20 kubelet may delay the start by
 /// a minute, because it deletes the old pod only at its next garbage collection of sandboxes.
 const KUBE_PROXY: Duration = Duration::from_mins(1);
 
-/// Returns two limits for a drain's wait for the new kube-proxy pods. The first is a number of
-/// nodes: in a larger cluster, the drain does not wait. The second is the timeout of the wait.
-/// `going` lists the pods that the drain evicts.
+/// A drain may wait for the new kube-proxy pods. This function returns the largest number of nodes
+/// in a cluster for which the drain waits, and the timeout of the wait. `going` lists the pods that
+/// the drain evicts.
 fn patience(going: &[PodState]) -> (u32, Duration) {
     let apps = going.iter().any(|pod| pod.namespace != "kube-system");
     let few = if apps { FEW_NODES } else { FEW_NODES_WITHOUT_APPS };
@@ -98,7 +103,8 @@ pub(super) async fn wait_until_services_follow(cx: &Context, going: &[PodState])
         if !cx.timed(TimeSpent::Wait, there).await? {
             cx.reporter.line(
                 cx.step,
-                "the new kube-proxy does not run on all nodes yet; the agent evicts this node's pods anyway",
+                "the new kube-proxy is not yet running on every node; the agent evicts this node's pods \
+                 anyway",
             );
         }
         service_forwarder::wait_until_reconnected(cx).await?;
@@ -112,7 +118,7 @@ mod tests {
 
     // Invariant: DRAIN-4
     #[test]
-    fn drain_that_evicts_pods_outside_kube_system_waits_longer_for_kube_proxy() {
+    fn drain_has_a_longer_timeout_for_kube_proxy_if_it_must_evict_pods_outside_kube_system() {
         let pod = |namespace: &str| PodState { namespace: namespace.to_owned(), ..PodState::default() };
         assert_eq!(patience(&[pod("kube-system")]), (3, Duration::from_mins(4)));
         assert_eq!(patience(&[pod("kube-system"), pod("shop")]), (10, Duration::from_mins(11)));

@@ -20,7 +20,7 @@ use crate::host::{Eviction, HostError, HostResult, NodeState, PodState};
 /// How many evictions run at the same time.
 const SIDE_BY_SIDE: usize = 32;
 
-/// The first pause before a blocked eviction is requested again. Later pauses grow up to
+/// How long a drain waits before it first retries a blocked eviction. Later pauses grow up to
 /// [`LONGEST_PAUSE`]. A pause ends early when a pod has terminated.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
@@ -67,7 +67,8 @@ impl Drain {
             Fate::Evicted
         } else if pod.controller.is_none() && !self.delete_unmanaged_pods {
             Fate::Refused(
-                "no controller would start it again (to evict it anyway, use --delete-unmanaged-pods)",
+                "this pod has no controller that would recreate it (to evict it anyway, use \
+                 --delete-unmanaged-pods)",
             )
         } else if pod.empty_dir && !self.delete_empty_dir_data {
             Fate::Refused(
@@ -94,17 +95,20 @@ impl Drain {
             return Ok(evicted);
         }
         Err(StepFailure::Refused(format!(
-            "{0} was not drained, and no pod was evicted: {1}. Move or delete these pods and run `liftlock \
-             retry {0}`, or run `liftlock abort` and apply a plan that allows their eviction",
+            "{0} was not drained, and no pod was evicted. These pods block the drain: {1}. Move or delete \
+             them and run `liftlock retry {0}`, or run `liftlock abort` and apply a plan that allows \
+             their eviction",
             cx.node,
             some_of(&refused)
         )))
     }
 
-    /// Refuses to drain if no other node accepts pods, because everything on this node would stop.
-    /// From 1.32 on, a worker's kubelet is not allowed to list Nodes (KEP-4601). On such a worker,
-    /// the drain skips this check. The coordinator has already checked the other nodes when it made
-    /// the plan, with facts from a control plane.
+    /// Refuses the drain if no other node accepts pods, because the evicted pods could not run
+    /// anywhere.
+    ///
+    /// From Kubernetes 1.32 on, a worker's kubelet is not allowed to list Nodes (KEP-4601). On such
+    /// a worker, the drain skips this check and relies on the coordinator. When the coordinator
+    /// made the plan, it did the same check with a control plane's facts.
     async fn require_another_node(&self, cx: &Context) -> Result<(), StepFailure> {
         if self.allow_only_schedulable_node {
             return Ok(());
@@ -112,8 +116,8 @@ impl Drain {
         let nodes = match patiently(cx, || cx.host.kube.nodes()).await {
             Err(HostError::Api { transient: false, why, .. }) => {
                 let line = format!(
-                    "this node cannot list Nodes ({why}), so the agent relies on the coordinator, \
-                     which has checked that other nodes accept pods"
+                    "this node cannot list Nodes ({why}), so the agent does not check that another node \
+                     can take the pods. The coordinator checked this when it made the plan"
                 );
                 cx.reporter.line(cx.step, &line);
                 return Ok(());
@@ -127,9 +131,9 @@ impl Drain {
             return Ok(());
         }
         Err(StepFailure::Refused(format!(
-            "refusing to drain {0}: no other node is Ready, schedulable and without taints, so the pods of {0} could \
-             not run anywhere. Make another node ready and run `liftlock retry {0}`. Or run `liftlock abort` and apply \
-             a plan with `--accept drain-only-node`",
+            "refusing to drain {0}: its pods would have nowhere to run, because every other node is \
+             cordoned, tainted or not Ready. Make another node available and run `liftlock retry {0}`. Or \
+             run `liftlock abort` and apply a plan with `--accept drain-only-node`",
             cx.node
         )))
     }
@@ -153,8 +157,8 @@ impl Drain {
                     return Err(self.timed_out(cx, &uids, &blocked).await);
                 }
                 self.force(cx, &blocked).await?;
-                // Start the time limit again, because deleted pods may take as long to terminate as
-                // evicted ones.
+                // Restart the drain's timeout, because deleted pods may need as much time to
+                // terminate as evicted pods.
                 wait = Waiting::new(clock.monotonic(), self.timeout);
                 continue;
             }
@@ -260,8 +264,8 @@ async fn evict(cx: &Context, pods: Vec<PodState>) -> Result<Vec<Blocked>, StepFa
             let (why, refused) = match cx.host.kube.evict(&cx.permit()?, &pod).await {
                 Ok(Eviction::Accepted) => return Ok(None),
                 Ok(Eviction::Blocked { message }) => (message, true),
-                // The API server may be restarting on another control plane. The eviction is then
-                // retried until the drain's time limit.
+                // An API server on another control plane may be restarting. So after a transient
+                // error, retry the eviction until the drain times out.
                 Err(error @ HostError::Api { transient: true, .. }) => (error.to_string(), false),
                 Err(error) => return Err(StepFailure::from(error)),
             };
@@ -299,8 +303,8 @@ impl Waiting {
         pause
     }
 
-    /// Logs the pods that the drain still waits for, once every [`SAY_EVERY`]. Logs at once if an
-    /// eviction is blocked for a new reason.
+    /// Logs the pods that the drain is still waiting for. Logs at most once per [`SAY_EVERY`], but
+    /// logs immediately if an eviction is blocked for a new reason.
     fn say(&mut self, cx: &Context, now: Duration, left: &[String], blocked: &[Blocked]) {
         let what: Vec<String> = blocked.iter().map(|blocked| blocked.why.clone()).collect();
         if let Some((at, said)) = &self.said

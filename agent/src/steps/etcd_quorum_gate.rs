@@ -144,8 +144,9 @@ fn one_minor_apart(members: &[EtcdMember]) -> Result<(), StepFailure> {
     }
     let all: Vec<&str> = versions.iter().map(|(_, _, version)| *version).collect();
     Err(StepFailure::Refused(format!(
-        "etcd's members run {}, but an upgrade allows at most two versions, and these must be at most one minor apart; \
-         upgrade all members to the same version first",
+        "etcd's members run the versions {}: upgrade all members to the same version first. The upgrade \
+         can continue only if the members run one version, or two versions that are at most one minor \
+         version apart",
         all.join(", ")
     )))
 }
@@ -158,9 +159,10 @@ impl StepRunner for EtcdQuorumGate {
         Ok(if open { Observed::Done } else { Observed::Absent })
     }
 
-    /// Restores missing manifests, and then waits until the gate is open. A manifest is missing if
-    /// the power failed while kubeadm was replacing it, between two renames. Without the manifest
-    /// of etcd, this node's own member does not start, and the gate would stay closed forever.
+    /// Restores missing manifests, and then waits until the gate is open. kubeadm replaces a
+    /// manifest with two renames, so a power failure between them leaves the manifest missing.
+    /// Without etcd's manifest, this node's etcd member would not start, and the gate would stay
+    /// closed forever.
     ///
     /// If kubeadm still runs, the agent restores nothing, because kubeadm itself puts the new
     /// manifest in place. If the agent overwrote the new manifest with the old one, kubeadm would
@@ -205,11 +207,11 @@ pub(super) mod tests {
         EtcdQuorumGate { allow_api_outage: consent }.judge(members, alarms, "etcdctl --endpoints=URL")
     }
 
-    /// If etcd has only one or two members, the gate opens only if the operator accepts an API
-    /// outage.
+    /// An etcd cluster with one or two members loses its quorum if one member stops. For such a
+    /// cluster, the gate opens only if the operator accepts an API outage.
     // Invariant: ETCD-1
     #[test]
-    fn quorum_gate_opens_if_etcd_can_lose_a_member() {
+    fn quorum_gate_opens_if_etcd_can_tolerate_the_loss_of_a_member() {
         for (n, without, with) in [
             (0, false, false),
             (1, false, true),

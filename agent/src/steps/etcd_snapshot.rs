@@ -1,7 +1,7 @@
 //! Takes a snapshot of etcd and tests it. The step verifies the checksum while it receives the
-//! snapshot. It then does a trial restore, and compares the restored data with etcd. Later it
-//! verifies the file on the disk again. A snapshot that cannot be restored stops the upgrade before
-//! the first change.
+//! snapshot. It then does a trial restore, and compares the restored data with etcd's data. Later
+//! it verifies the file on the disk again. If the snapshot cannot be restored, the upgrade stops
+//! before it changes anything.
 
 use async_trait::async_trait;
 
@@ -31,10 +31,10 @@ impl EtcdSnapshot {
         Ok(Some(proof.finish().is_ok_and(|proof| known == Some(proof))))
     }
 
-    /// Takes a snapshot of etcd. Then checks that the snapshot can be restored, and compares its
-    /// revision and its number of keys with the running etcd.
+    /// Takes a snapshot of etcd and checks that the snapshot can be restored. Also compares the
+    /// snapshot's revision and key count with those of the running etcd.
     async fn take(cx: &Context, folder: &Folder) -> Result<(), StepFailure> {
-        // After a power cut the agent may run before etcd does.
+        // Retry the request, because after a power cut the agent may start before etcd does.
         let before = patiently(cx, || cx.host.etcd.head()).await?;
         let file = cx.host.files.create(&cx.permit()?, &snapshot::path(folder)).await?;
         let mut writer = SnapshotWriter::new(file);
@@ -69,7 +69,7 @@ impl EtcdSnapshot {
         cx.reporter.line(
             cx.step,
             &format!(
-                "tested the restore of the etcd snapshot with {with}: revision {}, {keys} keys",
+                "the etcd snapshot passed a trial restore with {with}: revision {}, {keys} keys",
                 contents.revision
             ),
         );
@@ -115,8 +115,8 @@ impl StepRunner for EtcdSnapshot {
         Ok(chosen_folder(cx, pre)?.close(cx).await?)
     }
 
-    /// The engine may retry the step, because the upgrade has not changed the node yet. But the
-    /// engine does not retry if the snapshot itself was found to be faulty.
+    /// Retrying this step is safe, because the upgrade has not changed the node yet. However, the
+    /// engine does not retry the step if the snapshot has failed its verification.
     fn policy(&self) -> StepPolicy {
         StepPolicy { attempts: 3, ..StepPolicy::default() }
     }

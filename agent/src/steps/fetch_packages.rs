@@ -1,5 +1,5 @@
-//! Downloads kubeadm, kubelet and kubectl before the lease, so that the lease does not wait for the
-//! network.
+//! Downloads kubeadm, kubelet and kubectl before the node gets its lease, so that the agent need
+//! not wait for downloads during the lease.
 
 use async_trait::async_trait;
 use liftlock_proto::version::KubernetesVersion;

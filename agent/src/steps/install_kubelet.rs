@@ -28,9 +28,10 @@ impl StepRunner for InstallKubelet {
     }
 
     /// Rolls the kubelet back: reinstalls the earlier packages, restores the kubelet's files, and
-    /// restarts it. Then waits until the Node is Ready and the static pods run. The undo of
-    /// `restart-kubelet` cannot do this work, because it runs before the earlier kubelet is
-    /// installed.
+    /// restarts the kubelet. Then waits until the Node is Ready and the static pods run.
+    ///
+    /// This work cannot be left to the undo of `restart-kubelet`. Steps are undone in reverse
+    /// order, so that undo runs before the earlier kubelet is reinstalled.
     async fn undo(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
         let backup = Backup::original(cx).await?;
         let before: PackageState = serde_json::from_value(pre.clone())?;
@@ -38,9 +39,10 @@ impl StepRunner for InstallKubelet {
         kubelet::put_back_files(cx, &backup).await?;
         let earlier = before.installed.get("kubelet").and_then(|version| kubernetes_version(version));
         let Some(earlier) = earlier else { return Ok(()) };
-        // Restart the kubelet even if it already runs the earlier version, because a previous agent
-        // process may have left a restart unfinished. In that case, this call waits for that
-        // restart, and then removes the systemd unit that ran it.
+        // Restart the kubelet even if it already runs the earlier version. A previous agent process
+        // may have started to restart the kubelet, and may have stopped before that restart was
+        // complete. In that case, `kubelet::restart` waits for that restart, and then removes the
+        // systemd unit of the restart command.
         kubelet::restart(cx).await?;
         kubelet::wait_until_ready(cx, Some(earlier)).await?;
         if static_pods::are_here(cx).await? {

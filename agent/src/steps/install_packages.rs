@@ -1,4 +1,5 @@
-//! Installs exact package versions. Packages that were on hold before are set on hold again.
+//! Installs exact package versions. If a package was held (`apt-mark hold` or similar) before the
+//! installation, the step holds it again afterwards.
 
 use std::time::Duration;
 
@@ -12,20 +13,21 @@ use crate::backup::packages::PackageState;
 use crate::engine::context::{Context, TimeSpent};
 use crate::engine::step::{Observed, PreState, StepFailure, StepPolicy, StepRunner};
 
-/// The Kubernetes version in a package's version: `v1.19.7` for `1.19.7-00`, `1.31.2-1.1` or
-/// `0:1.31.2-1.1`.
+/// Extracts the Kubernetes version from a package's version, such as `1.19.7-00`, `1.31.2-1.1` or
+/// `0:1.31.2-1.1`. For example, `1.19.7-00` gives `v1.19.7`.
 pub(super) fn kubernetes_version(package_version: &str) -> Option<KubernetesVersion> {
     let upstream = package_version.split_once(':').map_or(package_version, |(_, rest)| rest);
     upstream.split('-').next()?.parse().ok()
 }
 
-/// Installs packages, such as kubelet and kubectl, together.
+/// The step that installs one or more packages at once, such as kubelet and kubectl.
 pub(super) struct InstallPackages {
     pub(super) names: &'static [&'static str],
-    /// A program from one of the packages. After the installation it must report `version`.
+    /// A program from one of the packages. After the installation, this program must report that
+    /// its version is `version`.
     pub(super) program: &'static str,
     pub(super) version: KubernetesVersion,
-    /// The SHA-256 digests of the packages that the signed plan allows. If the list is empty, any
+    /// The signed plan allows only packages with these SHA-256 digests. If the list is empty, any
     /// package is allowed.
     pub(super) digests: Vec<String>,
 }
@@ -33,8 +35,8 @@ pub(super) struct InstallPackages {
 #[async_trait]
 impl StepRunner for InstallPackages {
     /// The step is done if all packages have the target version, the installed program reports this
-    /// version, and the same packages are on hold as before. If one of these conditions fails, this
-    /// method logs which one, because the return value cannot carry a reason.
+    /// version, and the set of held packages is unchanged. If the step is only partly done, this
+    /// method logs the reason, because the return value has no field for a reason.
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         let version = self.version;
         let now = cx.timed(TimeSpent::Child, PackageState::now(&cx.host)).await?;
@@ -88,8 +90,8 @@ impl StepRunner for InstallPackages {
         let (names, packages) = (self.present(&before), &cx.host.packages);
         if names.is_empty() {
             return Err(StepFailure::Refused(format!(
-                "{} has no package {}. Liftlock cannot upgrade a program that was installed in another way: install the \
-                 package, then make a new plan",
+                "on {}, the package {} is not installed. Liftlock can upgrade only programs that were \
+                 installed from a package: install the package, then make a new plan",
                 cx.node,
                 self.names.join(" or ")
             )));
@@ -124,8 +126,8 @@ impl StepRunner for InstallPackages {
 }
 
 impl InstallPackages {
-    /// The packages that the node had before the plan's first change. If there is no backup yet,
-    /// the plan has changed nothing, so these are the current packages.
+    /// Returns the packages that the node had before the plan's first change. If there is no backup
+    /// yet, the plan has changed nothing, so this function returns the current packages.
     async fn before(&self, cx: &Context) -> Result<PackageState, StepFailure> {
         Ok(match Backup::find(cx).await? {
             Some(backup) => PackageState::before(cx, &backup).await?,
@@ -140,9 +142,9 @@ impl InstallPackages {
     }
 }
 
-/// Reinstalls the previous versions of the packages during a rollback. Does so even if the packages
-/// look unchanged, because an earlier agent process may have started a package manager that is
-/// about to change them. The installation waits until that package manager has released its lock.
+/// Reinstalls the previous versions of the packages during a rollback, even if the packages look
+/// unchanged. An earlier agent process may have started a package manager that is about to change
+/// them. The reinstallation waits until that package manager has released its lock.
 pub(super) async fn put_back(cx: &Context, before: &PackageState, names: &[&str]) -> Result<(), StepFailure> {
     let (installed, held) = (before.installed_of(names), before.held_of(names));
     if let Some(version) = installed.iter().find_map(|(_, version)| kubernetes_version(version)) {

@@ -15,25 +15,25 @@ use crate::host::{HostError, HostResult, Limits, Replicas};
 use crate::places;
 use crate::protect::rules::{Program, Rules};
 
-/// The time limits of a kubeadm command. The limit on silence is needed because kubeadm waits
-/// forever, without output, if `CoreDNS` does not become ready. This limit is more than five
-/// minutes, because kubeadm may normally be silent for that long while it waits for a static pod to
-/// change (`UpgradeManifestTimeout`).
+/// The time limits of a kubeadm command. `silence` limits how long kubeadm may print nothing. This
+/// limit is needed because kubeadm waits forever, without output, if `CoreDNS` does not become
+/// ready. `silence` is longer than five minutes, because a healthy kubeadm may print nothing for
+/// five minutes while it waits for a static pod to change (`UpgradeManifestTimeout`).
 const LIMITS: Limits = Limits { time: Duration::from_mins(30), silence: Duration::from_mins(6) };
 
-/// How the engine retries a step that runs kubeadm. The pause is short, because the next attempt
-/// itself waits until the node has recovered from the failed one.
+/// How the engine retries a step that runs kubeadm. The pause is short, because each retry begins
+/// by waiting until the node has recovered from the failed attempt.
 pub(super) const RETRY: StepPolicy = StepPolicy { attempts: 2, pause: Duration::from_secs(1) };
 
 /// The disk space in bytes that kubeadm needs in addition to its copy of etcd's data. This space
 /// holds the manifests, and the data that etcd writes while kubeadm is making the copy.
 const MARGIN: u64 = 64 << 20;
 
-/// A kubeadm command and its systemd unit. Each command has its own unit, so a restarted agent
-/// knows which one is running.
+/// A kubeadm command and its systemd unit. Each command has its own unit, so a restarted agent can
+/// tell from the unit which command is running.
 #[derive(Clone)]
 pub(super) struct Command {
-    /// The last part of the name of the command's systemd unit.
+    /// The command's short name. The name of its systemd unit ends with this short name.
     pub(super) unit: &'static str,
     /// The command line, such as `kubeadm upgrade …`.
     pub(super) argv: Argv,
@@ -94,8 +94,9 @@ impl Command {
         }
     }
 
-    /// Runs the command, or waits for its end if it runs already. Protected paths of the class
-    /// `sealed` are read-only for the command.
+    /// Runs the command and waits until it exits. If the command is already running, waits for that
+    /// process and starts no new one. Paths with the protection class `sealed` are read-only for
+    /// the command.
     async fn end(&self, cx: &Context) -> HostResult<()> {
         let bounds = Rules::load(&cx.host).await?.bounds(Program::Kubeadm, &cx.host.layout, LIMITS);
         // If the command is already running, use its actual command line. That line may have more
@@ -145,8 +146,9 @@ async fn diagnosis(cx: &Context) -> String {
     format!("kubeadm was probably waiting for: {}", waits.join("; "))
 }
 
-/// Refuses to run kubeadm if there is no space for its copy of etcd's data. kubeadm makes a copy in
-/// every run and never removes one. It does not copy the data of an external etcd.
+/// Refuses to run kubeadm if there is no space for kubeadm's copy of etcd's data. kubeadm makes a
+/// new copy in every run and never removes these copies. It does not copy the data of an external
+/// etcd.
 pub(super) async fn require_space(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     if !static_pods::etcd_is_local(cx, Some(backup)).await? {
         return Ok(());
@@ -172,7 +174,8 @@ pub(super) async fn require_space(cx: &Context, backup: &Backup) -> Result<(), S
     } else {
         let held = mebibytes(held);
         format!(
-            ". The copies of earlier runs use {held} MiB in that folder. Remove these copies if you do not need them: {}",
+            ". Copies from earlier kubeadm runs use {held} MiB in that folder. Remove these copies if you \
+             do not need them: {}",
             left.join(", ")
         )
     };

@@ -41,15 +41,15 @@ pub(super) async fn keep(cx: &Context, folder: &Folder) -> HostResult<Vec<Entry>
     Ok(entries)
 }
 
-/// Returns true if the cluster lacks this add-on. This is the case if another program does the
+/// Returns true if the cluster lacks this add-on, for example because another program does the
 /// add-on's work.
 pub(super) async fn is_absent(cx: &Context, addon: &Addon) -> HostResult<bool> {
     Ok(patiently(cx, || addon.read(&cx.host)).await?.is_none())
 }
 
-/// Prevents kubeadm from installing an add-on that the cluster does not have. For example, the
-/// network plugin may do the work of kube-proxy. An additional kube-proxy would then break the
-/// traffic to Services.
+/// Prevents kubeadm from installing an add-on that the cluster does not have. For example, a
+/// cluster may have no kube-proxy because its network plugin does that work. Installing kube-proxy
+/// there would break the traffic to Services.
 pub(super) async fn as_they_are(
     cx: &Context,
     version: KubernetesVersion,
@@ -71,8 +71,10 @@ pub(super) async fn as_they_are(
 
 /// Changes a kubeadm command so that it does not replace kube-proxy during a rollback. At this
 /// point [`put_back`] has already restored kube-proxy from the backup, including the operator's
-/// changes. If an earlier release of Liftlock made the backup, the backup does not contain
-/// kube-proxy. The command then stays unchanged, and kubeadm replaces kube-proxy.
+/// changes.
+///
+/// Backups from earlier releases of Liftlock do not contain kube-proxy. With such a backup, the
+/// command stays unchanged, and kubeadm replaces kube-proxy.
 pub(super) async fn without_restored(
     cx: &Context,
     backup: &Backup,
@@ -85,11 +87,11 @@ pub(super) async fn without_restored(
 
 /// Restores the add-ons that kubeadm has replaced since the backup. A rollback needs this for two
 /// reasons. First, kube-proxy must not be newer than an API server. Second, the older kubeadm
-/// refuses to run if the cluster's `CoreDNS` is newer than the version that this kubeadm installs.
+/// refuses to run if the cluster has a newer `CoreDNS` than kubeadm itself would install.
 pub(super) async fn put_back(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
-    // Before 1.32, `kubeadm upgrade apply` cannot skip the add-ons, so it overwrites kube-proxy and
-    // `CoreDNS` when it rolls the cluster back. These add-ons then use the earlier images again,
-    // but have lost the operator's settings.
+    // Before 1.32, `kubeadm upgrade apply` cannot skip the add-ons. So when this command rolls the
+    // cluster back, it overwrites kube-proxy and `CoreDNS`. These add-ons then use the earlier
+    // images again, but have lost the operator's settings.
     let written_again = Mark::read(cx).await?.is_some_and(|mark| {
         Some(mark.version) == backup.index.cluster_version && mark.version.minor < PHASES
     });
@@ -98,9 +100,9 @@ pub(super) async fn put_back(cx: &Context, backup: &Backup) -> Result<(), StepFa
         let before: Value = serde_json::from_slice(&json)?;
         let Some(now) = patiently(cx, || addon.read(&cx.host)).await? else { continue };
         let is_same = now.pointer("/spec/template") == before.pointer("/spec/template");
-        // Skip an add-on that kubeadm has not replaced. Unless `written_again` is true, unchanged
-        // images mean that kubeadm has not replaced it. Any other difference is then an operator's
-        // change, which must stay.
+        // Skip the add-on if kubeadm has not replaced it. kubeadm has not done so if the images are
+        // unchanged and kubeadm did not rewrite the add-ons during the rollback. Any difference
+        // from the backup is then an operator's change, which must be kept.
         if is_same || (!written_again && images(&now) == images(&before)) {
             continue;
         }

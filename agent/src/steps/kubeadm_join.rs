@@ -35,9 +35,9 @@ pub(super) struct KubeadmJoin {
     pub(super) invitations: Arc<dyn Invitations>,
 }
 
-/// Whether this machine has files of a cluster in /etc/kubernetes. It has them if it belongs to a
-/// cluster, or is joining or leaving one. kubeadm's preflight checks refuse to join if one of these
-/// files exists.
+/// Whether /etc/kubernetes on this machine contains a cluster's files, such as `kubelet.conf`. Such
+/// files exist if the machine belongs to a cluster, or is joining or leaving one. If any of them
+/// exists, the preflight checks of `kubeadm join` fail.
 pub(super) async fn has_cluster_files(cx: &Context) -> HostResult<bool> {
     let (files, layout) = (&cx.host.files, &cx.host.layout);
     for path in ["kubelet.conf", "bootstrap-kubelet.conf", "admin.conf", "pki/ca.crt"] {
@@ -81,7 +81,7 @@ impl KubeadmJoin {
         {
             // An earlier join has left this cluster's CA file here. Remove the file, because
             // kubeadm refuses to run if it exists. kubeadm then writes the file again. A file with
-            // another CA is not removed, because only an operator can decide about it.
+            // a different CA is not removed: only an operator can make that decision.
             let ca = cx.host.layout.at(folder.join(CA).as_str());
             cx.host.files.remove_file(&cx.permit()?, &ca).await?;
         }
@@ -155,8 +155,9 @@ impl StepRunner for KubeadmJoin {
     async fn capture(&self, cx: &Context) -> Result<PreState, StepFailure> {
         if has_cluster_files(cx).await? {
             // The error message below suggests a command that resets the machine. If etcd's
-            // manifest is missing, kubeadm has installed no etcd here. Any etcd data then belongs
-            // to an unrelated etcd, so the command must not delete it.
+            // manifest is missing, kubeadm has not installed etcd here. In that case, any etcd data
+            // on the machine belongs to an unrelated etcd, and the command must not delete this
+            // data.
             let has_member = cx.host.files.exists(&cx.host.layout.manifests().join("etcd.yaml")).await?;
             let role = if has_member { Role::ControlPlane } else { Role::Worker };
             return Err(StepFailure::Refused(format!(

@@ -1,8 +1,8 @@
 //! Runs `kubeadm reset` on a drained node, which then leaves the cluster.
 //!
-//! kubeadm first removes the node's member from etcd, and only warns if that fails
-//! (cmd/kubeadm/app/cmd/phases/reset/removeetcdmember.go). So the member may remain. In that case
-//! it is removed by the control plane that later deletes the Node.
+//! kubeadm first tries to remove the node's etcd member. If that fails, kubeadm prints a warning
+//! and continues (cmd/kubeadm/app/cmd/phases/reset/removeetcdmember.go). The control plane that
+//! later deletes the Node then removes the member.
 
 use async_trait::async_trait;
 use liftlock_proto::argv;
@@ -31,16 +31,17 @@ async fn command(cx: &Context, role: Role) -> HostResult<Command> {
     if certificates != places::CERTIFICATES {
         argv.push(format!("--cert-dir={certificates}"));
     }
-    // kubeadm needs `--cri-socket` only if there are several container runtimes. If no runtime is
-    // found, omit the option and ignore the error.
+    // kubeadm needs `--cri-socket` only if there are several container runtimes. If the search for
+    // the runtime fails, ignore the error and omit the option.
     if let Ok(RuntimeEndpoint { url, is_one_of_several: true }) = cx.host.runtime.endpoint().await {
         argv.push(format!("--cri-socket={url}"));
     }
     Ok(Command { unit: "kubeadm-reset", argv })
 }
 
-/// Runs `kubeadm reset`. Then stops all containers that still run, because kubeadm only warns if it
-/// cannot stop a container. `role` is the role that the machine has or was about to get.
+/// Runs `kubeadm reset`, and then stops all remaining containers. (If kubeadm cannot stop a
+/// container, it only prints a warning.) `role` is the machine's role in the cluster. If the
+/// machine has not finished joining, `role` is its planned role.
 pub(super) async fn reset(cx: &Context, role: Role) -> Result<(), StepFailure> {
     command(cx, role).await?.run(cx).await?;
     kubelet::stop_with_containers(cx).await?;
@@ -48,8 +49,8 @@ pub(super) async fn reset(cx: &Context, role: Role) -> Result<(), StepFailure> {
         let folders =
             if role.is_control_plane() { "/etc/kubernetes or /var/lib/etcd" } else { "/etc/kubernetes" };
         return Err(StepFailure::Unproven(format!(
-            "kubeadm succeeded, but {0} still has files of a cluster in {folders}: see kubeadm's output with `liftlock \
-             logs {0}`",
+            "`kubeadm reset` succeeded, but {0} still has cluster files in {folders}: see kubeadm's \
+             output with `liftlock logs {0}`",
             cx.node
         )));
     }
@@ -76,7 +77,7 @@ impl StepRunner for KubeadmReset {
 
     async fn run(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         if self.role.is_control_plane() {
-            cx.reporter.line(cx.step, "kubeadm reset first removes this node's member from etcd");
+            cx.reporter.line(cx.step, "kubeadm reset will begin by removing this node's etcd member");
         }
         reset(cx, self.role).await?;
         Ok(Mark { version: NONE, seen: [].into() }.write(cx).await?)

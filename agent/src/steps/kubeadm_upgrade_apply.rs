@@ -20,7 +20,7 @@ pub(super) struct KubeadmUpgradeApply {
 }
 
 impl KubeadmUpgradeApply {
-    /// The command for the first attempt to run `kubeadm upgrade apply` under this plan.
+    /// The command for the first attempt at `kubeadm upgrade apply` in this plan.
     fn plain(&self) -> Command {
         let argv = argv::kubeadm_upgrade_apply(self.version, &self.ignore_preflight_errors);
         Command { unit: "kubeadm-apply", argv }
@@ -34,7 +34,7 @@ impl KubeadmUpgradeApply {
         Command { unit: "kubeadm-apply-again", argv }
     }
 
-    /// The command that returns the cluster to its earlier version.
+    /// The command that rolls the cluster back to its earlier version.
     fn back(&self, earlier: KubernetesVersion) -> Command {
         let argv = argv::kubeadm_upgrade_apply_back(earlier, &self.ignore_preflight_errors);
         Command { unit: "kubeadm-apply-back", argv }
@@ -60,9 +60,10 @@ impl StepRunner for KubeadmUpgradeApply {
         })
     }
 
-    /// Captures only which shortcuts the agent's configuration allows. A shortcut is a way to speed
-    /// up kubeadm. No files are captured for a rollback, because the node's backup contains
-    /// everything that kubeadm changes. A retry under another lease uses the same backup.
+    /// Records which ways of speeding up kubeadm the agent's configuration allows, and nothing
+    /// else. The step saves no files for a rollback, because the node's backup already contains
+    /// everything that kubeadm changes. If the step is retried under another lease, it uses the
+    /// same backup.
     async fn capture(&self, cx: &Context) -> Result<PreState, StepFailure> {
         shortcuts::capture(cx)
     }
@@ -86,9 +87,9 @@ impl StepRunner for KubeadmUpgradeApply {
             return Ok(());
         }
         Err(StepFailure::Unproven(format!(
-            "kubeadm succeeded, but kubeadm-config has {cluster} and not {}: see kubeadm's output with \
-             `liftlock logs {}`, and check the ConfigMap with `kubectl -n kube-system get configmap kubeadm-config -o \
-             yaml`",
+            "kubeadm succeeded, but the version in kubeadm-config is {cluster} instead of {}: see \
+             kubeadm's output with `liftlock logs {}`, and check the ConfigMap with `kubectl -n \
+             kube-system get configmap kubeadm-config -o yaml`",
             self.version, cx.node
         )))
     }
@@ -136,8 +137,8 @@ impl StepRunner for KubeadmUpgradeApply {
     }
 }
 
-/// Whether an earlier attempt to undo this step has already started to return the cluster to the
-/// version `earlier`.
+/// Whether the cluster's rollback to the version `earlier` has already begun, in a previous attempt
+/// to undo this step.
 async fn going_back(cx: &Context, earlier: KubernetesVersion) -> HostResult<bool> {
     Ok(Mark::read(cx).await?.is_some_and(|mark| mark.version == earlier))
 }

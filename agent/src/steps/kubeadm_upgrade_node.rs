@@ -24,7 +24,7 @@ use crate::engine::context::Context;
 use crate::engine::step::{Observed, PreState, StepFailure, StepPolicy, StepRunner};
 use crate::host::HostResult;
 
-/// The step for a node with this role.
+/// Returns the runner of the step `kubeadm-upgrade-node` for a node with this role.
 pub(super) fn runner(role: Role, version: KubernetesVersion, ignored: &[String]) -> Box<dyn StepRunner> {
     let command = Command { unit: "kubeadm-node", argv: argv::kubeadm_upgrade_node(ignored) };
     let upgrade = UpgradeNode { version, command };
@@ -38,16 +38,16 @@ struct UpgradeNode {
 
 impl UpgradeNode {
     /// Fails unless kubeadm-config has the target version. `kubeadm upgrade node` takes its version
-    /// from kubeadm-config, so it would otherwise upgrade the node to another version.
+    /// from kubeadm-config, so without this check it could upgrade the node to the wrong version.
     async fn require_raised_cluster(&self, cx: &Context) -> Result<(), StepFailure> {
         let cluster = patiently(cx, || cx.host.kube.kubeadm_config_version()).await?;
         if cluster == self.version {
             return Ok(());
         }
         Err(StepFailure::Refused(format!(
-            "refusing to run `kubeadm upgrade node`: kubeadm-config has {cluster}, so the command would upgrade to \
-             that version instead of {0}. Run `kubeadm upgrade apply {0}` on the first control plane, then run \
-             `liftlock retry {1}`",
+            "refusing to run `kubeadm upgrade node`: the target version is {0}, but kubeadm would use \
+             {cluster}, the version in kubeadm-config. Run `kubeadm upgrade apply {0}` on the first \
+             control plane, then run `liftlock retry {1}`",
             self.version, cx.node
         )))
     }
@@ -62,9 +62,9 @@ impl StepRunner for ControlPlane {
         control_plane::observe(cx, self.0.version).await
     }
 
-    /// Captures only the list of shortcuts (ways to speed up kubeadm) that the agent's
-    /// configuration allows. A rollback needs no captured files, because the node's backup contains
-    /// everything that kubeadm changes.
+    /// Records which optimisations (`Shortcuts`) the agent may use to speed up kubeadm, according
+    /// to the agent's configuration. Records no files for a rollback, because the node's backup
+    /// already contains everything that kubeadm changes.
     async fn capture(&self, cx: &Context) -> Result<PreState, StepFailure> {
         shortcuts::capture(cx)
     }
@@ -73,17 +73,17 @@ impl StepRunner for ControlPlane {
         // If kubeadm is already running, skip these checks. They were made before kubeadm started,
         // and the API may be unavailable now.
         if !self.0.command.is_there(cx).await? {
-            // Restore missing manifests before the first request to the API. After a crash, this
-            // node's etcd may be the reason that the API does not answer.
+            // Restore missing manifests before the first request to the API. After a crash, the API
+            // may be unavailable because this node's etcd is not running.
             missing_manifests::put_back(cx, Some(&Backup::require(cx).await?)).await?;
             self.0.require_raised_cluster(cx).await?;
         }
         control_plane::upgrade(cx, self.0.version, &self.0.command, pre).await
     }
 
-    /// Rolls back this node. Leaves kubeadm-config unchanged, because it belongs to the
-    /// whole cluster. If this node was the last control plane to be upgraded, kubeadm has also
-    /// applied its add-ons. They are then rolled back too.
+    /// Rolls back this node. Leaves kubeadm-config unchanged, because that `ConfigMap` belongs to
+    /// the whole cluster. kubeadm applies its add-ons when it upgrades the last control plane. If
+    /// this node was that control plane, the method also rolls back these add-ons.
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         let backup = Backup::original(cx).await?;
         self.0.command.settle(cx).await?;
@@ -99,8 +99,8 @@ impl StepRunner for ControlPlane {
 /// The step `kubeadm-upgrade-node` on a worker, where kubeadm rewrites only the kubelet's files.
 /// Their content may stay the same, so the files do not show whether kubeadm has run. The step
 /// therefore records kubeadm's success in a [`Mark`]. The mark is valid as long as the files do not
-/// change. Without a valid mark kubeadm runs again, which takes less than a second and writes the
-/// same files.
+/// change. If there is no valid mark, the step runs kubeadm again. This takes less than a second
+/// and writes the same files.
 struct Worker(UpgradeNode);
 
 impl Worker {

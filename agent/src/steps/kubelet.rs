@@ -37,7 +37,7 @@ pub(super) async fn restart(cx: &Context) -> Result<(), StepFailure> {
         return Ok(());
     }
     Err(StepFailure::Unproven(format!(
-        "kubelet.service does not run after its restart (its state is {}): see `journalctl -u \
+        "kubelet.service is not running after its restart (its state is {}): see `journalctl -u \
          kubelet.service` on {}",
         state.active, cx.node
     )))
@@ -60,8 +60,9 @@ pub(super) async fn wait_until_ready(cx: &Context, version: Option<KubernetesVer
     cx.timed(TimeSpent::Wait, ready).await.map(drop)
 }
 
-/// The part of this node's Node object that a backup stores: the path of the container runtime's
-/// socket. A rollback needs this copy, because kubeadm may remove the path from the Node.
+/// The data from this node's Node object that is saved in a backup. It is only the path of the
+/// container runtime's socket. A rollback needs this copy, because kubeadm may remove the path from
+/// the Node.
 #[derive(Serialize, Deserialize)]
 struct KeptNode {
     cri_socket: Option<String>,
@@ -69,9 +70,9 @@ struct KeptNode {
 
 const KEPT_NODE: &str = "node.json";
 
-/// Saves the path of the container runtime's socket in the backup. The path is read from this
-/// node's Node object, and is saved because kubeadm may remove it from that object. Does nothing if
-/// the machine has not joined yet.
+/// Reads the path of the container runtime's socket from this node's Node object, and saves the
+/// path in the backup. The copy is needed because kubeadm may remove the path from the Node object.
+/// Does nothing if the machine has not joined yet.
 pub(super) async fn keep_node(cx: &Context, folder: &Folder) -> HostResult<Option<Entry>> {
     if !cx.host.files.exists(&cx.host.layout.kubelet_kubeconfig()).await? {
         return Ok(None);
@@ -84,16 +85,16 @@ pub(super) async fn keep_node(cx: &Context, folder: &Folder) -> HostResult<Optio
     Ok(Some(Entry { path: KEPT_NODE.into(), digest: FileDigest::of(&json) }))
 }
 
-/// The file in which kubeadm stores the container runtime's socket from 1.34 on.
+/// From Kubernetes 1.34 on, kubeadm stores the path of the container runtime's socket in this file.
 const INSTANCE_CONFIGURATION: &str = "/var/lib/kubelet/instance-config.yaml";
 
 /// Writes the path of the container runtime's socket to the Node object, unless the path is already
-/// in the Node or in instance-config.yaml. Does nothing if the machine has not joined, because it
-/// has no Node then.
+/// in the Node or in instance-config.yaml. Does nothing if the machine has not joined the cluster,
+/// because such a machine has no Node.
 ///
-/// The path gets lost if somebody deletes the Node and the kubelet creates a new one. If the path
-/// is missing, kubeadm releases older than 1.35 refuse to run. Newer releases choose containerd if
-/// the node has several runtimes.
+/// The path gets lost if somebody deletes the Node and the kubelet creates a new Node. Without the
+/// path, a kubeadm older than 1.35 refuses to run. A newer kubeadm chooses containerd if the node
+/// has several runtimes.
 pub(super) async fn name_runtime(cx: &Context) -> Result<(), StepFailure> {
     let (files, layout) = (&cx.host.files, &cx.host.layout);
     if !files.exists(&layout.kubelet_kubeconfig()).await?
@@ -116,10 +117,12 @@ async fn name_socket(cx: &Context, socket: &str) -> Result<(), StepFailure> {
     Ok(())
 }
 
-/// Copies the path of the container runtime's socket from the backup to the Node object, if the
-/// Node no longer has it. From 1.34 on, kubeadm moves this path from the Node to
-/// instance-config.yaml. A rollback removes this file, and the earlier kubeadm refuses to run if it
-/// finds the path in neither place.
+/// If the Node object no longer names the container runtime's socket, restores the socket's path
+/// from the backup.
+///
+/// From 1.34 on, kubeadm moves this path from the Node to instance-config.yaml. A rollback removes
+/// that file. The older kubeadm refuses to run if it finds the path neither in the Node nor in the
+/// file.
 pub(super) async fn put_back_node(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     let Some(json) = backup.read(cx, KEPT_NODE).await? else { return Ok(()) };
     let KeptNode { cri_socket: Some(socket) } = serde_json::from_slice(&json)? else { return Ok(()) };

@@ -53,8 +53,8 @@ pub(super) async fn patches(cx: &Context, backup: &Backup) -> Result<Option<Utf8
                     files.create_dir(&cx.permit()?, &folder, 0o700).await?;
                     files.write(&cx.permit()?, &target, patch.content().as_bytes(), 0o600).await?;
                 }
-                // No edit needs this patch now. If an earlier attempt wrote the patch, the operator
-                // has since undone the edit, so remove the file.
+                // No edit needs this patch now, so remove its file. The file exists if an earlier
+                // attempt wrote it and the operator has since undone the edit.
                 None => files.remove_file(&cx.permit()?, &target).await?,
             }
         }
@@ -71,8 +71,9 @@ pub(super) async fn patches(cx: &Context, backup: &Backup) -> Result<Option<Utf8
 }
 
 /// Fails if kubeadm would overwrite a setting that an operator has changed since the coordinator
-/// granted the lease. Changes from before the lease do not count. After `liftlock retry`, the node
-/// has a new lease, so the check passes and kubeadm overwrites the setting.
+/// granted the lease. Changes made before the lease are ignored. After such a failure, `liftlock
+/// retry` gives the node a new lease. The operator's change is older than the new lease, so it is
+/// ignored, and kubeadm overwrites the setting.
 pub(super) async fn refuse_new_losses(cx: &Context, edited: &[EditedFile]) -> Result<(), StepFailure> {
     let known = cx.lease.known();
     if known.is_empty() {
@@ -93,8 +94,9 @@ pub(super) async fn refuse_new_losses(cx: &Context, edited: &[EditedFile]) -> Re
     }
     Err(StepFailure::Refused(format!(
         "somebody has changed settings on {} since its upgrade started, and kubeadm would overwrite them: \
-         {}. To keep them, add them to the ConfigMap kubeadm-config or kubelet-config. Then run `liftlock \
-         retry {}`, which overwrites every changed setting that you have not added to a ConfigMap",
+         {}. To keep these settings, add them to the ConfigMap kubeadm-config or kubelet-config. Then run \
+         `liftlock retry {}`. The retry overwrites every changed setting that is not in one of these \
+         ConfigMaps",
         cx.node,
         lost.join(", "),
         cx.node

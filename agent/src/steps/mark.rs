@@ -2,10 +2,10 @@
 //! that time.
 //!
 //! For some steps, the state of the machine does not show whether the step has finished. For
-//! example, after `kubeadm upgrade` has changed the last container, it goes on to update the
-//! add-ons, and it leaves no trace when it ends. So such a step writes a mark after its command has
-//! succeeded. The step counts as done as long as the machine still has the recorded state. If a
-//! crash happens before the mark is written, the step runs again, which does no harm.
+//! example, `kubeadm upgrade` still updates the add-ons after it has changed the last container,
+//! and nothing on the machine shows that kubeadm has finished. So such a step writes a mark after
+//! its command has succeeded. The step counts as done as long as the machine still has the recorded
+//! state. If a crash happens before the mark is written, the step runs again, which does no harm.
 
 use std::collections::BTreeMap;
 
@@ -21,14 +21,14 @@ use crate::host::{HostError, HostResult};
 #[serde(deny_unknown_fields)]
 pub(super) struct Mark {
     pub(super) version: KubernetesVersion,
-    /// The state of the machine when the step wrote this mark. The mark is valid only while the
-    /// machine still has this state.
+    /// The state of the machine when the step wrote this marker file. The file is valid only while
+    /// the machine still has this state.
     pub(super) seen: BTreeMap<String, String>,
 }
 
 impl Mark {
-    /// Reads the [`Mark`] that this step has written under this plan to record its progress. A mark
-    /// that cannot be parsed counts as missing.
+    /// Reads the [`Mark`] in which the current step has recorded its progress for the current plan.
+    /// Returns `None` if the mark is missing or cannot be parsed.
     pub(super) async fn read(cx: &Context) -> HostResult<Option<Self>> {
         let json = cx.host.files.read(&path(cx)).await?;
         Ok(json.and_then(|json| serde_json::from_slice(&json).ok()))

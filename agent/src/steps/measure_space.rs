@@ -1,4 +1,5 @@
-//! Refuses a node whose disks are too full, before anything starts.
+//! Checks a node's free disk space before its upgrade starts, and refuses the node if there is too
+//! little.
 
 use async_trait::async_trait;
 use camino::Utf8PathBuf;
@@ -80,7 +81,8 @@ impl MeasureSpace {
         // machine, but neither kubeadm nor the agent copies its data.
         let is_local = files.exists(&layout.manifests().join("etcd.yaml")).await?;
         if self.role.is_control_plane() && is_local && files.exists(&etcd).await? {
-            // If etcd's data folder is a symbolic link, kubeadm copies only the link.
+            // If etcd's data folder is a symbolic link, kubeadm copies only the link. So compute
+            // the space for kubeadm's copies from the unresolved path.
             backups += KUBEADMS_COPIES_OF_ETCD * files.size_of_tree(&etcd).await?;
             let etcd = files.resolve(&etcd).await?;
             backups += OUR_COPIES_OF_ETCD * files.size_of_tree(&etcd).await? + REHEARSAL;
@@ -96,9 +98,10 @@ pub(crate) async fn missing_space(host: &Host, role: Role) -> HostResult<Vec<Str
     too_full(host, MeasureSpace { role }.needs(host).await?).await
 }
 
-/// The disk space that is needed to download the packages before a lease. Empty if the packages
-/// come from a local folder. In that case the space need not be checked in advance: if the disk is
-/// full, copying the packages simply fails.
+/// The disk space that is needed to download the packages before a lease.
+///
+/// The result is empty if the packages come from a local folder. Such packages are only copied, and
+/// a full disk simply makes the copy fail. So there is no need to check the space in advance.
 pub(super) async fn room_for_downloads(cx: &PrepareContext) -> HostResult<Vec<Need>> {
     let PackageSource { manager, directory, .. } = cx.host.packages.source().await?;
     let into = match (manager, directory) {
@@ -159,8 +162,8 @@ async fn too_full(host: &Host, needs: Vec<Need>) -> HostResult<Vec<String>> {
 #[async_trait]
 impl Preparation for MeasureSpace {
     async fn run(&self, cx: &PrepareContext) -> Result<(), StepFailure> {
-        // Load the protection rules here only to report their errors early. The agent loads them
-        // again during the lease.
+        // Load the protection rules here only so that an invalid rule is reported early. The agent
+        // loads the rules again during the lease.
         Rules::load(&cx.host).await?;
         require_space(cx, self.needs(&cx.host).await?, "", "; free some space").await?;
         if self.role.is_control_plane() {

@@ -22,12 +22,12 @@ use crate::host::{HostError, HostResult};
 /// manifest within 20 s (`fileCheckFrequency`). The pod's containers then have 30 s to stop.
 const STOPS_WITHIN: Duration = Duration::from_mins(2);
 
-/// Restores the standard static pod manifests that are missing or invalid. Returns whether it
-/// restored any.
+/// Restores each standard static pod manifest that is missing or invalid. Returns true if at least
+/// one manifest was restored.
 ///
-/// Each manifest comes from the newest backup copy that kubeadm made during this plan, because that
-/// copy holds the most recently used version. If kubeadm made no copy, the manifest comes from
-/// Liftlock's own backup.
+/// A manifest is restored from the newest copy that kubeadm made during this plan, because that
+/// version was the last in use. If kubeadm made no copy, the manifest is restored from Liftlock's
+/// own backup.
 pub(super) async fn put_back(cx: &Context, backup: Option<&Backup>) -> Result<bool, StepFailure> {
     let missing = find(cx, backup).await?;
     let mut copies = Vec::new();
@@ -55,11 +55,13 @@ pub(super) async fn find(cx: &Context, backup: Option<&Backup>) -> HostResult<Ve
 }
 
 /// Waits until the kubelet has stopped the static pods whose manifests are missing or invalid. Does
-/// not wait if the kubelet is not running, because a kubelet reads the manifests when it starts.
+/// not wait if the kubelet is not running, because the kubelet will read the manifests afresh when
+/// it starts.
 ///
-/// The kubelet stops such a pod even if its manifest is restored a moment later. The old containers
-/// may run for another 30 s, and nothing shows that they will stop. Without this wait, kubeadm
-/// would start while the old API server still answers, and would fail when that server stops.
+/// Once a manifest is missing or invalid, the kubelet stops its pod, even if the manifest is
+/// restored a moment later. The old containers may run for another 30 s with no sign that they are
+/// about to stop. Without this wait, kubeadm would start while the old API server still answers,
+/// and would fail when that server stops.
 ///
 /// Sometimes the kubelet never stops the pods, for example if it has not reached an API server
 /// since it started. So this function gives up after two minutes and returns `Ok`. The manifests
@@ -71,7 +73,13 @@ pub(super) async fn wait_until_stopped(cx: &Context, missing: &[&str]) -> HostRe
     let what = format!("the kubelet of {} to stop the static pods that have no valid manifest", cx.node);
     match wait_until_none(cx, what, STOPS_WITHIN, || still_running(cx, missing)).await {
         Err(timeout @ HostError::Timeout { .. }) => {
-            cx.reporter.line(cx.step, &format!("{timeout}. The agent restores the manifests now"));
+            cx.reporter.line(
+                cx.step,
+                &format!(
+                    "{timeout}. The agent stops waiting, and restores the \
+                missing manifests"
+                ),
+            );
             Ok(())
         }
         ended => ended,

@@ -9,9 +9,9 @@
 //! The agent cannot speed up etcd and the API server in this way, because the API server is down
 //! while either of them restarts.
 //!
-//! After the API server's restart, the agent deletes the mirror pods only when the kubelet watches
-//! its pods again. Otherwise the kubelet would not notice the deletion, and would create the new
-//! mirror pod late.
+//! After the API server's restart, the agent waits until the kubelet's watch on pods works again,
+//! and only then deletes the mirror pods. Otherwise the kubelet would not notice the deletion, and
+//! would create the new mirror pod late.
 //!
 //! If `delete-outdated-mirror-pods = false` is in the agent's configuration, the agent leaves the
 //! mirror pods to the kubelet.
@@ -46,8 +46,9 @@ struct Old {
 }
 
 /// Deletes the mirror pods of the old kube-controller-manager and the old kube-scheduler. For each
-/// component, waits until kubeadm has replaced its manifest and its old container has stopped, and
-/// then deletes its mirror pod once. Skips a component that kubeadm replaced before this call.
+/// component, first waits until kubeadm has replaced the manifest and the old container has
+/// stopped. Then deletes the component's mirror pod, only once. Skips a component that kubeadm
+/// replaced before this call.
 pub(super) async fn delete_each(cx: &Context) -> Result<(), StepFailure> {
     for old in find(cx).await? {
         if old.is_waited_for(cx).await? {

@@ -34,7 +34,7 @@ const COMPONENTS: [&str; 4] = ["etcd", "kube-apiserver", "kube-controller-manage
 /// that waits for the start of a container.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
-/// Sets the phase `Running` in each pending mirror pod as soon as its static pod runs. Loops
+/// Sets the phase of each pending mirror pod to `Running` as soon as its static pod runs. Loops
 /// forever, and returns only on an error.
 pub(super) async fn report_each(cx: &Context) -> Result<(), StepFailure> {
     // The uids of the static pods whose mirror pods are no longer pending.

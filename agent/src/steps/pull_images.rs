@@ -19,8 +19,8 @@ use crate::host::{HostResult, ImageStore, Limits};
 /// The images that every node needs. All other images are for the static pods of control planes.
 const ON_WORKERS: [&str; 3] = ["kube-proxy", "pause", "coredns"];
 
-/// The time limits for importing an archive. The limit on silence equals the overall limit, because
-/// the runtime prints nothing while it unpacks the archive.
+/// The time limits for importing an archive. The runtime prints nothing while it unpacks the
+/// archive, so the limit for the time without output equals the overall limit.
 const IMPORT: Limits = Limits { time: Duration::from_mins(30), silence: Duration::from_mins(30) };
 
 /// containerd's default folder for images.
@@ -75,7 +75,8 @@ async fn import(
         let unit = format!("liftlock-import-{}-{number}", version.bare());
         let argv = argv::ctr_import(copy.as_str());
         let imported = cx.host.commands.run_undisturbing(&unit, &argv, IMPORT, cx).await;
-        // Remove the copy even if the import failed, because it is as large as the images.
+        // The copy of the archive is as large as the images, so remove it even if the import
+        // failed.
         cx.host.files.discard(&copy).await?;
         imported?;
     }
@@ -85,10 +86,10 @@ async fn import(
     }
     let archives: Vec<&str> = archives.iter().map(|archive| archive.as_str()).collect();
     Err(StepFailure::Refused(format!(
-        "{0} does not have these images: {1}. SHA256SUMS lists no archive of {version} that contains them \
-         (archives: {2}). Put an archive with these images into the folder of packages (see [packages] in \
-         /etc/liftlock/agent.toml); the archive's name must end in {version}.tar. List the archive in that folder's \
-         SHA256SUMS. Then run `liftlock retry {0}`",
+        "{0} does not have these images: {1}. They are also in none of the archives for {version} \
+         (SHA256SUMS lists: {2}). Put an archive with these images into the package folder (see \
+         [packages] in /etc/liftlock/agent.toml); the archive's name must end in {version}.tar. Add the \
+         archive to that folder's SHA256SUMS. Then run `liftlock retry {0}`",
         cx.node,
         missing.join(", "),
         if archives.is_empty() { "none".to_owned() } else { archives.join(", ") }
@@ -104,10 +105,9 @@ async fn has_room_to_import(cx: &PrepareContext, archive: &Utf8Path) -> Result<(
     require_space(cx, needs.into(), &format!(" to import {archive}"), "; free some space").await
 }
 
-/// Refuses to pull images if the runtime's disk has no space for them. A runtime does not know the
-/// size of an image before it has pulled it. So this function assumes that each image is as large
-/// as the largest version of that image on the node. It then adds the space for the unpacked
-/// layers.
+/// Refuses to pull images if the runtime's disk has no space for them. An image's size is unknown
+/// until the image is pulled. So this function assumes that each image is as large as its largest
+/// version that is already on the node. The function also adds space for the unpacked layers.
 async fn has_room_to_pull(cx: &PrepareContext, images: &[String]) -> Result<(), StepFailure> {
     let ImageStore { folder, sizes } = cx.host.runtime.image_store().await?;
     let of_before = |image: &String| {

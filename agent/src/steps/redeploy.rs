@@ -62,7 +62,11 @@ impl StepRunner for Redeploy {
         if !wrong.is_empty() {
             cx.reporter.line(
                 cx.step,
-                &format!("the new system does not have Kubernetes {}: {}", self.version, wrong.join(", ")),
+                &format!(
+                    "the new operating system does not have Kubernetes {}: {}",
+                    self.version,
+                    wrong.join(", ")
+                ),
             );
         }
         Ok(if wrong.is_empty() { Observed::Done } else { Observed::Partial })
@@ -75,8 +79,8 @@ impl StepRunner for Redeploy {
                 return Ok(());
             }
             return Err(StepFailure::Refused(format!(
-                "the new system of {0} does not have Kubernetes {1}: {2}; install {3} there yourself, then \
-                 run `liftlock retry {0}`",
+                "the new operating system of {0} does not have Kubernetes {1}: {2}; install {3} there \
+                 yourself, then run `liftlock retry {0}`",
                 cx.node,
                 self.version,
                 wrong.join(", "),
@@ -85,8 +89,8 @@ impl StepRunner for Redeploy {
         }
         Backup::require(cx).await?;
         let ended = self.replace(cx).await;
-        // This line is reached only if the old system still runs. Start its kubelet again, so that
-        // the machine continues as a node.
+        // This line is reached only if the old system is still running. Restart the kubelet, so
+        // that the machine keeps working as a node of the cluster.
         let resumed = resume(cx).await;
         ended.and(resumed)
     }
@@ -149,10 +153,10 @@ impl Redeploy {
         let boot = (BOOT.to_owned(), cx.host.boot_id().await?);
         let mut mark = Mark { version: self.version, seen: [lease, boot].into() };
         if !cx.is_running(UNIT).await? {
-            // If a `Mark` from this lease exists, the agent has already started the command that
-            // replaces the system, and was then interrupted. The mark does not exist on a new
-            // system. So if the machine has rebooted and the mark is still there, the command did
-            // not replace the system.
+            // A `Mark` from this lease means that the agent had already started the redeploy
+            // command and was then interrupted. Replacing the operating system removes the mark. So
+            // if the machine has rebooted and the mark is still there, the command did not replace
+            // the system.
             let earlier =
                 Mark::read(cx).await?.filter(|earlier| earlier.seen.get(LEASE) == mark.seen.get(LEASE));
             match earlier {
@@ -167,16 +171,20 @@ impl Redeploy {
                 Some(_) if self.is_exported(cx, &replacement).await? => {}
                 _ => {
                     self.stop(cx).await?;
-                    // First undo any changes to protected files of the class `sealed`, so that the
-                    // export contains their original content.
+                    // Some protected files must never change (the class `sealed`). Undo any changes
+                    // to them before the export, so that the export contains their original
+                    // content.
                     repair::restore(cx).await?;
                     let export = export::export(cx, &replacement).await?;
                     cx.reporter.line(
                         cx.step,
-                        &format!("saved this host's files for the new system in {}", export.folder),
+                        &format!(
+                            "saved this host's files in {}, for use on the new operating system",
+                            export.folder
+                        ),
                     );
-                    // The marker file records that the command was started. It must not exist on
-                    // the new system, so write it only after the export.
+                    // The marker file records that the command was started. Write this file only
+                    // after the export, so that the new system does not get a copy of it.
                     mark.write(cx).await?;
                 }
             }
@@ -189,16 +197,16 @@ impl Redeploy {
     }
 
     /// Whether the host's files were completely exported under this lease, and the export is still
-    /// current. It counts as current while the kubelet is stopped, because the files then do not
-    /// change.
+    /// up to date. An export counts as up to date while the kubelet is stopped, because the files
+    /// do not change during that time.
     async fn is_exported(&self, cx: &Context, replacement: &Replacement) -> HostResult<bool> {
         let export = Export::of(&replacement.store(&cx.host.layout), &cx.node, cx.lease.token());
         Ok(kubelet::state(cx).await?.active != "active" && export.is_whole(&cx.host).await?)
     }
 
     /// Stops the kubelet and all containers, including etcd, so that no program changes the files
-    /// that the agent exports. If the kubelet still runs, this first waits until the other members
-    /// of etcd have a quorum without this node's member.
+    /// that the agent exports. If the kubelet is still running, the method first waits until etcd
+    /// has a quorum without this node's member.
     async fn stop(&self, cx: &Context) -> Result<(), StepFailure> {
         if kubelet::state(cx).await?.active == "active" {
             self.gate.wait(cx, Backup::find(cx).await?.as_ref()).await?;
@@ -208,9 +216,9 @@ impl Redeploy {
 
     fn still_here(&self, cx: &Context, since: &str) -> StepFailure {
         StepFailure::Refused(format!(
-            "`{1}` was started on {0} ({since}), but the old system still runs. The saved files of the host are \
-             complete and are kept. Check what the command did. Then run `liftlock retry {0}`, which saves the files \
-             again and runs the command again",
+            "`{1}` was started on {0} ({since}), but the old operating system is still running. The agent \
+             keeps the complete copy that it made of the host's files. Check what the command did. Then \
+             run `liftlock retry {0}`, which saves the files again and reruns the command",
             cx.node,
             self.command.join(" ")
         ))

@@ -77,8 +77,8 @@ impl StepRunner for RemoveEtcdMember {
             return Ok(());
         }
         Err(StepFailure::Refused(format!(
-            "etcd's member {} was removed, and this cannot be rolled back. A new member is added when the machine \
-             joins the cluster again",
+            "the etcd member {} was removed, and the removal cannot be rolled back. A new member is added \
+             when the machine joins the cluster again",
             self.member
         )))
     }

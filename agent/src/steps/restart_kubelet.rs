@@ -16,7 +16,8 @@ pub(super) struct RestartKubelet {
 }
 
 /// Identifies the kubelet's process by its id and its start time. The step stores both in its
-/// [`Mark`]. If the kubelet has restarted since then, for example in a reboot, the step runs again.
+/// [`Mark`]. If the kubelet restarts after the mark is written, for example in a reboot, the step
+/// runs again.
 fn process(state: &UnitState) -> BTreeMap<String, String> {
     [
         ("main-pid".to_owned(), state.main_pid.to_string()),
@@ -51,14 +52,14 @@ impl StepRunner for RestartKubelet {
         Ok(Mark { version: self.version, seen }.write(cx).await?)
     }
 
-    /// Only removes the step's [`Mark`], and does not restart the kubelet. The undo of the step
-    /// `install-kubelet` reinstalls the earlier kubelet and restarts it.
+    /// Only removes the step's [`Mark`]. The kubelet is not restarted here: when the step
+    /// `install-kubelet` is undone, that step reinstalls the earlier kubelet and restarts it.
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         Ok(Mark::remove(cx).await?)
     }
 
-    /// The engine retries this step, because `systemctl` may have been killed. This step does not
-    /// check whether the kubelet starts. The next step does.
+    /// This step can fail if `systemctl` is killed, so the engine retries it. The step does not
+    /// check whether the kubelet starts; the next step checks that.
     fn policy(&self) -> StepPolicy {
         StepPolicy { attempts: 3, ..StepPolicy::default() }
     }

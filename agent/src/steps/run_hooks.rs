@@ -1,5 +1,5 @@
-//! Calls the hooks that the plan names, one after the other. Their commands are in this node's own
-//! configuration.
+//! Calls the hooks that the plan names, one after the other. The command of each hook is defined in
+//! this node's own configuration.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -105,9 +105,9 @@ impl RunHooks {
     }
 }
 
-/// Replaces the command line in an error with `command`, the hook's command as the configuration
-/// gives it. Otherwise the error would also show the environment variables that the agent adds to
-/// the command line.
+/// Replaces the command line in an error with `command`, which is the hook's command from the
+/// configuration. The original command line also contains the environment variables that the agent
+/// adds, and the error should not show them.
 fn in_its_own_words(mut error: HostError, command: &Argv) -> HostError {
     if let HostError::Command { argv, .. }
     | HostError::CommandKilled { argv, .. }

@@ -22,8 +22,8 @@ pub(super) struct SealProtectedPaths;
 
 #[async_trait]
 impl StepRunner for SealProtectedPaths {
-    /// The step is done if the backup contains the record of the protected paths' state. Like the
-    /// backup, this record is kept for the whole plan.
+    /// The step is done if the backup contains the recorded state of the protected paths. All
+    /// leases of a plan use the same backup and the same recorded state.
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         let Some(backup) = Backup::find(cx).await? else { return Ok(Observed::Absent) };
         let sealed = Manifest::of(&cx.host, &backup).await?.is_some();

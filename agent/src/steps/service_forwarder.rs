@@ -39,8 +39,8 @@ pub(super) async fn wait_until_reconnected(cx: &Context) -> HostResult<()> {
             return Ok(());
         }
         let line = format!(
-            "waiting {} s until this cluster's replacement for kube-proxy has reconnected to the restarted API \
-             server; until then, that program could send requests to evicted pods",
+            "waiting {} s for this cluster's kube-proxy replacement to reconnect to the restarted API \
+             server; until it reconnects, it could send requests to evicted pods",
             left.as_millis().div_ceil(1000)
         );
         cx.reporter.line(cx.step, &line);
@@ -53,20 +53,22 @@ pub(super) async fn has_reconnected(cx: &Context) -> HostResult<bool> {
     Ok(time_left(cx).await?.is_zero())
 }
 
-/// How much longer the cluster's replacement for kube-proxy may need to reconnect to the API
-/// server. The wait is measured from the latest start of this node's etcd or API server container.
-/// So a restarted agent waits only for the remaining time.
+/// Some clusters run another program instead of kube-proxy. Returns how much longer the agent must
+/// wait for that program to reconnect to the API server. The wait is measured from the most recent
+/// start of this node's etcd or API server container. A restart of the agent therefore does not
+/// restart the wait.
 async fn time_left(cx: &Context) -> HostResult<Duration> {
     let running = patiently(cx, || cx.host.runtime.running()).await?;
     let pods = API.map(|component| name_of(cx, component));
     let is_api =
         |container: &&RunningContainer| container.namespace == "kube-system" && pods.contains(&container.pod);
-    // A worker has no container of etcd or of the API server. The start time is then 0, which
-    // counts as no recent restart.
+    // A worker runs neither etcd nor an API server, so `started` is `None` there. `None` counts as
+    // the start time 0, which is never a recent restart.
     let started = running.iter().filter(is_api).map(|container| container.created_at_ns).max();
     let started_ms = u64::try_from(started.unwrap_or_default() / 1_000_000).unwrap_or_default();
-    // Use the absolute difference between the two times. If the clock was set back by an hour, the
-    // containers' start time is an hour in the future, and the agent must not wait that long.
+    // Use the absolute difference between now and the containers' start time, because the clock may
+    // have been set back. If it was set back by an hour, the start time lies an hour in the future.
+    // The agent must not wait for that hour.
     let age = Duration::from_millis(cx.host.clock.unix_ms().abs_diff(started_ms));
     let left = RECONNECTS_WITHIN.saturating_sub(age);
     // A cluster with one node needs no wait, because evicted pods cannot run anywhere else.

@@ -11,16 +11,17 @@ use crate::engine::context::Context;
 use crate::engine::step::{PreState, StepFailure};
 use crate::host::Shortcuts;
 
-/// Returns the state that a step writes to the journal before it runs kubeadm. The state lists the
-/// shortcuts (ways to speed up kubeadm) that the agent's configuration allows. It contains no
-/// files, because the backup contains everything that kubeadm changes.
+/// Returns the data that a step writes to the journal before it runs kubeadm. The data lists which
+/// ways to speed up kubeadm ("shortcuts") the agent's configuration allows. No files are saved,
+/// because the backup already has everything that kubeadm changes.
 pub(super) fn capture(cx: &Context) -> Result<PreState, StepFailure> {
     Ok(serde_json::to_value(cx.host.shortcuts)?)
 }
 
-/// Waits until kubeadm has ended. Meanwhile, speeds kubeadm up with the shortcuts that the captured
-/// state `pre` allows, such as deleting outdated mirror pods. If a shortcut fails, the agent only
-/// logs the error, and kubeadm takes its normal time.
+/// Waits until kubeadm has ended. Meanwhile, takes shortcuts that speed kubeadm up, such as
+/// deleting outdated mirror pods. `pre` is the state that the step saved before it ran, and says
+/// which shortcuts are allowed. If a shortcut fails, the agent only logs the error, and kubeadm
+/// takes its normal time.
 pub(super) async fn taken_during<T>(
     cx: &Context,
     pre: &PreState,
@@ -33,7 +34,10 @@ pub(super) async fn taken_during<T>(
         if allowed.end_useless_api_server
             && let Err(error) = useless_api_server::end_each_time(cx, backup).await
         {
-            let text = format!("cannot stop this node's API server early, so kubeadm takes longer: {error}");
+            let text = format!(
+                "cannot stop this node's API server early; this only makes kubeadm slower: \
+                {error}"
+            );
             cx.reporter.line(cx.step, &text);
         }
     };
@@ -41,7 +45,10 @@ pub(super) async fn taken_during<T>(
         if allowed.delete_outdated_mirror_pods
             && let Err(error) = outdated_mirror_pods::delete_each(cx).await
         {
-            let text = format!("cannot delete an outdated mirror pod, so kubeadm takes longer: {error}");
+            let text = format!(
+                "cannot delete an outdated mirror pod; this only makes kubeadm slower: \
+                {error}"
+            );
             cx.reporter.line(cx.step, &text);
         }
     };
@@ -49,8 +56,10 @@ pub(super) async fn taken_during<T>(
         if allowed.report_running_static_pods
             && let Err(error) = pending_mirror_pods::report_each(cx).await
         {
-            let text =
-                format!("cannot set the phase of a mirror pod to Running, so kubeadm takes longer: {error}");
+            let text = format!(
+                "cannot set the phase of a mirror pod to Running; this only makes kubeadm slower: \
+                    {error}"
+            );
             cx.reporter.line(cx.step, &text);
         }
     };

@@ -34,18 +34,20 @@ pub(super) async fn check(
         let found = sha256_of(host.files.as_ref(), &file).await?.unwrap_or_default();
         if !digests.contains(&found) {
             return Err(StepFailure::Refused(format!(
-                "refusing to install the package {file}: the signed plan does not list its SHA-256 {found}. Find out \
-                 why the package differs. If it is genuine, run `liftlock abort`. Then add the SHA-256 to the file \
-                 that you give with --package-digests, and apply the plan again"
+                "refusing to install the package {file}: the signed plan does not list its SHA-256 \
+                 {found}. Find out why the package has this checksum. If the package is genuine, run \
+                 `liftlock abort`. Then add the SHA-256 to the file that you give with --package-digests, \
+                 and apply the plan again"
             )));
         }
     }
     Ok(())
 }
 
-/// Checks the downloaded packages against `digests`, before any program from them runs. `step` is
-/// the preparation that has just ended, and `all` lists every preparation of the plan. Does nothing
-/// if `step` is not `fetch-packages`, or if `digests` is empty.
+/// Checks the downloaded packages against `digests`, before any program from these packages runs.
+///
+/// `all` lists the steps that prepare the node. `step` is the one of these steps that has just
+/// ended. Does nothing if `step` is not `fetch-packages`, or if `digests` is empty.
 pub(crate) async fn after_preparation(
     host: &Host,
     step: &Step,

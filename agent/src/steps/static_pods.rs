@@ -24,9 +24,9 @@ const KUBERNETES: [&str; 3] = ["kube-apiserver", "kube-controller-manager", "kub
 /// The static pod of a local etcd.
 const ETCD: &str = "etcd";
 
-/// kubeadm backs up manifests to folders in /etc/kubernetes/tmp whose names start with this prefix.
-/// The rest of each name is the time of the backup. See `pathManager` in kubeadm 1.20; later
-/// versions use the same names.
+/// The name prefix of kubeadm's manifest backup folders in /etc/kubernetes/tmp. The rest of each
+/// name is the time of the backup. See `pathManager` in kubeadm 1.20; later versions use the same
+/// names.
 const KUBEADM_BACKUP: &str = "kubeadm-backup-manifests-";
 
 /// How long static pods may take to restart after a change of their manifests. kubeadm itself gives
@@ -47,7 +47,7 @@ const ASK_EVERY: Duration = Duration::from_millis(250);
 pub(super) enum Earlier {
     /// The check passes even if a container with an earlier image is still stopping.
     MayLinger,
-    /// The check passes only if every old container has stopped. It also fails if the kubelet will
+    /// The check fails if an old container has not stopped yet. It also fails if the kubelet will
     /// soon restart one of the running static pods.
     Gone,
 }
@@ -180,16 +180,16 @@ pub(super) async fn settle(cx: &Context, backup: Option<&Backup>) -> Result<(), 
     wait_for_own_api_server(cx).await
 }
 
-/// The folders with the manifests that kubeadm has backed up so far.
+/// The names of the existing folders in which kubeadm has backed up manifests.
 pub(super) async fn kubeadm_backups(cx: &Context) -> HostResult<Vec<String>> {
     let mut names = cx.host.files.list(&cx.host.layout.backups()).await?;
     names.retain(|name| name.starts_with(KUBEADM_BACKUP));
     Ok(names)
 }
 
-/// Whether kubeadm has replaced the file at `path` since `backup` was made. When kubeadm replaces a
-/// manifest, it moves the old file into a backup folder of its own. If the upgrade fails, kubeadm
-/// moves the file back.
+/// Whether kubeadm has replaced the manifest at `path` since `backup` was made. The function looks
+/// for the old manifest in kubeadm's own backup folders. kubeadm moves the old manifest into such a
+/// folder when it writes the new one. If the upgrade fails, kubeadm moves the old manifest back.
 pub(super) async fn is_replaced(cx: &Context, backup: &Backup, path: &str) -> HostResult<bool> {
     let name = Utf8Path::new(path).file_name().unwrap_or_default();
     let mut folders = kubeadm_backups(cx).await?;
@@ -205,9 +205,10 @@ pub(super) async fn is_replaced(cx: &Context, backup: &Backup, path: &str) -> Ho
 /// Describes each static pod that does not match its manifest, or whose version is not `version`.
 /// The result is empty if everything is healthy.
 ///
-/// The function asks the container runtime, because the mirror pods in the API are updated late. A
-/// successful run of kubeadm does not prove that the new pods run: kubeadm can report success while
-/// the old API server is still running (kubernetes/kubeadm issue 1617).
+/// The function gets the state of the pods from the container runtime, because the mirror pods in
+/// the API lag behind. A successful run of kubeadm does not prove that the new pods are running.
+/// kubeadm can report success while the old API server is still running (kubernetes/kubeadm issue
+/// 1617).
 pub(super) async fn unlike_manifests(
     cx: &Context,
     expected: &[&str],
@@ -252,19 +253,19 @@ pub(super) async fn unlike_manifests(
 
 /// Describes each static pod that looks healthy, but that the kubelet will soon restart.
 ///
-/// A static pod's uid is a hash of the pod as the kubelet parses it (pkg/kubelet/config/common.go,
-/// `applyDefaults`). A kubelet of another minor version knows different fields, so it computes
-/// different uids and treats every static pod as new. Some seconds after this kubelet starts, it
-/// stops the old containers. Until then everything looks healthy, and only the kubelet knows which
-/// containers it will stop.
+/// The kubelet computes a static pod's uid by hashing the parsed manifest
+/// (pkg/kubelet/config/common.go, `applyDefaults`). A kubelet of another minor version knows
+/// different fields, so it computes different uids and treats every static pod as new. It stops the
+/// old containers a few seconds after it has started. Until then everything looks healthy, and only
+/// the kubelet knows which containers it will stop.
 async fn about_to_end(cx: &Context, running: &[RunningContainer], expected: &[&str]) -> Vec<String> {
     if expected.is_empty() {
         return Vec::new();
     }
     let wanted = match cx.host.kube.pods_of_kubelet().await {
         Ok(pods) => pods,
-        // The request to the kubelet goes through an API server. It may have failed because the
-        // kubelet or the API server is still starting.
+        // The request to the kubelet goes through an API server. The request may have failed
+        // because the kubelet or the API server is still starting.
         Err(error) => {
             return vec![format!("it is unknown which static pods the kubelet will keep ({error})")];
         }
@@ -311,8 +312,8 @@ pub(super) async fn wait_until_like_manifests(
     Ok(wait(cx, expected, version, earlier, LIMIT).await?)
 }
 
-/// Whether the static pods in `expected` run `version` and are not about to be restarted. The check
-/// is repeated for a few seconds before it returns false, because the API server may be busy.
+/// Whether the static pods in `expected` run `version` and are not about to be restarted. The API
+/// server may be busy, so the function retries for a few seconds before it returns false.
 pub(super) async fn are_settled(
     cx: &Context,
     expected: &[&str],
@@ -372,8 +373,9 @@ where
     .await
 }
 
-/// Waits until this node's own API server runs the version in its manifest and is ready. First logs
-/// what the step is waiting for, so that operators see this if the API server does not start.
+/// Waits until this node's own API server is ready and runs the version in its manifest. Logs a
+/// line before the wait, so that operators know what the step is waiting for if the API server does
+/// not start.
 pub(super) async fn wait_for_own_api_server(cx: &Context) -> Result<(), StepFailure> {
     let manifest = Manifest::read(cx, "kube-apiserver").await?;
     if let Some(version) = manifest.and_then(|manifest| manifest.version()) {
@@ -431,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn parser_refuses_an_invalid_manifest_or_the_wrong_component() {
+    fn parser_refuses_a_manifest_that_is_invalid_or_belongs_to_another_component() {
         let yaml = include_bytes!("../../../tests/fixtures/real/files/manifest-kube-apiserver/stdout");
         let manifest = Manifest::parse("kube-apiserver", yaml).unwrap();
         assert_eq!(manifest.version(), Some(KubernetesVersion::new(1, 19, 7)));

@@ -26,7 +26,8 @@ pub(super) struct SwitchRepository {
 }
 
 /// The state before this step: the files that define the node's package sources, and the Kubernetes
-/// version that was installed. After a rollback, the package sources must offer this version again.
+/// version that was installed. After a rollback, the package sources must offer that Kubernetes
+/// version again.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Before {
@@ -83,10 +84,11 @@ impl StepRunner for SwitchRepository {
 
 /// Switches the node's package repositories to the minor of `version`. Does nothing if they are
 /// switched already, or if one repository serves all minors. `purpose` says whether the lease
-/// upgrades the node or rolls it back, so that an error can name the right command.
+/// upgrades the node or rolls it back. Error messages need this to suggest the right command.
 ///
-/// A rollback calls this function right before it reinstalls the earlier packages. It cannot rely
-/// on undoing the step `switch-repository`, because that happens only after the reinstallation.
+/// A rollback calls this function right before it reinstalls the earlier packages. The rollback
+/// cannot rely on undoing the step `switch-repository`, because it undoes that step only after the
+/// reinstallation.
 pub(super) async fn lead_to(
     cx: &Context,
     version: KubernetesVersion,

@@ -38,8 +38,8 @@ impl UpgradeEtcd {
             && static_pods::unlike_manifests(cx, &["etcd"], None, Earlier::Gone).await?.is_empty())
     }
 
-    /// Sets the tag of etcd's image in kubeadm-config. If `tag` is `None`, restores the operator's
-    /// own setting.
+    /// Sets etcd's image tag in kubeadm-config to `tag`. If `tag` is `None`, restores the setting
+    /// to what the operator had configured.
     async fn name(cx: &Context, tag: Option<&str>) -> HostResult<()> {
         patiently(cx, || async { cx.host.kube.pin_etcd(&cx.permit()?, tag).await }).await
     }
@@ -74,8 +74,9 @@ impl UpgradeEtcd {
 impl StepRunner for UpgradeEtcd {
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         let (runs, kube) = (self.runs(cx).await?, &cx.host.kube);
-        // Retry the API request only if etcd already runs the planned release. With any other
-        // release, the step is incomplete regardless of the API server's answer.
+        // If etcd already runs the planned release, retry the API request after a failure. If etcd
+        // runs another release, one attempt is enough: the step is then incomplete, whatever the
+        // API server answers.
         let pin = if runs { patiently(cx, || kube.etcd_pin()).await } else { kube.etcd_pin().await };
         // This step temporarily changes etcd's image tag in kubeadm-config. If the API server does
         // not answer, assume that the tag has not been changed back yet.
@@ -87,19 +88,18 @@ impl StepRunner for UpgradeEtcd {
         })
     }
 
-    /// Captures only which shortcuts the agent's configuration allows. A shortcut is a way to speed
-    /// up kubeadm.
+    /// Saves only the agent's settings for speeding up kubeadm (see `shortcuts`).
     ///
-    /// A rollback needs no captured files. It takes the manifests from the node's backup, and it
-    /// reads the earlier tag of etcd's image from kubeadm-config.
+    /// A rollback needs no files from this function. It takes the manifests from the node's backup,
+    /// and reads the earlier tag of etcd's image from kubeadm-config.
     async fn capture(&self, cx: &Context) -> Result<PreState, StepFailure> {
         shortcuts::capture(cx)
     }
 
     async fn run(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
         let command = Self::command();
-        // If kubeadm is already running, skip these preparations. They need an API server, and it
-        // is possible that no API server answers while kubeadm runs.
+        // If kubeadm is already running, skip these preparations. They need an API server, and all
+        // API servers may be down while kubeadm runs.
         if !command.is_there(cx).await? {
             missing_manifests::put_back(cx, Some(&Backup::require(cx).await?)).await?;
             self.require_same_version(cx).await?;

@@ -1,20 +1,21 @@
 //! Stops this node's API server early if it cannot serve anyone and only delays kubeadm's upgrade
 //! of the control plane.
 //!
-//! From Kubernetes 1.33 on, a kubelet uses the API server of its own node. Two waits then make up
-//! most of kubeadm's time:
+//! From Kubernetes 1.33 on, a kubelet uses the API server of its own node. On these versions,
+//! kubeadm spends most of its time waiting in two cases:
 //!
-//! - Before the kubelet starts the new etcd, it deletes the mirror pod of the old etcd. It sends
-//!   this request to an API server whose etcd has just stopped, and gives up after half a minute.
-//! - When the old API server has to stop, it waits its full grace period of 30 s for watches, which
-//!   never end on their own.
+//! - Before the kubelet starts the new etcd, it asks the API server to delete the mirror pod of the
+//!   old etcd. The API server cannot answer, because its etcd has just stopped. The kubelet gives
+//!   up after half a minute.
+//! - When the old API server has to stop, it waits for open watches to end. Watches never end on
+//!   their own, so it waits for its full grace period of 30 s.
 //!
 //! In both cases the API server serves no one, so the agent stops it. The clients of the API server
 //! would have to reconnect half a minute later anyway.
 //!
 //! In the first case, the agent stops the API server only after the kubelet has sent its request.
-//! If the agent stopped it earlier, the API server would restart, receive the request, and again
-//! not answer.
+//! If the agent stopped it earlier, the API server would restart, receive the request, and still be
+//! unable to answer.
 //!
 //! If `end-useless-api-server = false` is in the agent's configuration, the agent does not stop the
 //! API server, and kubeadm waits in both cases.
@@ -30,14 +31,14 @@ use crate::host::{HostResult, RunningContainer};
 const API_SERVER: &str = "kube-apiserver";
 const ETCD: &str = "etcd";
 
-/// The grace period in which the old API server may finish its requests after kubeadm has replaced
-/// its manifest. An API server whose etcd has stopped gets no grace period, because all its
+/// After kubeadm has replaced the API server's manifest, the old API server has this much time to
+/// finish its requests. If its etcd has stopped, the API server gets no such time, because all its
 /// requests would fail.
 const GRACE: Duration = Duration::from_secs(3);
 
-/// How long the kubelet may take to notice a new manifest (inotify). The agent waits this long
-/// before it stops the old API server. Otherwise the kubelet would restart the server from the old
-/// manifest.
+/// How long the kubelet may take to notice a new manifest through inotify. The agent waits this
+/// long before it stops the old API server. Otherwise the kubelet would use the old manifest to
+/// restart the API server.
 const NOTICED: Duration = Duration::from_secs(3);
 
 /// The kubelet checks repeatedly whether an old static pod has stopped. These are the shortest and
@@ -61,8 +62,8 @@ enum Useless {
 
 /// Finds a running API server that can no longer serve any client, and returns it with the reason.
 ///
-/// Returns `None` if two API server containers run, because one of them may still use the port or
-/// may be the new API server.
+/// Returns `None` if two API server containers are running. In that case, one of them may still use
+/// the port, or one of them may be the new API server.
 ///
 /// `new_image` is the image in the API server's manifest, or `None` if the manifest has not changed
 /// during the upgrade.
@@ -83,9 +84,9 @@ fn useless<'a>(
     useless.then_some((why, api_server))
 }
 
-/// Stops this node's API server when it can no longer serve any client. This happens at most twice:
-/// once after kubeadm has replaced etcd's manifest, and once after it has replaced the API server's
-/// manifest.
+/// Stops this node's API server when the server can no longer serve any client. The server is
+/// stopped at most twice: once after kubeadm has replaced etcd's manifest, and once after kubeadm
+/// has replaced the API server's manifest.
 pub(super) async fn end_each_time(cx: &Context, backup: &Backup) -> Result<(), StepFailure> {
     let before = Before::read(cx, backup).await?;
     let clock = &cx.host.clock;
@@ -119,8 +120,8 @@ pub(super) async fn end_each_time(cx: &Context, backup: &Backup) -> Result<(), S
 }
 
 /// Returns the time by which the kubelet will have asked the API server to delete the old etcd's
-/// mirror pod. The kubelet checks the old etcd at intervals. It sends the request as soon as it
-/// finds that this etcd has stopped.
+/// mirror pod. The kubelet checks the old etcd at intervals, and sends this request as soon as it
+/// finds that the old etcd has stopped.
 fn asked_by(etcd_replaced: Duration, etcd_gone: Duration) -> Duration {
     let (earliest, latest) = LOOKS_AGAIN;
     let from = if etcd_gone < etcd_replaced + earliest { etcd_replaced } else { etcd_gone };
@@ -130,8 +131,8 @@ fn asked_by(etcd_replaced: Duration, etcd_gone: Duration) -> Duration {
 async fn end(cx: &Context, why: Useless, old: &RunningContainer) -> Result<(), StepFailure> {
     let (why, grace) = match why {
         Useless::WithoutEtcd => (
-            "its etcd has stopped, and the kubelet does not start the new etcd while it waits for an answer from this \
-             API server",
+            "the etcd on this node has stopped, and the kubelet waits for an answer from this API server \
+             before it starts the new etcd",
             Duration::ZERO,
         ),
         Useless::Replaced => ("the new API server starts only after the old one has stopped", GRACE),
@@ -194,7 +195,7 @@ mod tests {
     /// The kubelet deletes the mirror pod of the old etcd through the API server. The agent must
     /// not stop the API server until the kubelet has sent this request.
     #[test]
-    fn api_server_is_not_stopped_before_the_kubelet_can_delete_the_old_etcd_mirror_pod() {
+    fn agent_delays_stopping_the_api_server_so_that_the_kubelet_can_delete_the_etcd_mirror_pod() {
         let at = Duration::from_secs;
         assert_eq!(asked_by(at(100), at(108)), at(115));
         assert_eq!(asked_by(at(100), at(112)), at(127), "the kubelet may have checked at 110");
@@ -204,7 +205,7 @@ mod tests {
 
     // Invariant: NODE-3
     #[test]
-    fn agent_may_stop_the_api_server_if_etcd_is_down_because_kubeadm_is_replacing_etcd() {
+    fn agent_may_stop_the_api_server_while_etcd_is_down_for_its_upgrade() {
         let old = container("kube-apiserver", "kube-apiserver:v1.35.3");
         let etcd = container("etcd", "etcd:3.6.6-0");
         assert_eq!(found(true, None, &[old.clone(), etcd.clone()]), None);
@@ -215,7 +216,7 @@ mod tests {
 
     // Invariant: NODE-3
     #[test]
-    fn agent_is_allowed_to_stop_an_api_server_with_an_outdated_image() {
+    fn agent_may_stop_an_api_server_that_runs_an_outdated_image() {
         let old = container("kube-apiserver", "kube-apiserver:v1.35.3");
         let new = container("kube-apiserver", "kube-apiserver:v1.36.2");
         assert_eq!(found(true, NEW, std::slice::from_ref(&old)), Some(Useless::Replaced));

@@ -12,7 +12,7 @@ use crate::backup::Backup;
 use crate::engine::context::{Context, TimeSpent};
 use crate::engine::step::{Observed, PreState, StepFailure, StepRunner};
 
-/// How long a running API server may take to answer.
+/// The time limit for the answer of an API server that is already running.
 const AT_ONCE: Duration = Duration::from_secs(5);
 
 pub(super) struct VerifyControlPlane {
@@ -44,8 +44,8 @@ impl StepRunner for VerifyControlPlane {
             return Ok(());
         }
         Err(StepFailure::Unproven(format!(
-            "the containers of {0} run {1}, but kubeadm-config has {cluster}: `kubeadm upgrade apply` has not finished; \
-             run `liftlock retry {0}`",
+            "the containers on {0} already run version {1}, but kubeadm-config still has version \
+             {cluster}, so `kubeadm upgrade apply` has not finished: run `liftlock retry {0}`",
             cx.node, self.version
         )))
     }

@@ -2,13 +2,13 @@
 //!
 //! On a control plane, the step also checks these conditions:
 //!
-//! - The static pods have restarted with the new kubelet.
+//! - The new kubelet has restarted the static pods.
 //! - kube-controller-manager and kube-scheduler have leaders.
 //! - If the cluster uses another program instead of kube-proxy, this program has reconnected to the
 //!   API server.
 //!
-//! The drain of the next node depends on these conditions. The control plane checks them because a
-//! worker has no permission to do so.
+//! These conditions must be true before the next node is drained. They are checked on the control
+//! plane, because a worker has no permission to check them.
 
 use async_trait::async_trait;
 use futures::join;

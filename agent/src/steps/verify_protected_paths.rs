@@ -1,6 +1,5 @@
 //! Checks the protected paths after the upgrade. The class of a path, such as `sealed`, says which
-//! changes are allowed. If a change is not allowed and the upgrade may have caused it, the step
-//! undoes it.
+//! changes are allowed. The step undoes any forbidden change that the upgrade may have caused.
 
 use async_trait::async_trait;
 

@@ -62,8 +62,8 @@ pub(super) fn say(line: &str) -> Op {
 }
 
 impl Op {
-    /// The name of the change that this action makes. `None` if it changes nothing. Tests compare
-    /// these names.
+    /// The name under which tests see the change that this action makes. `None` if the action
+    /// changes nothing.
     fn change(&self) -> Option<String> {
         Some(match self {
             Self::Common(action) => return kubeadm::change(action),
@@ -78,8 +78,8 @@ impl Op {
         })
     }
 
-    /// Removes this action from the front of `unit`'s queue, and carries it out. `unit` is the name
-    /// of a systemd unit.
+    /// Removes this action from the front of the queue of the systemd unit `unit`, and carries the
+    /// action out.
     fn apply(&self, world: &mut World, node: &str, unit: &str) {
         if let Some(unit) = world.machine_mut(node).and_then(|machine| machine.units.get_mut(unit)) {
             unit.ops.pop_front();
@@ -115,7 +115,8 @@ impl Op {
     /// Returns true if this action must still wait, for example for a static pod to start.
     fn waits_for(&self, world: &World, node: &str) -> bool {
         match self {
-            // kubeadm reads the pod's hash and phase through the API.
+            // kubeadm reads the static pod's hash and phase from the API server, so it also waits
+            // while the API server is down.
             Self::Common(Action::AwaitStaticPod(component)) => {
                 let is_running = |machine: &Machine| {
                     let container = machine.containers.get(*component);
@@ -131,7 +132,7 @@ impl Op {
 
 impl NodeTwin {
     /// Simulates a command in the systemd unit `name`. If the unit already runs the same command,
-    /// waits for its end instead of starting it again.
+    /// waits until that command ends, and does not start it again.
     pub(super) async fn child(
         &self,
         name: &str,

@@ -30,12 +30,12 @@ pub struct NodeObject {
     pub not_raised: bool,
     /// Whether the Node has the label of a control plane.
     pub control_plane: bool,
-    /// The Node's labels, except those for the control plane and the zone.
+    /// The Node's labels, except the control-plane label and the zone label.
     pub labels: BTreeMap<String, String>,
     /// The label `topology.kubernetes.io/zone`. Empty if it is missing.
     pub zone: String,
-    /// The value of the annotation that says what Liftlock does if this node's drain is blocked.
-    /// Empty if the Node has no such annotation.
+    /// The value of the Node's annotation for blocked drains. The annotation tells Liftlock what to
+    /// do if this node's drain is blocked. Empty if the Node has no such annotation.
     pub on_blocked: String,
     /// kubeadm's annotation with the container runtime's socket.
     pub cri_socket: Option<String>,
@@ -69,9 +69,9 @@ pub struct Budget {
 /// and the tag that Liftlock has set in its place.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Pin {
-    /// The tag of etcd's image that the operator has set. Empty if kubeadm chooses the tag.
+    /// The etcd image tag that the operator has set. Empty if kubeadm chooses the tag.
     pub image_tag: String,
-    /// The tag of etcd's image that Liftlock has set in place of the operator's tag.
+    /// The etcd image tag with which Liftlock has replaced the operator's tag.
     pub replaced_by: Option<String>,
 }
 

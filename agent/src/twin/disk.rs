@@ -65,7 +65,7 @@ impl Disk {
         self.folders.retain(|at, _| kept(at));
     }
 
-    /// Removes everything, but keeps the folder `path`, its content, and the folders above it.
+    /// Removes everything except the folder `path`, its content, and the folders above it.
     pub(super) fn keep_only(&mut self, path: &Utf8Path) {
         let kept = |at: &String| Utf8Path::new(at).starts_with(path) || path.starts_with(at);
         self.files.retain(|at, _| kept(at));

@@ -14,12 +14,12 @@ use async_trait::async_trait;
 /// messages end in the middle of a database page.
 const CHUNK: usize = 7000;
 
-/// The revision and the number of keys that every simulated etcd member reports. Both stay the same
-/// when the cluster's objects change, because no test needs them to change.
+/// Every simulated etcd member reports this revision and this number of keys. Both values stay the
+/// same even when the cluster's objects change, because no test needs other values.
 const REVISION: u64 = 42;
 const KEYS: u64 = 17;
 
-/// The position of the name of the first bucket, `key`, in bytes from the start of the database.
+/// The name of the database's first bucket, `key`, is stored at this byte offset.
 const NAME_OF_THE_FIRST_BUCKET: usize = 3 * 4096 + 16 + 2 * 16;
 
 static DATABASE: LazyLock<Vec<u8>> = LazyLock::new(|| database_at(REVISION));

@@ -1,4 +1,4 @@
-//! Faults, and when they happen.
+//! The faults that a test can inject into a simulated node, and the moments at which they occur.
 
 use super::world::World;
 
@@ -18,11 +18,11 @@ pub enum Fault {
     PowerFails,
 }
 
-/// Observes every change before it is made. It can return a fault that happens instead of the
-/// change.
+/// An observer that is called before every change. The observer can return a fault, which then
+/// happens instead of the change.
 pub trait Watch: Send + Sync {
-    /// Returns the fault that happens instead of this change, if any. `world` is the state before
-    /// the change.
+    /// Returns a fault to inject in place of `change`, or `None` to let the change happen. `world`
+    /// is the state before the change.
     fn before(&self, world: &World, node: &str, change: &str) -> Option<Fault>;
 }
 
@@ -52,8 +52,8 @@ pub(super) struct Faults {
 #[derive(Debug, Clone)]
 struct Armed {
     node: String,
-    /// The number of the change at which the fault happens. The next change on the node has the
-    /// number 1.
+    /// Selects the change to the node that triggers the fault: 1 is the next change, 2 is the
+    /// change after that.
     nth: usize,
     fault: Fault,
 }

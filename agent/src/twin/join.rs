@@ -1,5 +1,5 @@
-//! Simulates machines that join the cluster, and the control plane that creates the credentials
-//! with which they join.
+//! Simulates machines that join the cluster. Also simulates how a control plane creates the join
+//! credentials for these machines.
 
 use async_trait::async_trait;
 use liftlock_proto::name::PlanId;
@@ -29,7 +29,7 @@ AQH/BAUwAwEB/zAFBgMrZXADQQBAuJZD1QanCAT8i+hdIWre7u6ixj1ktw+3s46W\n\
 QNMGaUumdY0zu7xVu4fNC4O8JEV4atdPJJWR2/54lUWNXj4M\n\
 -----END CERTIFICATE-----\n";
 
-/// The key for the certificates that kubeadm stores encrypted in the cluster.
+/// The key that decrypts the certificates that kubeadm stores in the cluster.
 pub(super) const CERTIFICATE_KEY: &str = "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08";
 
 /// Asks a control plane of the simulated cluster for an invitation, as a coordinator would. An
@@ -67,7 +67,7 @@ impl Invitations for Inviter {
     }
 }
 
-/// A simulated node. Its address is its name.
+/// Returns a simulated node that uses `name` as both its name and its address.
 pub(super) fn host(name: &str) -> Node {
     Node { name: name.to_owned(), address: name.to_owned() }
 }

@@ -53,7 +53,8 @@ impl NodeTwin {
     }
 }
 
-/// The address of a control plane's own API server, which its kubelet uses.
+/// The address of the API server on this control plane node. The node's kubelet connects to this
+/// address.
 pub(super) fn api_server(node: &str) -> String {
     format!("https://{node}:6443")
 }

@@ -22,7 +22,8 @@ pub(super) const SECOND_RUNTIME: &str = "/var/run/crio/crio.sock";
 /// kubeadm's error if there are two runtimes and no option selects one.
 pub(super) const SEVERAL_RUNTIMES: &str = "found multiple CRI endpoints on the host";
 
-/// How long `kubeadm upgrade apply` waits for the Job that it runs first.
+/// How long `kubeadm upgrade apply` waits for its health check Job, which it runs before the
+/// upgrade.
 const JOB: Duration = Duration::from_secs(15);
 /// How long `kubeadm upgrade` waits for the mirror pod of the node's API server.
 const MIRROR_POD: Duration = Duration::from_mins(1);
@@ -37,7 +38,8 @@ pub(super) fn script(world: &World, node: &str, arguments: &[&str]) -> Result<Ve
             if has(SECOND_RUNTIME) && !options.iter().any(|option| option.starts_with("--cri-socket=")) {
                 return Err(SEVERAL_RUNTIMES.to_owned());
             }
-            // kubeadm resets as much as it can, even if the API server or etcd is unavailable.
+            // `kubeadm reset` cleans up as much as it can, even if the API server or etcd is
+            // unavailable.
             let mut actions =
                 reset(is_member(node) && has("/etc/kubernetes/admin.conf") && world.api_is_up());
             if options.contains(&"--skip-phases=remove-etcd-member") {
@@ -272,8 +274,8 @@ mod tests {
         }
     }
 
-    /// Removes the timestamp or random number from the name of kubeadm's temporary folder in an
-    /// output line.
+    /// Takes a line of kubeadm's output. If the line names kubeadm's temporary folder, removes the
+    /// timestamp or random number from that name.
     fn timeless(line: &str) -> String {
         let is_time = |c: char| c.is_ascii_digit() || c == '-';
         match line.split_once("-manifests") {
@@ -337,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn simulated_kubeadm_leaves_only_backup_files_that_the_real_kubeadm_leaves_too() {
+    fn simulated_kubeadm_creates_only_backup_files_that_the_real_kubeadm_also_creates() {
         const TMP: &str = "/etc/kubernetes/tmp";
         let twin = cluster();
         let apply = argv::kubeadm_upgrade_apply(TO, &[]);
@@ -358,7 +360,7 @@ mod tests {
 
     /// Every simulated line must appear in the real output, in the same order.
     #[test]
-    fn simulated_kubeadm_join_and_reset_match_the_real_output() {
+    fn output_of_the_simulated_kubeadm_join_and_reset_matches_the_real_output() {
         let twin = Twin::new(Shape { control_planes: 3, workers: 1, version: FROM, offered: FROM });
         for (machine, control_plane) in [("n1", true), ("n2", false)] {
             let token = "abcdef.0123456789abcdef";

@@ -14,8 +14,8 @@ use crate::host::Space;
 
 const SOURCES: &str = "/etc/apt/sources.list.d/kubernetes.list";
 
-/// After an API server restarts, the controller-manager and the scheduler need this long to work
-/// again.
+/// How long the controller manager and the scheduler take to resume work after an API server
+/// restarts.
 pub(super) const BACK_OFF: Duration = Duration::from_secs(30);
 
 /// A package on the machine.
@@ -46,8 +46,8 @@ pub struct Kubelet {
     pub started: Duration,
     /// The version that the kubelet's binary had when the process started.
     pub version: KubernetesVersion,
-    /// Whether the kubelet has already searched for unknown containers since its start. A container
-    /// is unknown if it belongs to none of the kubelet's pods.
+    /// Whether the kubelet has searched for unknown containers since it started. A container is
+    /// unknown if it belongs to none of the kubelet's pods.
     pub has_looked: bool,
 }
 
@@ -79,8 +79,8 @@ pub(super) struct Unit {
     pub(super) argv: Vec<String>,
     /// The actions that the unit's command has not carried out yet.
     pub(super) ops: VecDeque<Op>,
-    /// The manifests that kubeadm moves back if it fails. Each entry has a manifest's current path
-    /// and its original path.
+    /// The manifests that kubeadm has moved and will move back if it fails. Each entry has a
+    /// manifest's current path and its original path.
     pub(super) moved: Vec<(Utf8PathBuf, Utf8PathBuf)>,
     pub(super) failure: Option<Failure>,
 }
@@ -116,8 +116,8 @@ pub struct Machine {
     pub listed: BTreeSet<u16>,
     /// The running kubelet. `None` if it is stopped.
     pub kubelet: Option<Kubelet>,
-    /// Files that commands have written or moved and that are not synced to the disk yet, with the
-    /// time of the change.
+    /// Files that are not synced to the disk yet, each with the time at which a command wrote or
+    /// moved it.
     pub unsynced: BTreeMap<String, Duration>,
     /// The containers of static pods by name.
     pub containers: BTreeMap<String, Container>,
@@ -165,9 +165,9 @@ impl Machine {
         }
     }
 
-    /// Returns true if the package manager can find the packages of `version`. With one repository
-    /// for each minor version, this requires that the right repository is configured and that its
-    /// package lists are downloaded.
+    /// Returns true if the package manager can find the packages of `version`. If each minor
+    /// version has its own repository, the repository for `version` must be configured, and its
+    /// package lists must be downloaded.
     pub(super) fn leads_to(&self, version: KubernetesVersion) -> bool {
         self.minor_of_sources().is_none_or(|minor| minor == version.minor && self.listed.contains(&minor))
     }
@@ -184,8 +184,8 @@ impl Machine {
         self.disk.read(&manifest::path(component))
     }
 
-    /// The container of a static pod, as the running kubelet starts it. `None` if its manifest is
-    /// missing or incomplete.
+    /// Returns the container that the running kubelet would start for a static pod. `None` if the
+    /// pod's manifest is missing or incomplete, or if the kubelet is not running.
     pub(super) fn container(&self, component: &str, created: Duration) -> Option<Container> {
         let manifest = self.manifest(component)?;
         let image = image_of(std::str::from_utf8(manifest).ok()?)?.to_owned();

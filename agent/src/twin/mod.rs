@@ -1,17 +1,21 @@
-//! A simulated kubeadm cluster in memory, behind the [`Host`] traits. It keeps its state, so a step
-//! that is run, interrupted, run again and undone leaves the same state as on real nodes.
+//! An in-memory simulation of a kubeadm cluster. It implements the [`Host`] traits. The simulation
+//! keeps its state between calls. So a step can be run, interrupted, run again and undone, with the
+//! same result as on real nodes.
 //!
-//! The decisions and files of kubeadm are in [`model`], which the stand-in programs of the
-//! end-to-end tests use too.
+//! [`model`] contains kubeadm's decisions and the files that kubeadm writes. The stand-in programs
+//! of the end-to-end tests use the same module.
 //!
-//! The simulation behaves like the real programs whose output is recorded in `tests/fixtures/real`.
-//! For example, kubeadm moves the old manifest away before it moves the new one in. It treats a
-//! node without `kube-apiserver.yaml` as a worker and reports success. Installing a held package
-//! removes the hold. The API shows a kubelet's new version some time after its restart. Commands
-//! continue when the agent ends.
+//! The simulation behaves like the real programs. Their output is recorded in
+//! `tests/fixtures/real`. For example:
+//!
+//! - kubeadm moves the old manifest away before it moves the new one in.
+//! - kubeadm treats a node without `kube-apiserver.yaml` as a worker and reports success.
+//! - Installing a held package removes the hold.
+//! - After a kubelet restarts, the API shows the kubelet's new version only after a delay.
+//! - Commands keep running after the agent exits.
 //!
 //! Time is virtual and advances only when nothing else can happen, so runs are fast and repeatable.
-//! Every change is counted, and a fault can happen before any of them: see [`Fault`].
+//! Every change is counted, and a fault can happen before any change: see [`Fault`].
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
@@ -62,7 +66,7 @@ use node::NodeTwin;
 pub struct Shape {
     /// The number of control planes: `cp1`, `cp2`, …, each with a member of etcd.
     pub control_planes: usize,
-    /// The number of workers: `w1`, `w2`, …
+    /// The number of workers. They are named `w1`, `w2`, …
     pub workers: usize,
     /// The version of all nodes.
     pub version: KubernetesVersion,

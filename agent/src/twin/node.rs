@@ -9,7 +9,7 @@ use super::machine::Machine;
 use super::world::World;
 use crate::host::{HostError, HostResult};
 
-/// The error of a server that refuses a request or does not answer.
+/// Builds the error for a request that a server has refused or has not answered.
 pub(super) fn refusal(what: &str, endpoint: &str, why: &str, transient: bool) -> HostError {
     HostError::Api { what: what.to_owned(), endpoint: endpoint.to_owned(), why: why.to_owned(), transient }
 }

@@ -31,19 +31,18 @@ const REMOVED_POD: Duration = Duration::from_secs(4);
 const MIRROR_POD: Duration = Duration::from_secs(34);
 /// The delay before the kubelet starts a new controller-manager or scheduler. At the kubelet's
 /// first check the old container still runs, so the new container starts only at the second check.
-/// A real kubelet waits 10 to 15 s. The simulated delay is shorter, because the tests go through it
-/// thousands of times.
+/// A real kubelet waits 10 to 15 s. The simulated delay is shorter, because it occurs thousands of
+/// times in the tests.
 const SECOND_CHECK: Duration = Duration::from_secs(5);
-/// How long the mirror pod of a new API server has the phase `Pending`. The phase changes only when
-/// the kubelet has reconnected its watch of pods, which takes a real kubelet 20 to 45 s. The
-/// simulated delay is shorter, to keep the tests fast.
+/// How long the mirror pod of a new API server stays in the phase `Pending`. The phase changes only
+/// after the kubelet has re-established its watch on pods. A real kubelet needs 20 to 45 s for
+/// this. The simulated delay is shorter, to keep the tests fast.
 const BROKEN_WATCH: Duration = Duration::from_secs(4);
 /// How long a kubelet needs to report its status after a start.
 const REPORT_DELAY: Duration = Duration::from_secs(5);
-/// The time from the start of a kubelet until it stops the containers that it does not recognise.
-/// For example, a kubelet does not recognise a static pod's container if a kubelet of another minor
-/// version started it. The kubelet stops such containers only after its node has been Ready for
-/// some time.
+/// How long a newly started kubelet waits before it stops unknown containers. For example, a static
+/// pod's container is unknown if a kubelet of another minor version started it. The kubelet stops
+/// such containers only after its node has been Ready for some time.
 const UNKNOWN_CONTAINERS: Duration = Duration::from_secs(8);
 /// How long a pod needs to start.
 const POD_START: Duration = Duration::from_secs(2);
@@ -56,7 +55,7 @@ const EPOCH_MS: u64 = 1_795_273_207_000;
 enum Event {
     /// The kubelet checks its manifests.
     LookAtManifests(String),
-    /// The kubelet checks for containers that it does not know.
+    /// The kubelet searches for unknown containers, which belong to none of its pods.
     LookAtContainers(String),
     /// Stops a static pod's container, because the kubelet found that the pod's manifest was
     /// missing. The last field identifies the container by its creation time. If a newer container
@@ -162,7 +161,7 @@ impl World {
         world
     }
 
-    /// Adds a node in the state that `kubeadm init` or `kubeadm join` leaves.
+    /// Adds a node. The node is in the same state as after `kubeadm init` or `kubeadm join`.
     fn join(&mut self, name: String, control_plane: bool, version: KubernetesVersion) {
         let mut machine = blank(&name, version);
         for action in self.newcomer(&name, control_plane).join() {
@@ -410,7 +409,7 @@ impl World {
         }
     }
 
-    /// Makes the simulated time pause at `at`, so that waiting futures can run.
+    /// Registers `at` as a moment at which the simulated clock stops and lets waiting futures run.
     pub fn wake_at(&mut self, at: Duration) {
         self.wakes.insert(at);
     }
@@ -558,7 +557,8 @@ impl World {
     }
 }
 
-/// A machine on which only kubeadm, kubelet and kubectl are installed, in this version.
+/// A machine that has only the packages kubeadm, kubelet and kubectl. All three have the version
+/// `version`.
 fn blank(name: &str, version: KubernetesVersion) -> Machine {
     let release = Release(version);
     let mut images: BTreeSet<String> = release.images(release.registry()).into_iter().collect();

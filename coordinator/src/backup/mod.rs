@@ -56,15 +56,16 @@ pub enum BackupError {
         .0.display()
     )]
     NoCa(PathBuf),
-    /// The coordinator that answered has a different CA than the state folder.
+    /// The coordinator that answered does not use the CA that is in the state folder.
     #[error(
-        "the command has reached another coordinator, not the one whose state folder is {}: run the command without \
+        "the coordinator that answered does not use the state folder {}: run the command without \
          --coordinator and --identity",
         .0.display()
     )]
     OtherCoordinator(PathBuf),
     /// Another user owns the state folder.
-    #[error("only root and the owner of {} may use the coordinator's state folder: run the command as root", .0.display())]
+    #[error("only root and the folder's owner may use the coordinator's state folder {}: run the command \
+        as root", .0.display())]
     NotOwner(PathBuf),
     /// A running coordinator uses the state folder.
     #[error(
@@ -75,8 +76,8 @@ pub enum BackupError {
     Running(PathBuf),
     /// The state folder is not empty.
     #[error(
-        "{} already has the state of a coordinator, so nothing was changed: give --replace to restore the backup \
-         anyway; the present state then moves to another folder",
+        "{} already contains the state of a coordinator, so nothing was changed. To restore the backup \
+         anyway, give --replace, which moves the current state to another folder",
         .0.display()
     )]
     Occupied(PathBuf),

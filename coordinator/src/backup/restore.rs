@@ -31,10 +31,10 @@ pub struct Restored {
     /// The folder that now holds the coordinator's previous state. `None` if there was no previous
     /// state.
     pub earlier: Option<PathBuf>,
-    /// If the backup contains an unfinished rollout, this says how the restore stopped it. `None`
-    /// if the restore changed no rollout.
+    /// How the restore stopped the unfinished rollout that the backup contains. `None` if the
+    /// restore changed no rollout.
     pub stopped: Option<Stopped>,
-    /// Whether the replaced state had a CA that the restored state lacks.
+    /// Whether the restore has discarded a CA that the coordinator had before the restore.
     pub dropped_ca: bool,
 }
 
@@ -80,13 +80,18 @@ pub fn restore(
 struct Authorities {
     ca: KeyAndCertificate,
     next: Option<KeyAndCertificate>,
-    /// Whether the replaced state had a CA that is neither `ca` nor `next`.
+    /// Whether the restore discards a CA. True if the coordinator used a CA before the restore that
+    /// is neither `ca` nor `next`.
     dropped_ca: bool,
 }
 
 impl Authorities {
-    /// Takes the CAs from the backup. But if the backup contains the CA that is now in the folder
-    /// `present`, keeps the progress that the rotation has made since the backup.
+    /// Chooses the CA and the next CA for the restored state. The choice must not undo a CA
+    /// rotation. Normally both CAs come from the backup.
+    ///
+    /// The folder `present` holds the current CA. If the backup also contains the current CA, the
+    /// restored state keeps that CA. The next CA then comes from `present`. If `present` has no
+    /// next CA, the backup's next CA is used.
     fn choose(backup: &Backup, present: &Path, clock: &dyn Clock) -> Result<Self, FileError> {
         let (in_use, present_next) = (ca_fingerprint(present)?, rotation::intact_next_ca(present, clock)?);
         let used = [in_use.clone(), present_next.as_ref().and_then(KeyAndCertificate::fingerprint)];
@@ -228,8 +233,9 @@ mod tests {
         rotation::finish(&folder).unwrap();
         started(state.path());
         assert!(restored(&during, 4_000) == (new, None, false));
-        // This backup was made before the rotation started, so it does not show that the current CA
-        // is the successor of the backup's CA. The restore therefore goes back to the old CA.
+        // This backup was made before the CA rotation started. The restore therefore cannot tell
+        // that the rotation replaced the backup's CA with the current CA, and it reinstates the
+        // backup's CA.
         assert!(restored(&before, 5_000) == (old, None, true));
     }
 

@@ -13,9 +13,8 @@ use crate::identity::token::TokenRecord;
 use crate::store::records::{Change, Saved};
 use crate::store::{Store, StoreError};
 
-/// How many fencing tokens a restored coordinator skips, so that it uses no token twice. The number
-/// is larger than the number of leases that any coordinator grants between a backup and its
-/// restore.
+/// How many fencing tokens a restored coordinator skips, so that it uses no token twice. No
+/// coordinator grants this many leases between the time of a backup and the time of the restore.
 const SKIPPED_TOKENS: u64 = 1_000_000;
 
 /// If a backup contains an unfinished rollout, restoring the backup stops that rollout. This type
@@ -24,12 +23,11 @@ const SKIPPED_TOKENS: u64 = 1_000_000;
 pub enum Stopped {
     /// The rollout is paused.
     Paused(KubernetesVersion),
-    /// The rollout was already halted, for example because a node had failed. The restore has also
-    /// paused it.
+    /// The rollout was already halted, for example because a node had failed. Restoring the
+    /// coordinator's backup has also paused the rollout.
     Halted(KubernetesVersion),
-    /// The restore has ended the rollout, because the backup was made during a rollback. The nodes
-    /// that were being rolled back may have been upgraded since then. Continuing the rollback would
-    /// damage such nodes.
+    /// The backup was made during a rollback, so the restore has ended the rollout. Continuing the
+    /// rollback could damage nodes, because they may have been upgraded since the backup was made.
     Ended(KubernetesVersion),
 }
 
@@ -66,8 +64,8 @@ pub(super) fn settle(store: &dyn Store, now_ms: u64) -> Result<Option<Stopped>, 
         change.rollouts.insert(number, after);
         stopped = Some(how);
     }
-    // Revoke the join tokens that the backup lists as usable. A token may be used only once, and
-    // somebody may have used it after the backup was made.
+    // Revoke the join tokens that the backup lists as usable. A token is valid for only one use,
+    // and somebody may have used it since the backup was made.
     let usable =
         |token: &TokenRecord| token.used_for.is_none() && !token.revoked && token.expires_at_ms > now_ms;
     let tokens = saved.tokens.iter().filter(|(_, token)| usable(token));
@@ -77,9 +75,9 @@ pub(super) fn settle(store: &dyn Store, now_ms: u64) -> Result<Option<Stopped>, 
     Ok(stopped)
 }
 
-/// Pauses a rollout that was restored from a backup. A rollback cannot be paused, so a rollout that
-/// is rolling back is ended instead. Returns `None` if the rollout has already ended or is being
-/// aborted.
+/// Pauses a rollout that was restored from a backup. If the rollout is rolling back, ends it
+/// instead, because a rollback cannot be paused. Returns `None` if the rollout has already ended or
+/// is being aborted.
 fn stop(rollout: &Rollout, now_ms: u64) -> Option<(Stopped, Rollout)> {
     let version = rollout.plan.to_version;
     if rollout.intent == Intent::Abort {
@@ -129,7 +127,7 @@ mod tests {
 
     // Invariant: LEASE-2
     #[test]
-    fn restore_pauses_the_rollout_and_raises_the_fencing_token() {
+    fn restoring_the_coordinator_pauses_the_rollout_and_increases_the_fencing_token() {
         let (stopped, saved) = settled(&with(NodeState::Prepared));
         assert_eq!(stopped, Some(Stopped::Paused(KubernetesVersion::new(1, 31, 2))));
         assert_eq!(saved.rollouts[&1].intent, Intent::Pause);
@@ -151,17 +149,18 @@ mod tests {
     }
 
     #[test]
-    fn restored_coordinator_also_pauses_a_halted_rollout() {
+    fn restoring_a_coordinator_backup_marks_the_rollout_as_paused_even_if_it_was_halted() {
         let (stopped, saved) = settled(&with(failed(Purpose::Raise)));
         assert_eq!(stopped, Some(Stopped::Halted(KubernetesVersion::new(1, 31, 2))));
         assert_eq!(saved.rollouts[&1].intent, Intent::Pause);
     }
 
     #[test]
-    fn restored_coordinator_does_not_continue_an_old_rollback() {
+    fn coordinator_restored_from_a_backup_does_not_continue_an_unfinished_rollback() {
         let waits = NodeState::ToRollBack { lease: LEASE, progress: Progress::default() };
-        // The node may have been upgraded since the backup was made. So `liftlock retry` must not
-        // roll the node back, even if the backup says that the node's rollback has failed.
+        // The backup may say that the node's rollback has failed. Even then, `liftlock retry` must
+        // not roll the node back, because the node may have been upgraded since the backup was
+        // made.
         for state in [waits, failed(Purpose::RollBack)] {
             let (stopped, saved) = settled(&with(state));
             assert_eq!(stopped, Some(Stopped::Ended(KubernetesVersion::new(1, 31, 2))));

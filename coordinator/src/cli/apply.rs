@@ -36,10 +36,11 @@ pub(super) struct StartArgs {
     /// Also list the commands of each step.
     #[arg(long)]
     commands: bool,
-    /// Return as soon as the rollout has started. `liftlock status --watch` follows it.
+    /// Return as soon as the rollout has started. Use `liftlock status --watch` to follow the
+    /// rollout.
     #[arg(long, conflicts_with = "dry_run")]
     detach: bool,
-    /// Print a line for each change instead of the full-screen view.
+    /// Do not show the full-screen view. Print a line for each change instead.
     #[arg(long)]
     plain: bool,
     #[command(flatten)]
@@ -62,8 +63,8 @@ pub(super) struct Planned {
 }
 
 impl Planned {
-    /// Asks the coordinator for plans. `document` is the name of the `UpgradePlan` document from
-    /// which the request was made, or empty.
+    /// Asks the coordinator for plans. If the request comes from an `UpgradePlan` document,
+    /// `document` is the name of that document. Otherwise `document` is empty.
     pub(super) async fn ask(
         client: &mut Client,
         asked: MakePlanRequest,
@@ -76,15 +77,16 @@ impl Planned {
         Ok(Self { order: ApplyRequest { plan, onward, conduct, document }, view, asked, terms, signer_keys })
     }
 
-    /// Returns the proposal that the operator signs. Fails if the last plan has a different version
-    /// or policy than the operator asked for.
+    /// Returns the proposal that the operator signs. Fails if the last plan of the path does not
+    /// have the requested target version and policy.
     fn proposal(&self, digests: &DigestArgs) -> Result<Proposal, CliError> {
         let plans = self.order.plan.iter().chain(&self.order.onward).cloned().collect();
         let mut proposal = Proposal::try_from(v1::Proposal { plans, terms: self.terms.clone() })?;
         digests.begin(&mut proposal)?;
         let policy = Policy::try_from(self.asked.policy.clone().unwrap_or_default())?;
         let is_asked = |plan: &Plan| {
-            // A request to replace a node names no version, because the cluster keeps its version.
+            // A request to replace a node does not specify a version, because the cluster keeps its
+            // version.
             let target = self.asked.to_version.parse().unwrap_or(plan.from_version);
             plan.policy == policy && plan.to_version == target
         };

@@ -1,4 +1,5 @@
-//! `liftlock approve`, and the option `--sign` of the verbs that start or roll back a rollout.
+//! `liftlock approve`, and the option `--sign` of the subcommands that start or roll back a
+//! rollout.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -31,11 +32,12 @@ use crate::view::time::{clock, moment};
 #[command(next_help_heading = "Signing")]
 pub(super) struct SignArgs {
     /// Sign with this SSH key (Ed25519). If the key has a passphrase or is on a hardware token, add
-    /// it to ssh-agent first. For a key in ssh-agent, you can give its .pub file instead.
+    /// it to ssh-agent first. For a key in ssh-agent, you can give the .pub file instead of the
+    /// private key.
     #[arg(long, value_name = "KEY")]
     sign: Option<PathBuf>,
-    /// How long the signature is valid, from 1m to 90d. After that, no further node starts until
-    /// somebody signs again.
+    /// How long the signature is valid, from 1m to 90d. After it expires, no further node is
+    /// upgraded until somebody signs again.
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = validity, requires = "sign")]
     valid_for: u32,
 }
@@ -45,8 +47,9 @@ pub(super) struct SignArgs {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Signing")]
 pub(super) struct DigestArgs {
-    /// Also sign the checksums in this file, which has the format of sha256sum. Nodes then install
-    /// a package of kubeadm, kubelet or kubectl only if its checksum is in the file.
+    /// File with package checksums, as sha256sum prints them. You sign the checksums together with
+    /// the plan. Nodes then install a kubeadm, kubelet or kubectl package only if its checksum is
+    /// in this file.
     #[arg(long, value_name = "FILE", requires = "sign")]
     package_digests: Option<PathBuf>,
 }
@@ -55,7 +58,7 @@ pub(super) struct DigestArgs {
 #[derive(Debug, Args)]
 #[command(mut_args(|option| dry_run_help(option, "Show what you would sign, and who has signed it")))]
 pub struct ApproveArgs {
-    /// Sign the rollback of the rollout, not its upgrade.
+    /// Sign the rollback instead of the upgrade.
     #[arg(long, conflicts_with = "package_digests")]
     rollback: bool,
     /// Also list the commands of each step.
@@ -168,7 +171,7 @@ fn read_digests(file: &Path) -> Result<Vec<String>, CliError> {
     let digests = checksums::digests(&text).map_err(unusable)?;
     if !(1..=MOST_DIGESTS).contains(&digests.len()) {
         return Err(unusable(format!(
-            "it lists {} files, but must list from 1 to {MOST_DIGESTS}",
+            "this file lists {} digests, but must list between 1 and {MOST_DIGESTS}",
             digests.len()
         )));
     }
@@ -183,8 +186,8 @@ impl Signer {
             return Ok(());
         }
         Err(CliError::Refused(format!(
-            "no connected agent accepts signatures of your key {}: add the public key to `keys` under [signing] in \
-             /etc/liftlock/agent.toml on the nodes, and restart liftlock-agent",
+            "no connected agent accepts signatures made with your key {}: add the public key to `keys` \
+             under [signing] in /etc/liftlock/agent.toml on the nodes, and restart liftlock-agent",
             self.key.fingerprint
         )))
     }
@@ -204,9 +207,9 @@ impl Signer {
         Ok(ApproveRequest { terms: Some(proposal.terms.into()), signature: Some(signature.into()) })
     }
 
-    /// Signs the rollback of the current rollout. This function does not call [`review`], because
-    /// the proposal has passed it already: agents roll back a plan only if an operator has also
-    /// signed its upgrade.
+    /// Signs the rollback of the current rollout. This function need not call [`review`]: the
+    /// proposal was already reviewed when an operator signed the upgrade, and agents roll back a
+    /// plan only if its upgrade was signed.
     pub(super) async fn approve_rollback(&self, desk: &Desk, client: &mut Client) -> Result<(), CliError> {
         let answer = client.get_proposal(GetProposalRequest {}).await?.into_inner();
         self.is_among(&answer.signer_keys)?;
@@ -228,8 +231,8 @@ pub(super) fn review(proposal: &Proposal) -> Result<(), CliError> {
     }
 }
 
-/// Describes what a signature covers besides the plans, such as the cluster's CA and the package
-/// digests.
+/// Describes the terms that a signature covers in addition to the plans. These terms include the
+/// cluster's CA and the package digests.
 pub(super) fn terms(proposal: &Proposal) -> String {
     let terms = &proposal.terms;
     let mut text = format!(

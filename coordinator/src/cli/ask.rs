@@ -10,7 +10,7 @@ use crate::cli::connect::Client;
 use crate::cli::error::CliError;
 use crate::cli::output::OutputArgs;
 
-/// The options of the subcommands that only query one node's agent.
+/// The options of the subcommands that do nothing but query the agent of one node.
 #[derive(Debug, Args)]
 pub struct NodeArgs {
     /// The node's name.
@@ -33,8 +33,8 @@ macro_rules! answer {
 }
 pub(crate) use answer;
 
-/// Sends a question to a node's agent, and returns the answer. `wanted` extracts the expected kind
-/// of answer from the reply, such as `answer!(Backups)`.
+/// Sends a question to a node's agent, and returns the answer. `wanted` is a closure, such as
+/// `answer!(Backups)`, that extracts the expected kind of answer from the reply.
 pub async fn ask<T>(
     client: &mut Client,
     node: &NodeName,

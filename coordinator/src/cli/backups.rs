@@ -60,7 +60,7 @@ struct PruneArgs {
     /// Remove backups that are older than this, such as 30d.
     #[arg(long, value_name = "AGE")]
     older_than: Option<Age>,
-    /// Keep only the newest backups that fit into this size, such as 5GiB.
+    /// Keep only the newest backups, up to this total size, such as 5GiB.
     #[arg(long, value_name = "SIZE")]
     max_size: Option<Size>,
     /// Also remove all backup folders that kubeadm itself made. kubeadm never removes them.

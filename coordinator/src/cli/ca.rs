@@ -25,13 +25,13 @@ pub struct CaArgs {
 enum CaVerb {
     /// Create the next CA.
     ///
-    /// After a restart, the coordinator trusts the old and the next CA. Agents then get
-    /// certificates of the next CA automatically. Users get such certificates when they log in.
+    /// After the coordinator restarts, it trusts both the old and the next CA. Agents then get
+    /// certificates from the next CA automatically. Users get theirs when they log in.
     Rotate(StateArgs),
     /// Stop trusting the old CA.
     ///
-    /// This takes effect when the coordinator restarts. The command is refused while an agent or a user
-    /// has only a certificate of the old CA.
+    /// This takes effect when the coordinator restarts. The command is refused while an agent or a
+    /// user still needs the old CA to connect.
     Finish {
         /// Finish even if agents or users still need the old CA. They must then enrol again.
         #[arg(long)]
@@ -80,9 +80,10 @@ async fn finish(desk: &Desk, state_dir: &Path, force: bool) -> Result<(), CliErr
         .behind;
     if !behind.is_empty() && !force {
         return Err(CliError::Refused(format!(
-            "cannot finish the rotation, because these agents and users have only a certificate of the old CA and \
-             would lose their access: {}. An agent gets a new certificate when it is connected and up to date. A user \
-             gets one by running `liftlock login`. To finish anyway, give --force",
+            "cannot finish the rotation, because these agents and users have no certificate from the next \
+             CA yet and would lose their access: {}. An agent gets such a certificate when it is \
+             connected and up to date. A user gets one by running `liftlock login`. To finish anyway, \
+             give --force",
             behind.join(", ")
         )));
     }

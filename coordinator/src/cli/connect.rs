@@ -19,16 +19,17 @@ use crate::view::time::{clock, moment};
 /// The client of the coordinator's operator service.
 pub type Client = OperatorServiceClient<Channel>;
 
-/// The folder where `liftlock serve` stores an operator identity for the user root on the
-/// coordinator's machine.
+/// The folder in which `liftlock serve` stores an operator identity. The root user of the
+/// coordinator's machine uses this identity.
 pub const LOCAL_OPERATOR: &str = "/var/lib/liftlock-coordinator/operator";
 
-/// Where to look for an identity, and which coordinator to use.
+/// Where the command looks for the user's identity (key and certificates), and which coordinator it
+/// connects to.
 #[derive(Debug, Clone)]
 pub struct Whereabouts {
     /// `--identity` or `LIFTLOCK_IDENTITY`.
     pub identity: Option<PathBuf>,
-    /// `--coordinator` or `LIFTLOCK_COORDINATOR`.
+    /// The coordinator's URL, from `--coordinator` or `LIFTLOCK_COORDINATOR`.
     pub coordinator: Option<CoordinatorUrl>,
     /// `~/.config/liftlock`; `None` if the user has no home folder.
     pub own_folder: Option<PathBuf>,
@@ -227,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn error_names_the_file_with_an_invalid_coordinator_address() {
+    fn error_for_an_invalid_coordinator_address_names_the_file_that_contains_the_address() {
         let folder = tempfile::tempdir().unwrap();
         for part in [KEY, CERTIFICATE, CA, COORDINATOR] {
             files::write(&folder.path().join(part), "lift.example\n").unwrap();

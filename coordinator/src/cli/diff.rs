@@ -22,8 +22,8 @@ pub struct DiffArgs {
     output: OutputArgs,
 }
 
-/// Runs `liftlock diff`. Errors have a separate exit code, so that a script can distinguish an
-/// error from a found difference.
+/// Runs `liftlock diff`. Errors have their own exit code, so that a script can tell whether the
+/// command failed or found a difference.
 pub(crate) async fn run(desk: &Desk, args: DiffArgs) -> Result<Exit, CliError> {
     diff(desk, args).await.map_err(|error| match error.exit() {
         Exit::Error => CliError::NotCompared(Box::new(error)),

@@ -58,12 +58,13 @@ pub fn content(path: &Path, longest: u64, what: &str) -> Result<Vec<u8>, CliErro
     Ok(content)
 }
 
-/// The name of the file in messages: its path, or `standard input` for `-`.
+/// Returns the name that messages use for the file: its path, or `standard input` if the path is
+/// `-`.
 pub fn name(path: &Path) -> String {
     if path == Path::new(STDIN) { "standard input".to_owned() } else { path.display().to_string() }
 }
 
-/// Converts a document to a request for a plan.
+/// Builds a `MakePlanRequest` from an `UpgradePlan` document.
 pub fn request(document: UpgradePlan) -> v1::MakePlanRequest {
     let conduct = document.conduct();
     let (to_version, policy) = document.wanted();

@@ -77,8 +77,8 @@ pub enum CliError {
     /// A document or a token could not be read from standard input.
     #[error("cannot read standard input: {0}")]
     Stdin(std::io::Error),
-    /// `liftlock diff` failed with the inner error. The exit code is [`Exit::NotCompared`], because
-    /// `diff` uses the usual error code 1 to report differences.
+    /// `liftlock diff` failed; the field holds the cause. The exit code is [`Exit::NotCompared`]
+    /// instead of the usual 1, because `diff` exits with 1 when it finds differences.
     #[error(transparent)]
     NotCompared(Box<CliError>),
     /// The coordinator does not answer.
@@ -160,7 +160,8 @@ pub enum CliError {
     /// The coordinator did not issue a certificate for the token.
     #[error(transparent)]
     Enrollment(#[from] EnrollmentError),
-    /// Something on this machine or in the cluster does not work. The text says why, and what to do.
+    /// Something does not work in the cluster or on the machine that runs `liftlock`. The error
+    /// message says why, and what to do.
     #[error("{0}")]
     Failed(String),
     /// The operator did not answer the confirmation prompt with yes.

@@ -93,8 +93,9 @@ async fn restore(desk: &Desk, args: RestoreArgs) -> Result<Exit, CliError> {
     {
         if !situation.others_are_a_quorum(node) {
             return Err(CliError::Refused(format!(
-                "refusing to restore only {node}, because this would start a second etcd cluster. {node} cannot \
-                 rejoin the other etcd members either, because they have no quorum: restore all members with --cluster"
+                "cannot restore only {node}: the other etcd members have no quorum, so {node} cannot \
+                 rejoin them. Restoring {node} alone from a snapshot would start a second etcd cluster. \
+                 Restore all members with --cluster"
             )));
         }
         let stages = situation.replace(node).unwrap_or_default();

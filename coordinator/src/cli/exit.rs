@@ -8,7 +8,7 @@ use std::process::ExitCode;
 pub enum Exit {
     /// Success. For `apply`: every node runs the target version.
     Done,
-    /// An error without an exit code of its own.
+    /// Any error that has no specific exit code.
     Error,
     /// `liftlock diff` found differences. The exit code is 1, like that of `kubectl diff`. If
     /// `liftlock diff` fails with an error, it exits with [`Exit::NotCompared`] instead.
@@ -46,7 +46,7 @@ impl Exit {
         Self::StoppedFollowing,
     ];
 
-    /// The number that the process returns.
+    /// The exit code of the process.
     pub const fn code(self) -> u8 {
         match self {
             Self::Done => 0,
@@ -70,7 +70,8 @@ impl Exit {
             }
             Self::Usage => "the command line or the document is invalid",
             Self::Refused => {
-                "refused, for example because a gate is closed; nothing was changed; for doctor: it found a problem"
+                "the command was refused and changed nothing, for example because a gate is closed; for \
+                 doctor: a problem was found"
             }
             Self::NotRaised => {
                 "the rollout halted, was aborted or was rolled back; for verify: a backup or a protected path has changed"

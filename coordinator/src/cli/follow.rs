@@ -34,13 +34,14 @@ fn stopped(phase: RolloutPhase) -> String {
             "Stopped following. The rollback continues: `liftlock status --watch` follows it again."
                 .to_owned()
         }
-        _ => "Stopped following. The rollout continues: `liftlock status --watch` follows it again. To stop \
-              the rollout, run `liftlock pause` or `liftlock abort`."
+        _ => "Stopped following. The rollout continues. To follow it again, run `liftlock status \
+            --watch`. To stop the rollout, run `liftlock pause` or `liftlock abort`."
             .to_owned(),
     }
 }
 
-/// Reports that this command no longer follows the rollout. `phase` is the last known phase.
+/// Tells the operator that this command has stopped watching the rollout's progress. `phase` is the
+/// rollout's last known phase.
 pub(super) fn stop(phase: RolloutPhase) -> Exit {
     output::note(&stopped(phase));
     Exit::StoppedFollowing
@@ -78,7 +79,8 @@ pub(crate) async fn to_the_end(
     };
     let Some(last) = last else { return Ok(stop(following.phase)) };
     let last = match last {
-        // Standard output was closed. The rollout continues, so its result is unknown.
+        // Standard output was closed, so stop following the rollout. The rollout is still running,
+        // and its result is not known yet.
         Err(CliError::ReaderGone) => return Ok(Exit::StoppedFollowing),
         last => last?,
     };
@@ -90,7 +92,7 @@ pub(super) struct Following<'a> {
     desk: &'a Desk,
     /// The id of the current stop's plan.
     plan: String,
-    /// The phase of the rollout in the last state that the display has shown.
+    /// The rollout's phase when the display was last updated.
     phase: RolloutPhase,
     display: &'a mut dyn Display,
     /// The time at which the connection broke; `None` while it works.
@@ -111,7 +113,7 @@ impl<'a> Following<'a> {
     }
 
     /// Shows each state of the rollout until [`Display::ends_with`] is true, and returns the last
-    /// state. Reconnects if the connection breaks, because the rollout continues in the meantime.
+    /// state. A broken connection does not stop the rollout, so this method reconnects.
     pub(super) async fn watch(&mut self, mut client: Client) -> Result<RolloutView, CliError> {
         loop {
             match self.stream(&mut client).await? {

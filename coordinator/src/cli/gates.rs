@@ -13,8 +13,9 @@ use crate::view::gates::GatesView;
 /// Options of `gates`.
 #[derive(Debug, Args)]
 pub struct GatesArgs {
-    /// The version to upgrade to. In an upgrade over several minor versions, this command checks
-    /// the gates for each of them [default: the newest version that every node can be upgraded to].
+    /// The version to upgrade to. If the upgrade spans several minor versions, the gates are
+    /// checked for each minor version [default: the newest version that every node can be upgraded
+    /// to].
     #[arg(value_name = "VERSION")]
     version: Option<TypedVersion>,
     /// Show the result as if you accepted these gates, such as api-outage. Repeatable.

@@ -1,4 +1,5 @@
-//! Parses the command line. A user who types a subcommand of another tool gets a hint.
+//! Parses the command line. If the user types a subcommand that only other tools have, such as
+//! `describe`, prints a hint.
 
 use std::env;
 use std::ffi::OsString;
@@ -15,8 +16,8 @@ use crate::cli::{Cli, output, wanted};
 use crate::view::wrap::wrapped;
 
 /// Subcommand names that users know from other tools, each with the hint that `liftlock` prints for
-/// it. A name that has exactly one equivalent in `liftlock` is not listed here. Such a name is an
-/// alias of the equivalent subcommand instead.
+/// it. If a name corresponds to exactly one `liftlock` subcommand, make it an alias of that
+/// subcommand instead of listing it here.
 const VAGUE: [(&str, &str); 5] = [
     ("stop", "`liftlock pause` stops the rollout until `liftlock resume`, and `liftlock abort` ends it"),
     (
@@ -35,8 +36,8 @@ const VAGUE: [(&str, &str); 5] = [
 /// subcommand does not have the option.
 const OPTIONS: [(&str, &str); 2] = [("--wait", FOLLOWS), ("--watch", FOLLOWS)];
 
-const FOLLOWS: &str =
-    "`liftlock apply` follows the upgrade to its end, and `liftlock status --watch` follows every rollout";
+const FOLLOWS: &str = "`liftlock apply` already shows the progress until the upgrade ends; to follow any rollout, run \
+     `liftlock status --watch`";
 
 /// The hint for a user who has put the option for the output format before the subcommand.
 const FORMAT_FIRST: &str = "give the output format after the command, such as `liftlock nodes -o json`";
@@ -166,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn subcommands_of_other_tools_work_as_aliases_or_fail_with_a_hint() {
+    fn subcommands_known_from_other_tools_work_as_aliases_or_fail_with_a_hint() {
         assert!(matches!(parsed(&["upgrade", "v1.31.2"]), Ok(Some(Verb::Operator(OperatorVerb::Apply(_))))));
         assert!(matches!(parsed(&["cancel"]), Ok(Some(Verb::Operator(OperatorVerb::Abort(_))))));
         assert!(matches!(parsed(&["undo", "w1"]), Ok(Some(Verb::Operator(OperatorVerb::Rollback(_))))));
@@ -175,7 +176,7 @@ mod tests {
             (&["stop"][..], &["`liftlock pause`", "`liftlock abort`"][..]),
             (&["describe"], &["`liftlock status`", "`liftlock get`", "`liftlock nodes`"]),
             (&["rollout", "undo"], &["`liftlock rollback`"]),
-            (&["apply", "v1.31.2", "--wait"], &["`liftlock apply` follows the upgrade"]),
+            (&["apply", "v1.31.2", "--wait"], &["`liftlock apply` already shows the progress"]),
             (&["-o", "json", "nodes"], &["`liftlock nodes -o json`"]),
             (&["get", "nodes"], &["`liftlock nodes`"]),
         ] {
@@ -187,7 +188,7 @@ mod tests {
 
     /// Options such as `--canary` cannot be combined with `--file`.
     #[test]
-    fn error_for_a_policy_option_used_with_a_document_says_which_field_to_set_instead() {
+    fn policy_option_is_refused_with_a_document_and_the_error_names_the_equivalent_field() {
         for (given, field) in [
             (&["--canary", "1"][..], "spec.workers.canary.nodes"),
             (&["--on-failure", "halt"], "spec.policy.onFailure"),

@@ -13,7 +13,8 @@ use crate::view::history::HistoryView;
 /// Options of `history`.
 #[derive(Debug, Args)]
 pub struct HistoryArgs {
-    /// The plan's id, or a node's name [default: the events of all plans and nodes].
+    /// Show only the events of this plan (id) or node (name) [default: the events of all plans and
+    /// nodes].
     #[arg(value_name = "PLAN|NODE", default_value = "", hide_default_value = true)]
     about: PlanOrNode,
     #[command(flatten)]

@@ -63,17 +63,17 @@ pub(crate) async fn run(args: InitArgs) -> Result<Exit, CliError> {
     Ok(Exit::Done)
 }
 
-/// Writes the coordinator's name into its configuration file, unless the file has it already. If an
-/// operator has edited the file, this first shows what it will change, and asks for confirmation.
-/// Returns whether the file has changed.
+/// Writes the coordinator's name into the configuration file, unless the file already contains that
+/// name. If an operator has edited the file, first shows the change and asks for confirmation.
+/// Returns whether the file was changed.
 async fn configure(config: &Path, args: &InitArgs) -> Result<bool, CliError> {
     let invalid =
         |error: toml::de::Error| CliError::Failed(format!("{} is not valid: {error}", config.display()));
     let folder = config.parent().unwrap_or(Path::new("/"));
     if files::found(folder)?.is_none() {
         return Err(CliError::Failed(format!(
-            "this machine has no folder {}: install the package liftlock. Without the package, start the coordinator \
-             with `liftlock serve`",
+            "this machine has no folder {}: install the package liftlock. If you do not want to use the \
+             package, start the coordinator with `liftlock serve`",
             folder.display()
         )));
     }
@@ -103,8 +103,8 @@ async fn configure(config: &Path, args: &InitArgs) -> Result<bool, CliError> {
     Ok(true)
 }
 
-/// Asks for the coordinator's name. The host's name is the default. If `yes` is true, uses the
-/// default without a question.
+/// Asks for the name at which agents reach the coordinator. The default is the host name. If `yes`
+/// is true, uses the default without asking.
 async fn choose(yes: bool) -> Result<String, CliError> {
     let usual = host_name().and_then(|name| own_name(&name).ok());
     if yes && let Some(usual) = usual {
@@ -112,7 +112,8 @@ async fn choose(yes: bool) -> Result<String, CliError> {
     }
     if yes || !can_ask() {
         return Err(CliError::Usage(
-            "the name at which the agents reach this machine is unknown: give --name NAME, such as liftlock.example"
+            "cannot tell which name the agents should use to reach this machine: give --name NAME, such \
+             as liftlock.example"
                 .to_owned(),
         ));
     }
@@ -125,13 +126,14 @@ async fn choose(yes: bool) -> Result<String, CliError> {
     }
 }
 
-/// Whether a configuration file has settings. The packaged file has only comments.
+/// Returns whether a configuration file contains any setting. The file that the package installs
+/// contains only comments.
 fn is_edited(text: &str) -> bool {
     text.lines().map(str::trim).any(|line| !line.is_empty() && !line.starts_with('#'))
 }
 
-/// Compares two texts. Returns their lines from the first to the last difference: old lines are
-/// marked with `-`, and new lines with `+`.
+/// Compares two texts, and returns the lines from the first difference to the last difference.
+/// Lines from `before` are marked with `-`, and lines from `after` with `+`.
 fn difference(before: &str, after: &str) -> String {
     let (before, after): (Vec<&str>, Vec<&str>) = (before.lines().collect(), after.lines().collect());
     let same = before.iter().zip(&after).take_while(|(old, new)| old == new).count();

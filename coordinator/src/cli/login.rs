@@ -20,8 +20,8 @@ const NEXT_KEY: &str = "next-key.pem";
 /// Options of `login`.
 #[derive(Debug, Args)]
 pub struct LoginArgs {
-    /// File with the token; `-` is standard input. There is no option for the token itself, because
-    /// other users of this machine could see it.
+    /// File with the token; `-` is standard input. You cannot pass the token on the command line,
+    /// because other users of this machine could see it there.
     #[arg(long, value_name = "FILE")]
     token_file: PathBuf,
     /// The name of the operator or viewer. The command fails if the token was created for a
@@ -53,9 +53,9 @@ pub(crate) async fn run(desk: &Desk, args: LoginArgs) -> Result<Exit, CliError> 
     Ok(Exit::Done)
 }
 
-/// Returns the private key for this login. If an earlier login got no answer, its key is used
-/// again. Otherwise this function creates a key and stores it at once, so that a full disk makes
-/// the login fail before the join token is used up.
+/// Returns the private key for this login. If an earlier login got no answer, its key is reused.
+/// Otherwise this function creates a key and stores it immediately, so that a full disk makes the
+/// login fail before the join token is used.
 fn next_key(path: &Path) -> Result<String, CliError> {
     if let Some(key_pem) = files::read(path)? {
         return Ok(key_pem);

@@ -32,8 +32,8 @@ pub struct LogsArgs {
     /// The node's name.
     #[arg(value_name = "NODE")]
     node: NodeName,
-    /// Show all output of this step, such as `install-kubeadm`, for the newest plan that ran it
-    /// [default: only the output of the newest command].
+    /// Show all output of this step, such as `install-kubeadm`. If several plans ran the step, the
+    /// newest plan is used [default: only the output of the last command that ran on the node].
     #[arg(long, value_name = "STEP", default_value = "", hide_default_value = true)]
     step: String,
     /// Show new output until the upgrade or rollback of the node ends. With `-o json`, each line is
@@ -143,9 +143,10 @@ impl Following<'_> {
         let view = self.source.commands().await?;
         let first = self.read.is_none();
         let newest = view.commands.last().map(|command| command.name.clone());
-        // A command without a recorded end may still be running, or the agent may have failed to
-        // record its end. Count such a command as running only if it belongs to no lease. A command
-        // that belongs to a lease never outlasts that lease.
+        // If a command has no recorded end, it may still be running, or the agent may have failed
+        // to record the end. The closure `runs` assumes that such a command is still running only
+        // if it was started without a lease. Any other command ends with its lease at the latest,
+        // and the line after the closure checks for a lease.
         let runs = |command: &CommandView| command.ended_at.is_none() && command.fencing_token.is_none();
         let is_at_work = view.fencing_token.is_some() || view.commands.last().is_some_and(runs);
         let more = is_at_work || self.is_unfinished().await?;
@@ -208,9 +209,9 @@ impl Following<'_> {
     /// Decides whether to keep following the log after `error`. If the agent or the coordinator has
     /// stopped answering, tries to reconnect and returns `Ok`. Gives up and returns `error` in
     /// these cases:
-    /// - The error has another cause.
+    /// - The error does not mean that the agent or the coordinator has stopped answering.
     /// - The agent has never answered.
-    /// - There has been no answer for [`PATIENCE`].
+    /// - The time without an answer has reached [`PATIENCE`].
     async fn wait_or(&mut self, error: CliError) -> Result<(), CliError> {
         let away = matches!(
             error,

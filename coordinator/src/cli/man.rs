@@ -17,11 +17,12 @@ use crate::cli::{command, output};
 /// Options of `man`.
 #[derive(Debug, Args)]
 pub struct ManArgs {
-    /// The verb, such as `plan` or `token create` [default: the page about liftlock itself].
+    /// The subcommand, such as `plan` or `token create` [default: show the page about liftlock
+    /// itself].
     #[arg(value_name = "VERB")]
     verb: Vec<String>,
-    /// Write liftlock.1, liftlock-plan.1 and the other pages to this folder; it is created if it is
-    /// missing.
+    /// Write liftlock.1, liftlock-plan.1 and the other man pages to this folder. Creates the folder
+    /// if it is missing.
     #[arg(long, value_name = "DIR", conflicts_with = "verb")]
     dir: Option<PathBuf>,
 }
@@ -31,7 +32,7 @@ pub const ENVIRONMENT: [(&str, &str); 6] = [
     ("LIFTLOCK_COORDINATOR", "URL of the coordinator; --coordinator overrides it"),
     ("LIFTLOCK_IDENTITY", "folder with your key and certificate; --identity overrides it"),
     ("LIFTLOCK_LOG", "level of the log messages, such as info or liftlock=debug"),
-    ("NO_COLOR", "if not empty, disables colours unless --color is always"),
+    ("NO_COLOR", "if not empty, disables colours unless you give --color always"),
     ("SSH_AUTH_SOCK", "socket of the ssh-agent that --sign uses"),
     ("XDG_CONFIG_HOME", "folder that is used instead of ~/.config"),
 ];

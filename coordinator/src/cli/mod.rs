@@ -82,7 +82,7 @@ use crate::view::paint::{Paint, Tone};
     after_long_help = man::after_long_help()
 )]
 pub struct Cli {
-    /// Options of every verb.
+    /// Options that every subcommand accepts.
     #[command(flatten)]
     pub globals: Globals,
     /// The verb. Without one, `liftlock` shows a summary of the nodes and of the newest rollout.
@@ -90,12 +90,13 @@ pub struct Cli {
     pub verb: Option<Verb>,
 }
 
-/// A verb: `serve`, which runs the coordinator, or a verb for operators.
+/// A subcommand of `liftlock`. `serve` runs the coordinator, and all other subcommands are for
+/// operators.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// Run the coordinator.
     ///
-    /// An option overrides the same setting in the configuration file.
+    /// Command-line options override the settings in the configuration file.
     #[command(args = unused_connection())]
     Serve(ServeOptions),
     /// A verb for operators.
@@ -103,7 +104,7 @@ pub enum Verb {
     Operator(OperatorVerb),
 }
 
-/// Options of every verb.
+/// Options that every subcommand accepts.
 #[derive(Debug, Args)]
 pub struct Globals {
     /// URL of the coordinator, such as `https://10.0.0.5:7443` [default: the URL that is stored in
@@ -116,9 +117,8 @@ pub struct Globals {
         help_heading = "Connection"
     )]
     pub coordinator: Option<CoordinatorUrl>,
-    /// Folder with your key, your certificate and the coordinator's CA [default:
-    /// ~/.config/liftlock, or /var/lib/liftlock-coordinator/operator if the first one has no
-    /// certificate].
+    /// Folder with your key, your certificate and the coordinator's CA [default: ~/.config/liftlock
+    /// if it has a certificate, otherwise /var/lib/liftlock-coordinator/operator].
     #[arg(long, global = true, value_name = "DIR", env = "LIFTLOCK_IDENTITY", help_heading = "Connection")]
     pub identity: Option<PathBuf>,
     /// When to use colours; `auto` uses them on a terminal unless `NO_COLOR` is set.
@@ -126,8 +126,8 @@ pub struct Globals {
     pub color: ColorChoice,
 }
 
-/// The options `--coordinator` and `--identity`, hidden from the help. Subcommands that connect to
-/// no coordinator accept these options, but do not use them.
+/// The options `--coordinator` and `--identity`, hidden from the help. Some subcommands do not
+/// connect to a coordinator. They accept these options, but ignore them.
 fn unused_connection() -> Vec<Arg> {
     let globals = Globals::augment_args(clap::Command::new(""));
     let connection = globals.get_arguments().filter(|arg| arg.get_help_heading() == Some("Connection"));
@@ -158,19 +158,20 @@ pub enum OperatorVerb {
     /// Sign the plan of the current rollout.
     ///
     /// Nodes with [signing] in their configuration wait until enough operators have signed. Use
-    /// this command if the plan needs a second operator's signature, if a document has started the
-    /// rollout, or if a signature has expired.
+    /// this command when a signature has expired, or when the plan needs a second operator's
+    /// signature. Also use it when the coordinator has started the rollout automatically from an
+    /// `UpgradePlan`.
     Approve(approve::ApproveArgs),
     /// Show how a document differs from the current rollout.
     ///
     /// The document is an `UpgradePlan`. If no rollout is running, this command compares the
-    /// document's version with the versions that the nodes run. It changes nothing.
+    /// document's target version with the nodes' versions. The command changes nothing.
     Diff(diff::DiffArgs),
-    /// Change the windows, alerts and hooks of the current rollout.
+    /// Change the maintenance windows, alerts and hooks of the current rollout.
     ///
-    /// The new values come from an `UpgradePlan` document and apply at once. All other fields of
-    /// the document must be the same as in the current rollout. Hooks with `on: node` cannot be
-    /// changed.
+    /// The new values come from an `UpgradePlan` document and take effect immediately. All other
+    /// fields of the document must be the same as in the current rollout. Hooks with `on: node`
+    /// cannot be changed.
     Edit(orders::EditArgs),
     /// Show the progress of a rollout.
     Status(status::StatusArgs),
@@ -183,7 +184,7 @@ pub enum OperatorVerb {
     Nodes(OutputArgs),
     /// Show the installed and the available versions, and whether the catalogue approves them.
     Versions(OutputArgs),
-    /// Pause the rollout: finish the current nodes, and upgrade no others.
+    /// Pause the rollout: finish the node upgrades that are in progress, and start no others.
     ///
     /// `liftlock resume` continues the rollout.
     Pause(OutputArgs),
@@ -194,8 +195,8 @@ pub enum OperatorVerb {
     Resume(orders::OrderArgs),
     /// End the rollout early.
     ///
-    /// Liftlock finishes the current nodes, and upgrades no others. Upgraded nodes stay upgraded.
-    /// This command is refused during a rollback.
+    /// Liftlock finishes the node upgrades that are in progress, and starts no others. Upgraded
+    /// nodes stay upgraded. You can abort a rollback only if the rollback is stuck.
     #[command(alias = "cancel")]
     Abort(orders::OrderArgs),
     /// Retry a node that failed or was rolled back.
@@ -237,13 +238,14 @@ pub enum OperatorVerb {
     ///
     /// Run these commands as root on the coordinator's machine.
     Ca(ca::CaArgs),
-    /// Run the command of a hook for the coordinator. The unit liftlock-hook@.service uses this.
+    /// Run a hook's command on behalf of the coordinator. The unit liftlock-hook@.service calls
+    /// this subcommand.
     #[command(hide = true)]
     RunHook,
     /// Show the history of upgrades, oldest event first.
     #[command(alias = "events")]
     History(history::HistoryArgs),
-    /// Show the output of the commands that steps ran on a node.
+    /// Show the output of the commands that Liftlock's steps ran on a node.
     Logs(logs::LogsArgs),
     /// Check the installation of Liftlock, and show how to solve each problem.
     ///
@@ -261,7 +263,7 @@ pub enum OperatorVerb {
     Bundle(bundle::BundleArgs),
     /// Show who gets notifications about rollouts, or send a test message.
     ///
-    /// The sections `[[notify]]` in the coordinator's configuration set who gets notifications.
+    /// You set the recipients in the `[[notify]]` sections of the coordinator's configuration.
     Notify(notify::NotifyArgs),
     /// Write a report of an upgrade to an HTML file.
     ///
@@ -269,10 +271,10 @@ pub enum OperatorVerb {
     /// events, and the output of steps that failed. It is one file that every browser can show.
     /// Known kinds of secrets are masked. Still, read the file before you send it to others.
     Report(report::ReportArgs),
-    /// Print a link to the coordinator's web page, and open it if this machine has a browser.
+    /// Print a link to the coordinator's web page, and open the link if this machine has a browser.
     ///
-    /// The link works once, within two minutes. The browser then stays signed in for 12 hours, with
-    /// the rights of your certificate.
+    /// The link works only once and expires after two minutes. The browser stays signed in for 12
+    /// hours, with the rights of your certificate.
     Page,
     /// Create, list and revoke join tokens.
     Token(token::TokenArgs),
@@ -283,8 +285,8 @@ pub enum OperatorVerb {
     Login(login::LoginArgs),
     /// Start a simulated cluster on which you can try `liftlock`.
     ///
-    /// It needs no root rights, no network and no cluster. Ctrl-C ends the simulation and removes
-    /// its files.
+    /// You need no root rights, no network and no real cluster. Ctrl-C ends the simulation and
+    /// removes its files.
     #[command(args = unused_connection())]
     Playground(playground::PlaygroundArgs),
     /// Print the JSON schema of `UpgradePlan` documents, or the definition of the custom resource.
@@ -293,9 +295,9 @@ pub enum OperatorVerb {
     /// Print shell completions.
     #[command(args = unused_connection())]
     Completions(completions::CompletionsArgs),
-    /// Print a manual page, or write all of them to a folder.
+    /// Print one manual page, or write all pages to a folder.
     ///
-    /// `liftlock man plan | man -l -` shows a page as `man` does.
+    /// To view a page in `man`, run for example `liftlock man plan | man -l -`.
     #[command(args = unused_connection())]
     Man(man::ManArgs),
 }
@@ -306,11 +308,12 @@ pub enum OperatorVerb {
 pub struct Desk {
     /// Where to look for the user's identity, and which coordinator to connect to.
     pub whereabouts: Whereabouts,
-    /// The colours of standard output.
+    /// The colour settings for standard output.
     pub paint: Paint,
     /// The colour settings for output to standard error.
     pub error_paint: Paint,
-    /// Whether the terminal can only print lines: `TERM` is `dumb` or missing.
+    /// Whether the terminal is limited to plain lines of text. This is the case if `TERM` is `dumb`
+    /// or is not set.
     pub dumb_terminal: bool,
     /// Whether the user has a graphical desktop, on which a browser can open a window.
     pub has_windows: bool,

@@ -26,8 +26,7 @@ use crate::view::rollout::RolloutView;
 /// Options of `resume`, `abort`, `retry` and `rollback`.
 #[derive(Debug, Args)]
 pub struct OrderArgs {
-    /// Do not ask for confirmation. If there is no terminal, the command does not ask even without
-    /// this option.
+    /// Do not ask for confirmation. Without a terminal, the command never asks.
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -76,7 +75,8 @@ struct Scope {
     /// The same as the argument NODE.
     #[arg(long = "node", value_name = "NODE")]
     named: Option<NodeName>,
-    /// Roll back every node that the rollout changed, one at a time, starting with the last one.
+    /// Roll back every node that the rollout changed, one at a time, starting with the node that
+    /// was changed last.
     #[arg(long)]
     cluster: bool,
 }

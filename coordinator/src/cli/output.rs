@@ -27,7 +27,7 @@ pub enum Format {
     Yaml,
 }
 
-/// The output option, which most verbs have.
+/// The `--output` option. Most subcommands have it.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct OutputArgs {
     /// Output format.
@@ -70,9 +70,9 @@ pub(crate) fn write_bytes(bytes: &[u8]) -> Result<(), CliError> {
     })
 }
 
-/// Checks that a subcommand can write its output file at `path`. Refuses a path that is a folder, a
-/// link or a device such as /dev/null, because the output file would replace it. Call this before
-/// you start slow work.
+/// Checks that a subcommand can write its output file at `path`. Fails if `path` is a folder, a
+/// link or a device such as /dev/null, because the output file must not replace any of these. Call
+/// this function before you start slow work.
 pub(crate) fn check_file(path: &Path) -> Result<(), CliError> {
     if files::found(path)?.is_some() && !files::is_file(path)? {
         let why = "is a folder, a link or a device: give the name of a file with --output";
@@ -148,7 +148,7 @@ mod tests {
 
     // Invariant: ACCESS-4
     #[test]
-    fn control_characters_from_other_machines_are_escaped() {
+    fn control_characters_in_text_from_a_node_are_escaped_before_printing() {
         let painted = Paint::ON.paint(Tone::Bad, "failed");
         assert_eq!(for_people(&format!("{painted}\n")), format!("{painted}\n"));
         let node = "w1\u{1b}[2J\u{1b}]0;owned\u{7}";

@@ -31,11 +31,12 @@ To start, run as root on the coordinator's machine:
 On other machines, run `liftlock login` first. To try these commands without a cluster, run
 `liftlock playground`. `liftlock --help` lists all commands.";
 
-/// The maximum number of node names in a line. If there are more nodes, the line shows only how
-/// many there are.
+/// The maximum number of node names in a line. Above this limit, the line shows only the number of
+/// nodes.
 const NAMED: usize = 5;
 
-/// Prints the overview. If the user has no identity, prints how to start a coordinator.
+/// Prints the overview. If no client certificate is found, prints instructions for starting a
+/// coordinator.
 pub async fn run(globals: Globals) -> Exit {
     let desk = Desk::new(globals);
     let error = match overview(&desk).await {
@@ -48,7 +49,7 @@ pub async fn run(globals: Globals) -> Exit {
             output::note(START);
             return Exit::Usage;
         }
-        CliError::Unreachable { .. } => output::note("`liftlock doctor` finds out why."),
+        CliError::Unreachable { .. } => output::note("To find out why, run `liftlock doctor`."),
         _ => {}
     }
     error.exit()

@@ -87,7 +87,8 @@ mod tests {
         assert!(!notes.contains("ssh"), "{notes}");
     }
 
-    /// The tunnel is suggested only if the coordinator runs on another machine.
+    /// The SSH tunnel is suggested only if the coordinator and the `liftlock` command run on
+    /// different machines.
     #[test]
     fn ssh_tunnel_is_suggested_if_the_page_is_served_on_loopback() {
         let notes = |host| notes(&page("http://127.0.0.1:7444", ""), host);

@@ -7,8 +7,8 @@ use liftlock_proto::name::{NameError, NodeName, PlanId};
 /// The argument of `liftlock status` and `liftlock history`: a plan, a node, or nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PlanOrNode {
-    /// Neither a plan nor a node was named. Then `status` shows the newest rollout, and `history`
-    /// shows the events of all plans.
+    /// The user named neither a plan nor a node. In this case, `status` shows the newest rollout,
+    /// and `history` shows the events of all plans.
     Neither,
     /// A plan.
     Plan(PlanId),

@@ -30,7 +30,11 @@ pub struct PlaygroundArgs {
 }
 
 /// Replaces this process by the playground's program. Returns only if that fails.
-#[expect(clippy::disallowed_methods, reason = "this verb is another program")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the playground is a separate program, which this \
+    subcommand starts"
+)]
 pub(crate) fn run(args: PlaygroundArgs) -> Result<Exit, CliError> {
     let PlaygroundArgs { version, to, pace } = args;
     let given = [("--version", version), ("--to", to), ("--pace", pace)];

@@ -14,7 +14,7 @@ use crate::view::time::clock;
 
 /// Shows a rollout as it changes.
 pub(crate) trait Display {
-    /// Shows the next state of the rollout.
+    /// Shows the rollout's latest state.
     fn show(&mut self, rollout: &RolloutView) -> Result<(), CliError>;
     /// Shows a message if the rollout is stuck. Call this when the rollout has not changed for some
     /// time.
@@ -23,7 +23,8 @@ pub(crate) trait Display {
     }
     /// Shows a message about the connection to the coordinator.
     fn note(&mut self, text: &str) -> Result<(), CliError>;
-    /// Returns whether the display should stop following the rollout in this state.
+    /// Returns whether the display should stop following the rollout, given the rollout's current
+    /// state.
     fn ends_with(&self, rollout: &RolloutView) -> bool {
         rollout.is_at_rest()
     }
@@ -34,8 +35,8 @@ pub(crate) trait Display {
     }
 }
 
-/// Makes a display that prints a line for each change of the rollout. The lines go to standard
-/// output if `format` is the table, and to standard error if it is JSON or YAML.
+/// Creates a display that prints a line for each change of the rollout. With the table format, the
+/// lines go to standard output. With JSON or YAML, they go to standard error.
 pub(crate) fn lines(format: Format, desk: &Desk) -> Box<dyn Display> {
     let to_stdout = format == Format::Table;
     let paint = if to_stdout { desk.paint } else { desk.error_paint };
@@ -61,10 +62,11 @@ impl Display for Documents {
     }
 }
 
-/// Warns once each time a rollout becomes stuck.
+/// Warns when a rollout becomes stuck. Does not repeat the warning while the rollout stays stuck at
+/// the same point.
 #[derive(Default)]
 struct Alarm {
-    /// The node at which the rollout was stuck at the last check, and the time at which it got
+    /// The node at which the rollout was stuck at the last check, and the time at which it became
     /// stuck. `None` if the rollout was not stuck.
     reported: Option<(Option<String>, Option<Timestamp>)>,
 }

@@ -24,9 +24,10 @@ enum ProtectVerb {
     /// Liftlock checks that an upgrade does not damage these files and folders. The column CLASS
     /// says which changes are allowed. The column SOURCE says where the protection is defined.
     Show(NodeArgs),
-    /// Compare the protected paths of a node with their state before its last upgrade.
+    /// Compare the protected paths of a node with their state before the node's last upgrade.
     ///
-    /// This command changes nothing. It also reports changes that someone made on purpose.
+    /// The comparison also shows changes that someone made on purpose. This command changes
+    /// nothing.
     Verify(NodeArgs),
 }
 

@@ -1,8 +1,9 @@
 //! `liftlock replace OLD --with NEW`
 //!
-//! This command has no equivalent in an `UpgradePlan` document, because a coordinator that watches
-//! the document would replace the node again and again. Documents can use the strategies `surge`
-//! and `blue-green`, which stop replacing nodes when the cluster has reached the target version.
+//! An `UpgradePlan` document cannot request this kind of replacement. If it could, a coordinator
+//! that watches the document would replace the node again and again. Documents can use the
+//! strategies `surge` and `blue-green` instead. These strategies stop replacing nodes when the
+//! cluster has reached the target version.
 
 use clap::Args;
 use liftlock_proto::name::NodeName;

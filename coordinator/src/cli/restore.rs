@@ -23,14 +23,14 @@ pub struct RestoreArgs {
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Replace the coordinator's existing state with the backup. The old state is kept in another
-    /// folder. This option is required if this machine already has such a state.
+    /// folder. This option is required if the coordinator already has state on this machine.
     #[arg(long)]
     replace: bool,
-    /// Print the configuration in the backup, and change nothing.
+    /// Print the configuration that the backup contains, and change nothing.
     #[arg(long, conflicts_with = "replace")]
     print_config: bool,
-    /// Restore only the configuration: write it to this machine's configuration file. If the backup
-    /// is damaged, this file does not change.
+    /// Restore only the coordinator's configuration file. If the backup is damaged, the file is not
+    /// changed.
     #[arg(long, conflicts_with_all = ["replace", "print_config"])]
     write_config: bool,
     /// File with the age private key that decrypts the backup.
@@ -61,8 +61,9 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<Exit, CliError> {
         return Ok(Exit::Done);
     }
     let state_dir = place.state_dir()?;
-    // Read the configuration before the restore. The restore switches this process from root to the
-    // owner of the state folder, who may not be allowed to read the file.
+    // Read the configuration file before the restore. During the restore, this process stops
+    // running as root and runs as the owner of the state folder. That user may lack permission to
+    // read the configuration file.
     let present = files::read(place.config())?;
     let configuration = backup.configuration().filter(|saved| present.as_deref() != Some(*saved));
     let use_saved = configuration.map(|_| {
@@ -114,8 +115,8 @@ fn report(taken_at_ms: u64, state_dir: &Path, restored: &Restored, use_saved: Op
     );
     if restored.dropped_ca {
         text.push_str(
-            "\nThe replaced state had another CA than the backup. Agents and users with a certificate from that other CA \
-             must enrol again.",
+            "\nThe backup has a different CA from the state that it replaced. Agents and users with a \
+             certificate from the replaced CA must enrol again.",
         );
     }
     match restored.stopped {
@@ -188,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn restore_prints_what_was_paused_and_what_to_do_next() {
+    fn restore_command_says_which_upgrade_it_paused_and_what_to_do_next() {
         let version = KubernetesVersion::new(1, 36, 2);
         let restored = Restored {
             earlier: Some("/state/before".into()),
@@ -201,7 +202,7 @@ mod tests {
             &[
                 "state as of 2026-01-01T12:00:00Z to /state.",
                 "is now in /state/before.",
-                "had another CA",
+                "has a different CA",
                 "The upgrade to v1.36.2 had not ended",
                 "`liftlock resume`",
                 "run `cp a b`",

@@ -11,7 +11,7 @@ use crate::plans::resource;
 /// Options of `schema`.
 #[derive(Debug, Args)]
 pub struct SchemaArgs {
-    /// Print the `CustomResourceDefinition` for `UpgradePlan` objects in the cluster, as YAML.
+    /// Print the `CustomResourceDefinition` as YAML. It defines `UpgradePlan` objects in a cluster.
     #[arg(long)]
     crd: bool,
 }

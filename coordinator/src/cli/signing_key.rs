@@ -1,5 +1,5 @@
-//! Signs with an operator's SSH key. As with `ssh`, a key that needs a passphrase or a hardware token
-//! must be in ssh-agent.
+//! Signs with an operator's SSH key. If the key needs a passphrase or a hardware token, the key
+//! must be loaded into ssh-agent, as with `ssh`.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -60,8 +60,9 @@ impl SigningKey {
                 ))
             }),
             (None, None) => Err(io::Error::other(
-                "signing with a .pub file, a passphrase or a hardware token needs ssh-agent, but SSH_AUTH_SOCK is not set; \
-                 start ssh-agent, and add the private key with `ssh-add`",
+                "ssh-agent is needed to sign with a .pub file, a passphrase-protected key or a hardware \
+                 token, but SSH_AUTH_SOCK is not set; start ssh-agent, and add the private key with \
+                 `ssh-add`",
             )),
         };
         let pem = signature.and_then(|signature| signature.to_pem(LineEnding::LF).map_err(io::Error::other));
@@ -81,7 +82,7 @@ impl SigningKey {
         stream.take(length.into()).read_to_end(&mut answer).await?;
         let [SIGN_RESPONSE, _, _, _, _, signature @ ..] = answer.as_slice() else {
             return Err(io::Error::other(
-                "it does not have the key, or the use of the key was not confirmed",
+                "it does not have the key, or the user did not confirm the use of the key",
             ));
         };
         let signature = Signature::try_from(signature).map_err(io::Error::other)?;

@@ -17,13 +17,14 @@ use crate::view::rollout::RolloutView;
 /// Options of `status`.
 #[derive(Debug, Args)]
 pub struct StatusArgs {
-    /// The plan's id, or a node's name to show only this node [default: the newest rollout].
+    /// The id of the plan to show, or the name of a single node to show [default: the newest
+    /// rollout].
     #[arg(value_name = "PLAN|NODE", default_value = "", hide_default_value = true)]
     about: PlanOrNode,
     /// Follow the rollout until it ends or halts.
     #[arg(short, long)]
     watch: bool,
-    /// With --watch, print a line for each change instead of the full-screen view.
+    /// With --watch: do not show the full-screen view, but print a line for each change.
     #[arg(long, requires = "watch")]
     plain: bool,
     /// Output format; `wide` is the table with all columns.
@@ -41,7 +42,7 @@ enum StatusFormat {
     Wide,
     /// A JSON document; with `--watch`, one per line.
     Json,
-    /// A YAML document; with `--watch`, one per change.
+    /// A YAML document; with `--watch`, one document for each change of the rollout.
     Yaml,
 }
 

@@ -37,8 +37,9 @@ enum TokenVerb {
     List(OutputArgs),
     /// Revoke a token.
     ///
-    /// If the token was used, every certificate of its owner is revoked, too. If the owner is
-    /// another operator, so are the unused tokens that this operator has created.
+    /// If the token was used, this command also revokes every certificate of the token's owner. If
+    /// that owner is another operator, the command also revokes the unused tokens that this
+    /// operator has created.
     Revoke(RevokeArgs),
 }
 
@@ -81,10 +82,11 @@ struct SubjectArgs {
     /// at most 5000 names.
     #[arg(long, value_name = "FILE")]
     nodes_file: Option<PathBuf>,
-    /// The same as --nodes, for every Node of the cluster whose agent has not enrolled yet.
+    /// Like --nodes, but creates a token for every Node of the cluster that has no enrolled agent
+    /// yet.
     #[arg(long)]
     all_nodes: bool,
-    /// Create a token for this person or program, such as alice, with the rights in --rights.
+    /// Create a token for this person or program, such as alice. --rights sets the token's rights.
     #[arg(long, value_name = "NAME")]
     operator: Option<String>,
     /// Create a token for this person or program, such as bob, with read-only access.
@@ -97,9 +99,9 @@ struct RevokeArgs {
     /// The token's id, as `liftlock token list` shows it.
     #[arg(value_name = "ID")]
     id: String,
-    /// Confirm that the machine of the token's node is switched off or isolated from the cluster.
-    /// This option is required if that node may still hold a lease. The node then counts as failed,
-    /// and the rollout halts.
+    /// Confirm that the token's node is switched off or isolated from the cluster. This option is
+    /// required if the node may still hold a lease. If it holds one, the node counts as failed, and
+    /// the rollout halts.
     #[arg(long)]
     fenced: bool,
 }

@@ -1,8 +1,8 @@
 //! `liftlock upgrade-agents [NODE…]`
 //!
-//! This command stores nothing. If it is interrupted, the next call finds out again which agents
-//! are not upgraded yet. The coordinator refuses to upgrade the next agent until every upgraded
-//! agent has reconnected.
+//! This command does not store its progress. If you run it again after an interruption, it checks
+//! which agents still need the upgrade. The coordinator refuses to upgrade the next agent until
+//! every upgraded agent has reconnected.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -48,7 +48,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 #[derive(Debug, Args)]
 #[command(mut_args(|option| dry_run_help(option, "Show which agents would be upgraded, and upgrade none")))]
 pub struct UpgradeAgentsArgs {
-    /// The nodes whose agents are upgraded, in this order [default: every node with an agent].
+    /// Upgrade the agents of these nodes, in the given order [default: every node with an agent].
     #[arg(value_name = "NODE", value_delimiter = ',')]
     nodes: Vec<NodeName>,
     /// Version of the package liftlock-agent, such as 0.2.0 [default: the version that each node's
@@ -146,9 +146,9 @@ async fn look_at(mut client: Client, node: NodeName, wanted: String) -> Result<A
         }
         Ok(package) => {
             let why = format!(
-                "the nodes' package repository offers no upgrade to version {wanted} of the agent: add the \
-                 package of this version to the repository. An agent that already has a newer version is not \
-                 changed"
+                "the nodes' package repository offers no upgrade of the agent to version {wanted}: add \
+                 the package of this version to the repository. If the agent already has a newer version, \
+                 it is not downgraded"
             );
             (package.installed, AgentState::Skipped(why))
         }

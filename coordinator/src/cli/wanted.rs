@@ -73,14 +73,15 @@ struct PolicyArgs {
     /// `w3=force` applies only to the worker w3. Repeatable. [default: pause]
     #[arg(long, help_heading = "Policy", value_name = "[NODE=]WHAT")]
     on_blocked: Vec<BlockedWord>,
-    /// All control planes that the cluster will have after the upgrade. Their number cannot change.
-    /// First the current control planes are upgraded. Then the new machines in this list replace
-    /// the control planes that are not in the list, one at a time. [default: the current ones]
+    /// All control planes that the cluster will have after the upgrade. The number of control
+    /// planes cannot change. Liftlock first upgrades the current control planes. Then it replaces
+    /// those that are not in this list with the new machines in the list, one at a time. [default:
+    /// the current control planes]
     #[arg(long, help_heading = "Control planes", value_name = "NODE,…", value_delimiter = ',')]
     control_planes: Vec<String>,
-    /// How many workers may be unavailable at once, such as 2 or 20%. Only workers in the same zone
-    /// are upgraded at the same time. To set this for each pool, use --file. [default: one worker
-    /// at a time]
+    /// How many workers may be unavailable at once, such as 2 or 20%. Workers in different zones
+    /// are never upgraded at the same time. To set a limit for each pool, use --file. [default: one
+    /// worker at a time]
     #[arg(long, help_heading = "Workers", value_name = "N|PERCENT%")]
     max_unavailable: Option<Share>,
     /// Upgrade this many workers (the canaries) first, one at a time. The other workers follow when
@@ -100,18 +101,19 @@ struct PolicyArgs {
         value_parser = number_of_workers
     )]
     failure_budget: u32,
-    /// How workers reach the version: in-place (upgrade each worker), surge (new machines replace
-    /// the workers, a few at a time) or blue-green (all new machines join first, and the old
-    /// workers leave after --soak).
+    /// How to upgrade the workers: in-place (upgrade each worker), surge (new machines replace the
+    /// workers, a few at a time) or blue-green (all new machines join first, and the old workers
+    /// leave after the --soak time).
     #[arg(long, help_heading = "Workers", value_name = "STRATEGY", default_value_t = Strategy::InPlace)]
     strategy: Strategy,
     /// How many new machines join at a time: a number such as 2, or a percentage of the workers
-    /// such as 20%. Then the same number of old workers leaves. Only with --strategy surge.
-    /// [default: 1]
+    /// such as 20%. After they have joined, the same number of old workers leaves. Only with
+    /// --strategy surge. [default: 1]
     #[arg(long, help_heading = "Workers", value_name = "N|PERCENT%", requires = "strategy")]
     max_surge: Option<Share>,
     /// The new machines that join the cluster, in this order. Only with --strategy surge or
-    /// blue-green. [default: all machines that have not joined, sorted by name]
+    /// blue-green. [default: all machines that have not joined and whose agents are connected,
+    /// sorted by name]
     #[arg(
         long,
         help_heading = "Workers",
@@ -163,7 +165,8 @@ fn number_of_workers(text: &str) -> Result<u32, String> {
     text.parse().map_err(|_| "give a number of workers, such as 1".to_owned())
 }
 
-/// An argument of `--on-blocked`: `skip`, or `w3=force` for one worker.
+/// An argument of `--on-blocked`: an action such as `skip`, or a worker's name and its action, such
+/// as `w3=force`.
 #[derive(Debug, Clone)]
 struct BlockedWord {
     node: Option<String>,
@@ -242,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_policy_option_has_a_matching_document_field() {
+    fn every_command_line_policy_option_has_a_matching_field_in_the_upgrade_plan_schema() {
         let command = PolicyArgs::augment_args(Command::new(""));
         for option in command.get_arguments().filter_map(clap::Arg::get_long) {
             assert!(field_for(&format!("--{option}")).is_some(), "--{option} has no entry in FIELDS");

@@ -19,7 +19,7 @@ pub struct Agent {
 /// Whether an agent needs an upgrade, or how its upgrade ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AgentState {
-    /// The agent has the wanted version, or there is no newer one.
+    /// The agent already has the requested version, or no newer version is available.
     Current,
     /// The node's package manager offers this newer version.
     Outdated(String),
@@ -32,8 +32,8 @@ pub enum AgentState {
     Failed(String),
 }
 
-/// The agent that is upgraded next, and its new version. After a failure, no other agent is
-/// upgraded.
+/// Returns the next agent to upgrade, and its new version. Returns `None` if no agent is outdated,
+/// or if the upgrade of any agent has failed.
 pub fn next(agents: &mut [Agent]) -> Option<(&mut Agent, String)> {
     if agents.iter().any(|agent| matches!(agent.state, AgentState::Failed(_))) {
         return None;
@@ -126,7 +126,7 @@ mod tests {
         assert_eq!(obstacle(&[Event::Aborted { at_ms: 1 }]), "");
     }
 
-    /// An agent's upgrade waits only for the preparation of its own node. Other nodes may still be
+    /// An agent can be upgraded as soon as its own node is prepared, even if other nodes are still
     /// downloading packages.
     #[test]
     fn agent_cannot_be_upgraded_while_its_node_still_downloads_packages() {

@@ -28,9 +28,9 @@ pub struct ClusterReport {
     pub cluster: Option<ControlPlaneReport>,
     /// Every node that is in the cluster or has an agent.
     pub nodes: BTreeMap<NodeName, NodeReport>,
-    /// The nodes that run the coordinator. Empty if it runs elsewhere.
+    /// The nodes on which the coordinator runs. Empty if the coordinator runs outside the cluster.
     pub coordinator_on: BTreeSet<NodeName>,
-    /// The nodes whose agents have enrolled. Some of these agents may not have connected since the
+    /// The nodes whose agents have enrolled. This includes agents that have not connected since the
     /// coordinator started.
     pub enrolled: BTreeSet<NodeName>,
 }
@@ -57,12 +57,12 @@ pub type Fact<T> = Result<T, String>;
 /// The reason that is shown for a fact that is missing from an agent's report.
 pub(crate) const UNSAID: &str = "the agent does not report this";
 
-/// A fact that the agent did not report.
+/// Returns the error value for a fact that the agent did not report.
 pub(crate) fn unsaid<T>() -> Fact<T> {
     Err(UNSAID.to_owned())
 }
 
-/// Facts about the cluster that the agent on a control plane collects.
+/// Facts about the cluster. The agent on a control plane collects them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClusterFindings {
     /// The state of etcd, as its members report it.
@@ -74,8 +74,8 @@ pub struct ClusterFindings {
     pub extra_arguments: Fact<Vec<ExtraArgument>>,
     /// The etcd release that kubeadm-config sets.
     pub etcd_pin: Fact<EtcdPin>,
-    /// For each resource kind that a Kubernetes release removes permanently, such as
-    /// `podsecuritypolicies.policy`: the number of stored objects.
+    /// The number of stored objects of each resource kind that a Kubernetes release removes
+    /// permanently. One such kind is `podsecuritypolicies.policy`.
     pub stored: Fact<Vec<StoredKind>>,
     /// Whether the API server admits new pods; `None` if the agent does not check this.
     pub admission: Option<Fact<Admission>>,
@@ -87,7 +87,7 @@ pub struct Admission {
     /// The reason why the API server refuses kubeadm's health check Job. Empty if the API server
     /// accepts the Job.
     pub job_refused: String,
-    /// True if no node could run the Job that kubeadm would create for its health check. False if
+    /// True if kubeadm would create its health check Job, but no node could run the Job. False if
     /// every node is cordoned, because kubeadm then creates no Job.
     pub job_without_node: bool,
     /// The admission webhooks whose pods all run on one node. A webhook is listed only if its
@@ -135,7 +135,7 @@ pub struct Etcd {
 
 impl Etcd {
     /// Returns the first part of an [`etcdctl()`] command line. The command runs in the pod of an
-    /// etcd member that has answered.
+    /// etcd member. This member has reported its version and is not a learner.
     pub(super) fn etcdctl(&self) -> String {
         let member = self.members.iter().find(|member| !member.version.is_empty() && !member.learner);
         etcdctl(member.map_or("CONTROL-PLANE", |member| member.name.as_str()), &self.certificates)
@@ -247,20 +247,22 @@ impl ClusterReport {
         }
     }
 
-    /// Nodes that no plan upgrades, because no agent exists for their operating system.
+    /// The nodes that an operator must upgrade by hand, because Liftlock has no agent for their
+    /// operating system.
     pub fn raised_by_hand(&self) -> impl Iterator<Item = &NodeName> {
         self.nodes.iter().filter(|(_, node)| node.is_raised_by_hand()).map(|(name, _)| name)
     }
 }
 
 impl NodeReport {
-    /// Whether the node has an API server or a control plane label.
+    /// Whether the node is a control plane. It is one if it has an API server, or if its Node
+    /// object has the control plane label.
     pub fn is_control_plane(&self) -> bool {
         self.agent.as_ref().is_some_and(|agent| agent.control_plane)
             || self.object.as_ref().is_some_and(|object| object.control_plane)
     }
 
-    /// Whether the machine has not joined any cluster. No plan upgrades such a machine.
+    /// Whether the machine belongs to no cluster. Plans never upgrade such a machine.
     pub fn is_fresh(&self) -> bool {
         self.object.is_none() && self.agent.as_ref().is_some_and(|agent| agent.not_joined)
     }
@@ -315,9 +317,9 @@ impl AgentReport {
         found.map(|one| one.message.as_str())
     }
 
-    /// Describes, for a message, the package repository that the node must add to get `version`.
-    /// For v1.36.2, the text is `the repository of v1.36` if the node's repositories offer no v1.36
-    /// release at all. Otherwise it is `a repository that offers v1.36.2`.
+    /// Returns a phrase that names the package repository that the node must add to get `version`.
+    /// For v1.36.2, the phrase is `the repository of v1.36` if the node's repositories offer no
+    /// v1.36 release at all. Otherwise it is `a repository that offers v1.36.2`.
     pub fn missing_repository(&self, version: KubernetesVersion) -> String {
         if self.offered.iter().any(|offered| offered.minor == version.minor) {
             format!("a repository that offers {version}")
@@ -338,7 +340,7 @@ pub struct NodeFindings {
     pub swap: Fact<Vec<String>>,
     /// The API server that the kubelet connects to: `https://lb.example:6443`.
     pub kubelet_api_server: Fact<String>,
-    /// Certificates that expire within 30 days and that no upgrade renews.
+    /// Certificates that expire within 30 days and are not renewed by an upgrade.
     pub expiring: Fact<Vec<ExpiringCertificate>>,
     /// Facts about the API server on this control plane. Workers do not report them.
     pub api_server: Fact<ApiServer>,
@@ -375,7 +377,7 @@ pub struct Kubelet {
     pub flags: Vec<Setting>,
     /// The feature gates that are explicitly enabled or disabled, each with the file that sets it.
     pub feature_gates: Vec<Setting>,
-    /// Whether the kubelet refuses to start if swap is on. This is the default.
+    /// Whether the kubelet refuses to start if swap is on. By default, a kubelet refuses.
     pub fails_on_swap: bool,
     /// Whether the kubelet's configuration allows cgroup v1. Without this setting, newer kubelets
     /// refuse to start on cgroup v1.
@@ -407,7 +409,7 @@ pub struct ExpiringCertificate {
 pub struct ApiServer {
     /// The address on which the API server listens: `https://10.0.0.1:6443`.
     pub address: String,
-    /// What `/readyz` returns instead of "ok"; empty if the API server is ready.
+    /// The answer of `/readyz` if that answer is not "ok"; empty if the API server is ready.
     pub unready: String,
     /// The deprecated API versions that clients have requested since the API server started. An API
     /// version is listed only if a later Kubernetes release removes it.
@@ -439,8 +441,8 @@ pub enum Addons {
     },
 }
 
-/// The command that replaces a node's whole operating system. Also says whether the system can be
-/// replaced now.
+/// The command that replaces a node's whole operating system. If the command cannot run now, this
+/// struct also says why.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Redeploy {
     /// The command that replaces the operating system, from the agent's configuration.
@@ -449,7 +451,8 @@ pub struct Redeploy {
     pub refusal: Option<String>,
 }
 
-/// The name of the gate that is closed if an agent cannot read a file that kubeadm overwrites.
+/// The name of a gate. This gate is closed if an agent cannot read one of the files that kubeadm
+/// overwrites.
 pub const UNREADABLE_FILE: &str = "unreadable-file";
 
 /// The name of the gate that is closed if a disk has too little room for an upgrade.

@@ -10,9 +10,10 @@ pub const CERTIFICATES: &str = "/etc/kubernetes/pki";
 /// brackets as a glob pattern.
 const ENDPOINTS: &str = "'https://127.0.0.1:2379,https://[::1]:2379'";
 
-/// The start of an `etcdctl` command. The operator appends a subcommand such as `member list`. The
-/// command uses kubectl to run `etcdctl` in the etcd pod on `node`, so it works from any machine
-/// that has kubectl. `certificates` is the certificate folder on the control planes.
+/// Returns an `etcdctl` command line without a subcommand. The operator appends a subcommand such
+/// as `member list`. The command uses kubectl to run `etcdctl` in the etcd pod on `node`, so it
+/// works from any machine that has kubectl. `certificates` is the certificate folder on the control
+/// planes.
 pub(super) fn etcdctl(node: &str, certificates: &str) -> String {
     argv::in_etcds_pod(node, argv::etcdctl_local(ENDPOINTS, certificates, &[])).join(" ")
 }

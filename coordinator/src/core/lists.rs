@@ -50,7 +50,7 @@ impl<T> Joined<T> {
     }
 }
 
-/// Joins messages of the same kind that differ only in the name of their node.
+/// Merges messages that have the same kind and the same text, apart from the node name.
 pub(super) fn joined<T: Ord + Clone>(
     messages: impl IntoIterator<Item = (Option<NodeName>, String, T)>,
 ) -> Vec<Joined<T>> {

@@ -32,7 +32,7 @@ named! {
     }
 }
 
-/// The facts about the newest rollout that notifications depend on.
+/// The information that is needed to choose the notifications about the newest rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Situation {
     /// The time at which the rollout started, in milliseconds since the Unix epoch. No two rollouts
@@ -45,12 +45,12 @@ pub struct Situation {
     pub state: State,
 }
 
-/// The state of a rollout, as far as notifications depend on it.
+/// The state of a rollout, reduced to the cases that matter for notifications.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum State {
-    /// The rollout is making progress, or it is waiting because an operator wants it to.
+    /// The rollout is making progress, or it is waiting at an operator's request.
     Runs,
-    /// The rollout is blocked. A wait that an operator wants, such as a pause, does not count as
+    /// The rollout is blocked. An intentional wait, such as an operator's pause, does not count as
     /// blocked.
     Blocked {
         /// The time since which the rollout has been blocked, in milliseconds since the Unix epoch.
@@ -75,7 +75,7 @@ pub struct Known {
     /// The time at which the newest known rollout started, in milliseconds since the Unix epoch; 0
     /// if there was none.
     started_at_ms: u64,
-    /// The notification topic for the state that the rollout had at the last check. `None` if that
+    /// The notification topic that matched the rollout's state at the last check. `None` if that
     /// state needed no notification.
     topic: Option<Topic>,
 }
@@ -91,8 +91,9 @@ impl Known {
         known
     }
 
-    /// Returns the topics for which a notification is due now, and records them so that they are
-    /// not returned again. A blocked rollout is reported only after `patience_ms`.
+    /// Returns the topics for which a notification is due now. Records these topics, so that they
+    /// are not returned again. A blocked rollout is reported only after it has been blocked for
+    /// `patience_ms` milliseconds.
     pub fn news(&mut self, situation: &Situation, patience_ms: u64, now_ms: u64) -> Vec<Topic> {
         let Situation { started_at_ms, first_stop, state } = *situation;
         let is_new = started_at_ms > self.started_at_ms;
@@ -115,7 +116,8 @@ impl Known {
     }
 }
 
-/// How long to wait after this number of failed attempts to send a notification, in milliseconds.
+/// How long to wait before the next attempt to send a notification, in milliseconds.
+/// `failed_attempts` is the number of attempts that have failed so far.
 pub fn pause_ms(failed_attempts: u32) -> u64 {
     let doubled = 1u64.checked_shl(failed_attempts.saturating_sub(1)).unwrap_or(u64::MAX);
     FIRST_PAUSE_MS.saturating_mul(doubled).min(LONGEST_PAUSE_MS)
@@ -134,8 +136,8 @@ mod tests {
         Situation { started_at_ms, first_stop: true, state }
     }
 
-    /// Passes a sequence of rollout states to `known`. Each item of `moments` is a time in minutes
-    /// and the state at that time. For each state, returns the topics of the notifications that it
+    /// Each item of `moments` is a time in minutes and the rollout's state at that time. Calls
+    /// `known.news` for each item, and returns the topics of the notifications that each item
     /// causes.
     fn told(known: &mut Known, moments: &[(u64, State)]) -> Vec<Vec<Topic>> {
         let news =
@@ -177,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn new_destination_gets_no_notification_about_earlier_changes() {
+    fn newly_added_notification_target_is_not_told_about_earlier_changes() {
         let halted = rollout(5, State::Halted);
         let mut known = Known::from_now_on(Some(&halted), PATIENCE, 6);
         assert_eq!(known.news(&halted, PATIENCE, 7), []);

@@ -1,14 +1,15 @@
 //! Lists the commands with which an operator restores etcd from a snapshot, and calculates what the
 //! restore loses.
 //!
-//! If only one member were restored, it would start a new cluster with old data. So all members are
-//! restored together. If one member is broken and the others are a quorum, no snapshot is needed:
-//! the broken member is removed and added again, and copies its data from the others.
+//! All members are restored together, because a member that is restored alone would start a new
+//! cluster with old data. No snapshot is needed if one member is broken and the others form a
+//! quorum. The broken member is then removed and added again, and copies its data from the others.
 //!
-//! After the restore, `kubeadm upgrade apply --force` runs with the version that the nodes already
-//! run. A snapshot from before an upgrade contains the old version of `kubeadm-config` and of the
-//! `ConfigMap`s of kube-proxy and the kubelets, while manifests and packages are new. Without this
-//! command, these objects would stay old, because a later plan would find no node to upgrade.
+//! A snapshot from before an upgrade contains the old version of `kubeadm-config` and of the
+//! `ConfigMap`s of kube-proxy and the kubelets. But the nodes have new manifests and packages, so a
+//! later plan would find no node to upgrade and would not update these objects. To update them,
+//! `kubeadm upgrade apply --force` runs after the restore, with the version that the nodes already
+//! run.
 
 mod tools;
 
@@ -19,9 +20,9 @@ use liftlock_proto::version::KubernetesVersion;
 pub use self::tools::Tools;
 
 const MANIFESTS: &str = "/etc/kubernetes/manifests";
-/// The title of the first stage when all of etcd or one member is restored. This stage installs
-/// missing programs and does not stop any pod. It comes first because programs are harder to
-/// install after the control plane has stopped.
+/// The title of the first stage of a restore. Both the restore of one etcd member and the restore
+/// of all members have this stage. The stage installs missing programs and does not stop any pod.
+/// It comes first because programs are harder to install after the control plane has stopped.
 const PREPARE: &str = "prepare etcd's tools";
 /// The manifests of the static pods that need etcd.
 const CLIENTS: [&str; 3] = ["kube-apiserver.yaml", "kube-controller-manager.yaml", "kube-scheduler.yaml"];
@@ -29,13 +30,14 @@ const CLIENTS: [&str; 3] = ["kube-apiserver.yaml", "kube-controller-manager.yaml
 /// The control planes and the state of etcd.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Situation {
-    /// Every control plane with an etcd member, in the order in which they are restored.
+    /// The control planes that have an etcd member, in the order in which the members are restored.
     pub members: Vec<Member>,
     /// All nodes that are not control planes.
     pub workers: Vec<NodeName>,
-    /// What the running members report; `None` if no member answers.
+    /// What the running etcd members report; `None` if no member answers.
     pub running: Option<Running>,
-    /// The preflight checks that the newest plan ignores. The restore ignores them too.
+    /// The kubeadm preflight checks whose errors are ignored in the newest plan. The etcd restore
+    /// ignores the same errors.
     pub ignore_preflight_errors: Vec<String>,
 }
 
@@ -48,7 +50,7 @@ pub struct Member {
     pub peer_urls: String,
     /// The URL for clients on the node: `https://127.0.0.1:2379`
     pub client_url: String,
-    /// The folder with the member's data: `/var/lib/etcd`
+    /// The folder with the member's data, such as `/var/lib/etcd`.
     pub data_dir: String,
     /// The folder of the certificates: `/etc/kubernetes/pki`
     pub certificates: String,
@@ -107,7 +109,7 @@ pub enum Instruction {
     Do(String),
 }
 
-/// A command is repeated until this condition is true.
+/// The condition that ends the repetition of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Until {
     /// The command succeeds.
@@ -233,12 +235,12 @@ impl Situation {
         stages
     }
 
-    /// The command that updates kubeadm's objects to the version that the nodes run. If the
-    /// snapshot was taken before the last upgrade, it contains outdated objects: kubeadm-config,
-    /// kube-proxy and the kubelets' configuration. Without this command, kubeadm, Liftlock and
-    /// operators would rely on these outdated objects.
+    /// The command that updates kubeadm's objects in the cluster to the version that the nodes run.
+    /// These objects are kubeadm-config, kube-proxy and the kubelets' configuration. They are
+    /// outdated if the snapshot was taken before the last upgrade. kubeadm, Liftlock and operators
+    /// rely on these objects, so they must be up to date.
     ///
-    /// The command does not touch the static pod manifests, because they already have the present
+    /// The command does not touch the static pod manifests. The manifests already have the current
     /// version and contain the operators' settings.
     fn again(&self, member: &Member, snapshot: &Snapshot) -> Instruction {
         let Some(version) = member.control_plane else {
@@ -285,7 +287,7 @@ impl Situation {
         start.push(back("etcd.yaml"));
         stages.push(stage("start etcd", member, start));
         // Run the health check on the new member. On any other member, the check would ignore the
-        // new member as long as it has not started.
+        // new member as long as the new member has not started.
         stages.push(wait_for_all(member));
         stages.push(rest(member));
         stages.retain(|stage| !stage.instructions.is_empty());
@@ -330,8 +332,9 @@ fn stop() -> Vec<Instruction> {
     ]
 }
 
-/// Returns the commands that rename the data folder of an etcd member. They succeed even if this
-/// folder is missing. They never overwrite a folder that an earlier restore has renamed.
+/// Returns the commands that rename the data folder of an etcd member. The commands succeed even if
+/// this folder is missing. If an earlier restore has left a renamed folder, they do not overwrite
+/// it.
 fn aside(member: &Member) -> Vec<Instruction> {
     let data = format!("{}/member", member.data_dir);
     vec![
@@ -425,8 +428,8 @@ mod tests {
         }
     }
 
-    /// Formats the instructions of all stages, in order. Each becomes one line, such as `cp1: mv a
-    /// b`.
+    /// Formats the instructions of all stages, in order. Each instruction becomes one line, such as
+    /// `cp1: mv a b`.
     fn lines(stages: &[Stage]) -> Vec<String> {
         let line = |stage: &Stage, instruction: &Instruction| {
             let what = match instruction {
@@ -455,10 +458,10 @@ mod tests {
         &lines[position(lines, wanted)]
     }
 
-    /// During a restore, kubeadm ignores the preflight errors that the plan ignored. If the cluster
-    /// had no kube-proxy, kubeadm does not add it.
+    /// During an etcd restore, kubeadm ignores the same preflight errors as during the upgrade.
+    /// kubeadm does not install kube-proxy if the cluster had none.
     #[test]
-    fn etcd_restore_runs_kubeadm_with_the_same_options_as_the_upgrade() {
+    fn kubeadm_gets_the_same_options_during_an_etcd_restore_as_during_the_upgrade() {
         let mut situation = situation(1, &[]);
         situation.ignore_preflight_errors = owned(&["SystemVerification"]);
         let lines_at_1_30 = restored(&situation);
@@ -540,7 +543,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_etcd_member_is_removed_and_added_through_a_healthy_member() {
+    fn commands_to_replace_a_broken_etcd_member_remove_and_add_it_through_a_healthy_member() {
         let mut situation = situation(3, &[2, 3]);
         let lines = replaced(&situation, "cp1");
         let remove = position(&lines, "cp2: etcdctl --endpoints");

@@ -22,8 +22,8 @@ pub struct WindowSpec {
     /// The time at which the window opens.
     #[schemars(schema_with = "schema::time_of_day")]
     pub from: TimeOfDay,
-    /// The time at which the window closes. If it is not after `from`, the window closes on the
-    /// next day.
+    /// The time at which the window closes. If `to` is earlier than `from` or equal to it, the
+    /// window closes on the next day.
     #[schemars(schema_with = "schema::time_of_day")]
     pub to: TimeOfDay,
     /// The time zone of both times: a name from the IANA time zone database.
@@ -31,21 +31,23 @@ pub struct WindowSpec {
     pub time_zone: Zone,
 }
 
-/// Which firing alerts block the next node. By default, all except those with severity `none`.
+/// Selects which firing alerts delay the upgrade of the next node. By default, all alerts except
+/// those with severity `none`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct AlertsSpec {
     /// Names of alerts to ignore.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ignore: Vec<String>,
-    /// Only alerts with all of these labels block the next node. Each label must have one of its
-    /// listed values.
+    /// An alert delays the upgrade of the next node only if it has all of these labels. For each
+    /// label, the alert must have one of the listed values.
     #[serde(skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "labels")]
     #[schemars(with = "BTreeMap<String, LabelValues>")]
     pub only_matching: BTreeMap<String, Vec<String>>,
 }
 
-/// The values that an alert's label may have. The list must not be empty, or no alert would match.
+/// The values that an alert's label may have. Give at least one value, because an empty list would
+/// match no alert.
 #[derive(Deserialize, JsonSchema)]
 #[serde(transparent)]
 #[schemars(with = "Vec<String>", extend("minItems" = 1))]
@@ -54,7 +56,10 @@ struct LabelValues(#[serde(deserialize_with = "label_values")] Vec<String>);
 fn label_values<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     let values = Vec::deserialize(deserializer)?;
     if values.is_empty() {
-        return Err(de::Error::custom("a label without values matches no alert: give at least one value"));
+        return Err(de::Error::custom(
+            "the label has an empty list of values, so no alert would match: \
+            give at least one value",
+        ));
     }
     Ok(values)
 }
@@ -73,7 +78,9 @@ fn some_days<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Day>, D::
     let days = Vec::deserialize(deserializer)?;
     if days.is_empty() {
         let allowed = Day::ALL.map(Day::name).join(", ");
-        let why = format!("a window without days never opens: give at least one of {allowed}");
+        let why = format!(
+            "the maintenance window has no days, so it would never open: use at least one of {allowed}"
+        );
         return Err(de::Error::custom(why));
     }
     Ok(days)

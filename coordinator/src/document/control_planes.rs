@@ -1,4 +1,5 @@
-//! The part of a document that says how control planes reach the new Kubernetes version.
+//! The part of an `UpgradePlan` document that says how control planes get the new Kubernetes
+//! version.
 
 use liftlock_proto::control_planes::ControlPlanes;
 use liftlock_proto::convert::is_default;
@@ -12,14 +13,16 @@ use serde::{Deserialize, Deserializer, Serialize, de};
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct ControlPlanesSpec {
-    /// `in-place`: control planes are upgraded and stay. `surge`: after the upgrade, new machines
-    /// replace control planes, one at a time. Control planes that are listed in `nodes` stay.
+    /// `in-place`: the control planes are upgraded and stay in the cluster. `surge`: the control
+    /// planes are upgraded first, and then replaced with new machines, one at a time. Control
+    /// planes that are listed in `nodes` are not replaced.
     #[serde(skip_serializing_if = "is_default", deserialize_with = "in_place_or_surge")]
     // `blue-green` is not possible, because a second set of control planes would need its own etcd.
     #[schemars(with = "String", extend("enum" = [Strategy::InPlace, Strategy::Surge]))]
     pub strategy: Strategy,
-    /// With `surge`: the names of all control planes after the upgrade; their number stays the
-    /// same. New machines replace the control planes that are not named here.
+    /// With `surge`: the names of all control planes that the cluster will have after the upgrade.
+    /// The number of control planes cannot change. New machines replace the current control planes
+    /// that are not in this list.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<String>,
 }

@@ -19,24 +19,26 @@ const TIMEOUT_SECONDS: u32 = 300;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct HooksSpec {
-    /// Called before the first node of the plan is upgraded. An upgrade over several minor versions
-    /// calls them for each version.
+    /// Called before the first node of the plan is upgraded. In an upgrade over several minor
+    /// versions, these hooks are called for each version.
     #[serde(skip_serializing_if = "is_default")]
     pub before_plan: HookList,
     /// Called after all nodes of the plan are upgraded, or after the rollout has ended early. In an
-    /// upgrade over several minor versions, called at each stop.
+    /// upgrade over several minor versions, these hooks are called for each version.
     #[serde(skip_serializing_if = "is_default")]
     pub after_plan: HookList,
     /// Called before the first node of each pool of workers is upgraded.
     #[serde(skip_serializing_if = "is_default")]
     pub before_pool: HookList,
-    /// Called after each pool, when none of its workers is left to upgrade.
+    /// Called after each pool, when all of its workers are upgraded or skipped.
     #[serde(skip_serializing_if = "is_default")]
     pub after_pool: HookList,
-    /// Called before each node is upgraded: first by the coordinator, then by the node itself.
+    /// Called before each node is upgraded. The coordinator's hooks run first, then the node's own
+    /// hooks.
     #[serde(skip_serializing_if = "is_default")]
     pub before_node: NodeHookList,
-    /// Called after each node is upgraded: first by the node itself, then by the coordinator.
+    /// Called after each node is upgraded. The node's own hooks run first, then the coordinator's
+    /// hooks.
     #[serde(skip_serializing_if = "is_default")]
     pub after_node: NodeHookList,
 }
@@ -48,7 +50,8 @@ pub struct HooksSpec {
 pub struct HookList(Vec<Hook>);
 
 /// The hooks that run before or after the upgrade of a node. The coordinator's hooks and the node's
-/// hooks are kept in separate lists, each in the order of the document.
+/// hooks are kept in separate lists. Each list has the hooks in the order in which they appear in
+/// the document.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "Vec<HookSpec>", into = "Vec<HookSpec>")]
 #[schemars(with = "Vec<HookWords>")]
@@ -57,14 +60,14 @@ pub struct NodeHookList {
     node: Vec<NodeHook>,
 }
 
-/// A hook of the coordinator or of the node.
+/// A hook that is run either by the coordinator or by the node's agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "HookWords", into = "HookWords")]
 pub enum HookSpec {
     /// A hook of the coordinator: either a named command that it runs, or a URL to which it sends a
     /// request.
     Coordinator(Hook),
-    /// The node's agent runs the command with this name.
+    /// A hook of a node: a named command that the node's agent runs.
     Node(NodeHook),
 }
 

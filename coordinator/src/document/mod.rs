@@ -63,8 +63,8 @@ pub struct UpgradePlan {
     pub metadata: Option<Metadata>,
     /// The target version and the options of the upgrade.
     pub spec: Spec,
-    /// The progress of the rollout, as `liftlock get` prints it. It is ignored when the document is
-    /// read.
+    /// The progress of the rollout, as `liftlock get` prints it. Liftlock ignores this field when
+    /// it reads a document.
     #[serde(default, skip_serializing)]
     #[schemars(with = "Option<serde_json::Map<String, serde_json::Value>>", transform = schema::told_only)]
     status: Unread,

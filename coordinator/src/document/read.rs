@@ -20,7 +20,7 @@ const HEAD: usize = 200;
 /// expected values.
 const TAIL: usize = 1200;
 
-/// The text is not a valid document. Lines and columns are counted from 1.
+/// An error in the text of a document. Lines and columns are counted from 1.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}{what}", .place.map(|(line, column)| format!("line {line}, column {column}: ")).unwrap_or_default())]
 pub struct DocumentError {
@@ -30,10 +30,11 @@ pub struct DocumentError {
     pub what: String,
 }
 
-/// Parses the content of a file. The text is UTF-8, or UTF-16 with a byte order mark, as some
-/// editors on Windows write it.
+/// Parses the content of a file. The encoding must be UTF-8, or UTF-16 with a byte order mark. Some
+/// editors on Windows write UTF-16.
 ///
 /// # Errors
+///
 /// If the content is not text or not a valid document.
 pub fn parse_file(content: &[u8]) -> Result<UpgradePlan, DocumentError> {
     parse(&text_file::decode(content)?)
@@ -114,7 +115,7 @@ fn what(error: &Error, field: &str, value: Option<String>) -> String {
             let key = key.as_deref().unwrap_or("a field");
             format!("{parent}{key} is given twice")
         }
-        // One of our own checks has refused the value and written this message.
+        // Liftlock's own validation has refused the value, and `msg` is its message.
         Error::Message { msg, .. } if !field.is_empty() => format!("{field}: {msg}"),
         Error::MultipleDocuments { .. } => {
             "a second document starts here; put each document into a file of its own".to_owned()
@@ -167,8 +168,8 @@ fn is_of_a_value(error: &Error) -> bool {
     )
 }
 
-/// Returns the text of a field's value for an error message. The text ends at the end of the line,
-/// even if the value continues on the next one.
+/// Returns the text of a field's value for an error message. If the value spans several lines,
+/// returns only its first line.
 fn value_at(text: &str, place: Location, field: &str) -> Option<String> {
     let line = text.lines().nth(usize::try_from(place.line()).ok()?.checked_sub(1)?)?;
     let rest: String = line.chars().skip(usize::try_from(place.column()).ok()?.checked_sub(1)?).collect();

@@ -1,5 +1,5 @@
-//! The JSON schema of documents, made from the types that parse them. Error messages use it to show
-//! the expected values.
+//! The JSON schema of `UpgradePlan` documents. The schema is generated from the Rust types into
+//! which a document is parsed. Error messages take the expected values from the schema.
 
 use schemars::generate::SchemaSettings;
 use schemars::{Schema, SchemaGenerator, json_schema};

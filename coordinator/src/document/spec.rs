@@ -18,7 +18,8 @@ use super::workers::WorkersSpec;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Spec {
-    /// The version to upgrade to, such as v1.36.2. Each minor version on the way is a stop.
+    /// The version to upgrade to, such as v1.36.2. An upgrade over several minor versions goes
+    /// through each of them in turn.
     #[serde(deserialize_with = "values::typed_version")]
     #[schemars(with = "String", extend(
         "pattern" = "^v?1\\.(0|[1-9][0-9]*)\\.(0|[1-9][0-9]*)$", "examples" = ["v1.36.2"],
@@ -33,14 +34,15 @@ pub struct Spec {
     /// How workers are upgraded, for example how many at a time.
     #[serde(default, skip_serializing_if = "is_default")]
     pub workers: WorkersSpec,
-    /// Upgrades of nodes start only in these windows. Without windows, they start at any time.
+    /// The upgrade of a node starts only during one of these maintenance windows. If there are
+    /// none, it can start at any time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub windows: Vec<WindowSpec>,
     /// The alerts that delay the upgrade of the next node. Applies only if the coordinator is
     /// configured to query Prometheus.
     #[serde(default, skip_serializing_if = "is_default")]
     pub alerts: AlertsSpec,
-    /// Hooks before and after plans, pools and nodes.
+    /// Hooks that are called before and after each plan, pool and node.
     #[serde(default, skip_serializing_if = "is_default")]
     pub hooks: HooksSpec,
 }
@@ -60,22 +62,22 @@ pub struct PolicySpec {
     pub delete_empty_dir_data: bool,
     /// Names of kubeadm preflight checks whose errors are ignored, such as `CoreDNSMigration`.
     pub ignore_preflight_errors: Vec<PreflightCheck>,
-    /// Gates that do not prevent the upgrade even if they are closed; `liftlock gates` lists all
-    /// gates.
+    /// The upgrade may start even if these gates are closed. `liftlock gates` lists all gates.
     pub accepted: Vec<GateName>,
-    /// What to do when a node has failed after all attempts.
+    /// What to do when all attempts to upgrade a node have failed.
     #[schemars(with = "String", extend("enum" = OnFailure::ALL))]
     pub on_failure: OnFailure,
-    /// Replace the whole system of each host, with the command in its /etc/liftlock/agent.toml.
-    /// Protected paths are kept.
+    /// Replace the whole operating system of each host, but keep the protected paths. The host's
+    /// /etc/liftlock/agent.toml sets the command that does this.
     #[serde(deserialize_with = "values::true_or_false")]
     pub redeploy: bool,
-    /// In an upgrade over several minor versions, upgrade workers only to the last version. Workers
-    /// whose kubelet would become too old are upgraded earlier.
+    /// In an upgrade over several minor versions, upgrade workers directly to the final version. A
+    /// worker is upgraded to an intermediate version only if its kubelet would otherwise become too
+    /// old for the control plane.
     #[serde(deserialize_with = "values::true_or_false")]
     pub workers_skip_stops: bool,
     /// What to do when disruption budgets block the drain of a worker. Pools and single workers can
-    /// override it.
+    /// override this setting.
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(with = "String", extend("enum" = OnBlocked::ALL))]
     pub on_blocked: OnBlocked,

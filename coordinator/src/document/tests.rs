@@ -185,7 +185,7 @@ fn error_message_stays_short_if_the_invalid_value_is_long() {
     let long = "a\u{301}".repeat(1_000_000);
     for (text, allowed) in [
         (PLAN.replace("v1.20.2", &long), "such as v1.36.2"),
-        (format!("{PLAN}metadata: {{name: {long}}}\n"), "beside each dot"),
+        (format!("{PLAN}metadata: {{name: {long}}}\n"), "with a letter or a digit"),
         (format!("{PLAN}  policy: {{accepted: [{long}]}}\n"), "drain-only-node"),
         (format!("{PLAN}  policy: {{onFailure: {long}}}\n"), "roll-back-cluster"),
         (format!("{{\"{long}\": 1}}"), ""),
@@ -209,7 +209,7 @@ fn document_with_too_many_nested_values_is_refused() {
 }
 
 #[test]
-fn document_configures_pools_of_workers() {
+fn worker_pools_are_read_from_an_upgrade_plan_document() {
     let text = "  workers:\n    maxUnavailable: 20%\n    failureBudget: 1\n    canary: {nodes: 2}\n    pools:\n    - name: gpu\n      \
                 selector: pool in (gpu),!old\n      maxUnavailable: 2\n      pauseAfter: true\n      onBlocked: skip\n    nodes: [{name: w1, onBlocked: force}]\n";
     let (_, policy) = parse(&format!("{PLAN}{text}")).unwrap().wanted();
@@ -235,7 +235,7 @@ fn document_configures_pools_of_workers() {
 }
 
 #[test]
-fn document_configures_the_strategy_for_workers() {
+fn worker_upgrade_strategy_is_read_from_an_upgrade_plan_document() {
     let surge = "  workers: {strategy: surge, maxSurge: 20%, with: [n1, n2]}\n";
     let (_, policy) = parse(&format!("{PLAN}{surge}")).unwrap().wanted();
     let wanted = Workers {
@@ -254,7 +254,7 @@ fn document_configures_the_strategy_for_workers() {
 }
 
 #[test]
-fn document_can_set_the_strategy_and_the_list_of_control_planes() {
+fn document_can_list_the_control_planes_and_set_their_upgrade_strategy() {
     let surge = "  controlPlanes: {strategy: surge, nodes: [n1, cp2]}\n";
     let (_, policy) = parse(&format!("{PLAN}{surge}")).unwrap().wanted();
     let nodes = vec!["n1".to_owned(), "cp2".to_owned()];
@@ -268,7 +268,7 @@ fn document_can_set_the_strategy_and_the_list_of_control_planes() {
 }
 
 #[test]
-fn maintenance_windows_do_not_change_the_policy_of_a_document() {
+fn adding_maintenance_windows_to_an_upgrade_plan_does_not_change_its_policy() {
     let windows = "  windows:\n  - {days: [sat, sun], from: 22:00, to: 04:00, timeZone: Europe/Berlin}\n";
     let document = parse(&format!("{PLAN}{windows}")).unwrap();
     assert_eq!(document.clone().wanted(), parse(PLAN).unwrap().wanted());
@@ -293,7 +293,7 @@ fn status_and_comments_of_a_document_are_ignored() {
 }
 
 #[test]
-fn missing_field_is_equal_to_its_default_value() {
+fn omitted_field_and_its_explicit_default_value_compare_equal() {
     let spec = |text: &str| parse(text).unwrap().spec;
     let same = spec(&format!("{PLAN}  policy:\n    onFailure: halt\n"));
     assert_eq!(differences(&spec(PLAN), &same).unwrap(), []);
@@ -365,7 +365,7 @@ fn workers() -> impl Strategy<Value = Workers> {
 }
 
 #[test]
-fn hooks_are_unchanged_after_printing_and_parsing() {
+fn printing_and_parsing_a_document_preserves_its_hooks() {
     let hooks = "  hooks:\n    beforeNode:\n    - {name: stop-batch, on: node, timeoutSeconds: 5}\n    - {name: lb-out}\n    - \
                  {url: \"https://chat.example/T0\"}\n    afterPlan: [{name: announce, on: coordinator}]\n";
     let document = parse(&format!("{PLAN}{hooks}")).unwrap();
@@ -501,7 +501,7 @@ proptest! {
 
     // Invariant: PLAN-1
     #[test]
-    fn document_is_unchanged_after_conversion_to_yaml_json_or_protobuf(
+    fn upgrade_plan_survives_a_round_trip_through_yaml_json_or_protobuf(
         version in versions(), policy in policies(), conduct in conducts(),
     ) {
         let document = UpgradePlan::new(version, policy.clone()).conducted(conduct.clone());

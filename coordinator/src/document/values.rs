@@ -1,5 +1,5 @@
-//! The types of those document fields that need validation. Each value is validated while it is
-//! parsed, so that an error can give the value's line number.
+//! Types for the document fields that need validation. Each value is validated during parsing, so
+//! that an error can give the value's line number.
 
 use std::fmt;
 
@@ -12,11 +12,11 @@ use serde::{Deserialize, Deserializer, Serialize};
 use crate::core::plan::selector::Selector;
 use crate::core::plan::{gates, pools};
 
-/// The longest name of an object in Kubernetes
+/// The maximum length of the name of a Kubernetes object
 /// (<https://kubernetes.io/docs/concepts/overview/working-with-objects/names/#dns-subdomain-names>).
 const LONGEST_NAME: usize = 253;
 
-/// The value is invalid. The message also says what is expected.
+/// The error for an invalid value. Its message also says which values are expected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ValueError(pub(super) String);
@@ -30,7 +30,7 @@ pub struct ValueError(pub(super) String);
 ))]
 pub struct ObjectName(pub(super) String);
 
-/// A gate that can be accepted.
+/// The name of a gate that an operator may accept.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 #[schemars(with = "String", extend("enum" = gates::consents().collect::<Vec<_>>()))]
@@ -115,8 +115,8 @@ impl TryFrom<String> for ObjectName {
             return Ok(Self(text));
         }
         Err(ValueError(format!(
-            "\"{text}\" is not a valid name: use up to {LONGEST_NAME} lower-case letters, digits, dashes and dots, with a \
-             letter or a digit at each end and beside each dot"
+            "\"{text}\" is not a valid name: use up to {LONGEST_NAME} lower-case letters, digits, dashes \
+             and dots. The name, and each part between dots, must start and end with a letter or a digit"
         )))
     }
 }

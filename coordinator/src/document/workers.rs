@@ -16,9 +16,10 @@ use super::values::{Count, ObjectName, PoolName, SelectorText};
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct WorkersSpec {
-    /// How many workers of a pool may be unavailable at once, such as 2 or "20%" (of the pool,
-    /// rounded down, at least one). A worker also counts as unavailable if it failed, is not Ready
-    /// or was cordoned by someone else. Workers are upgraded zone by zone.
+    /// How many workers of a pool may be unavailable at once, such as 2 or "20%". A percentage
+    /// refers to the pool's size. The result is rounded down, but is at least one worker. A worker
+    /// also counts as unavailable if it failed, is not Ready or was cordoned by someone other than
+    /// Liftlock. Workers are upgraded zone by zone.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::share")]
     pub max_unavailable: Option<Share>,
@@ -34,14 +35,15 @@ pub struct WorkersSpec {
     /// Settings for individual workers. They override the settings of pools and of the policy.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<NodeSpec>,
-    /// `in-place`: workers are upgraded and stay. `surge`: new machines replace the workers, a few
-    /// at a time. `blue-green`: all new machines join first and are observed; then all workers
-    /// leave.
+    /// `in-place`: the workers are upgraded and stay in the cluster. `surge`: new machines replace
+    /// the workers, a few at a time. `blue-green`: all new machines join first; all old workers
+    /// leave after a waiting period (`soakSeconds`).
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(with = "String", extend("enum" = Strategy::ALL))]
     pub strategy: Strategy,
-    /// With `surge`: how many machines join at a time, such as 2 or "20%" (of the workers, rounded
-    /// down, at least one). Then the same number of workers leaves. Default: 1.
+    /// With `surge`: how many machines join at a time, such as 2 or "20%" of the workers (rounded
+    /// down, at least one). After they have joined, the same number of old workers leaves. Default:
+    /// 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::share")]
     pub max_surge: Option<Share>,
@@ -59,9 +61,10 @@ pub struct WorkersSpec {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct CanarySpec {
-    /// How many workers; 0 means none.
+    /// The number of canary workers; 0 means none.
     pub nodes: Count,
-    /// How long to observe these workers before the other workers of the pool start, in seconds.
+    /// How long to observe the canary workers before the pool's other workers are upgraded, in
+    /// seconds.
     #[serde(default = "soak")]
     pub soak_seconds: Count,
 }
@@ -70,25 +73,26 @@ fn soak() -> Count {
     SOAK_SECONDS.into()
 }
 
-/// Workers that are upgraded together.
+/// A pool: a group of workers that share their upgrade settings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct PoolSpec {
     /// The pool's name. It must be unique.
     pub name: PoolName,
-    /// The label selector of its workers, as for `kubectl -l`: `pool=gpu,tier in (a,b),!legacy`.
+    /// The label selector for the pool's workers, in the syntax of `kubectl -l`, such as
+    /// `pool=gpu,tier in (a,b),!legacy`.
     pub selector: SelectorText,
-    /// Overrides `maxUnavailable` of `workers` for this pool.
+    /// Overrides `workers.maxUnavailable` for this pool.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::share")]
     pub max_unavailable: Option<Share>,
-    /// Overrides `canary` of `workers` for this pool.
+    /// Overrides `workers.canary` for this pool.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub canary: Option<CanarySpec>,
     /// Pause the rollout after this pool, until `liftlock resume`.
     #[serde(default, deserialize_with = "super::values::true_or_false")]
     pub pause_after: bool,
-    /// Overrides `onBlocked` of `policy` for the workers of this pool.
+    /// Overrides `policy.onBlocked` for the workers of this pool.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String", extend("enum" = OnBlocked::ALL))]
     pub on_blocked: Option<OnBlocked>,

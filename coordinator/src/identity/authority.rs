@@ -24,8 +24,8 @@ use crate::clock::Clock;
 const DAY: i64 = 24 * 3600;
 /// The lifetime of an agent's certificate, in seconds. The agent renews it after half of this time.
 pub const AGENT_LIFE: i64 = DAY;
-/// The lifetime of the certificate of an operator or a viewer, in seconds. After this time they need
-/// a new join token.
+/// The lifetime of an operator's or viewer's certificate, in seconds. After the certificate
+/// expires, its owner needs a new join token.
 pub const USER_LIFE: i64 = 7 * DAY;
 /// The lifetime that older versions of Liftlock gave all certificates, in seconds. Older agents
 /// still get certificates with this lifetime, because these agents cannot replace an expired
@@ -48,9 +48,9 @@ pub enum IdentityError {
     File(#[from] FileError),
     /// The CA's key or certificate is missing or damaged.
     #[error(
-        "the CA in {} is damaged ({why}): restore a backup with `liftlock restore FILE --replace`. The coordinator does not \
-         create a new CA, because then every agent would have to enrol again. To start from scratch, move the whole state \
-         folder away", path.display()
+        "the CA in {} is damaged ({why}): restore a backup with `liftlock restore FILE --replace`. The \
+         coordinator does not create a new CA by itself, because every agent would have to enrol again. \
+         If you do want a new CA and an empty state, move the whole state folder away", path.display()
     )]
     Damaged {
         /// The CA's folder.
@@ -85,7 +85,7 @@ pub enum IdentityError {
 pub struct KeyAndCertificate {
     /// The private key, as PKCS#8.
     pub key_pem: String,
-    /// The certificate for this key, as X.509.
+    /// The X.509 certificate for the key in `key_pem`.
     pub certificate_pem: String,
 }
 
@@ -109,8 +109,8 @@ pub fn read_ca(folder: &Path) -> Result<Option<KeyAndCertificate>, FileError> {
     Ok(key.zip(certificate).map(|(key_pem, certificate_pem)| KeyAndCertificate { key_pem, certificate_pem }))
 }
 
-/// The [fingerprint](KeyAndCertificate::fingerprint) of the CA in this folder, even if the CA's key
-/// is damaged. `None` if the certificate is missing or damaged.
+/// The [fingerprint](KeyAndCertificate::fingerprint) of the CA in `folder`. It can be read even if
+/// the CA's key is damaged. `None` if the certificate is missing or damaged.
 pub fn ca_fingerprint(folder: &Path) -> Result<Option<String>, FileError> {
     Ok(files::read(&ca_files(folder).0)?.as_deref().and_then(fingerprint_of))
 }
@@ -211,13 +211,13 @@ impl Authority {
         self.next.as_deref().unwrap_or(self)
     }
 
-    /// Whether a rotation has started and is not complete.
+    /// Whether a rotation of the CA has started and is not complete.
     pub fn is_rotating(&self) -> bool {
         self.next.is_some()
     }
 
-    /// The CA certificates that all clients must trust, in PEM format. This CA's certificate comes
-    /// first. During a rotation, the next CA's certificate follows.
+    /// The CA certificates that all clients must trust, in PEM format. The certificate of the
+    /// current CA comes first. During a rotation, the certificate of the next CA follows.
     pub fn trusted_pem(&self) -> String {
         [self.certificate_pem(), self.next.as_ref().map_or("", |next| next.certificate_pem())].concat()
     }
@@ -339,8 +339,8 @@ fn has_signed(key: &KeyPair, certificate: &X509Certificate<'_>) -> bool {
 
 fn make_ca(now: i64) -> Result<KeyAndCertificate, IdentityError> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-    // Give each CA a unique name, so that the error for a certificate from another coordinator says
-    // that the CA is unknown.
+    // Give each CA a unique name. A certificate from another coordinator is then refused with an
+    // error that says that its CA is unknown.
     let key_id = hex(&Sha256::digest(key.subject_public_key_info()));
     let name = format!("liftlock CA {}", key_id.get(..8).unwrap_or_default());
     let subject = Subject { kind: Role::Coordinator, name };
@@ -358,7 +358,8 @@ fn params(subject: &Subject, from_s: i64, to_s: i64) -> Result<CertificateParams
     };
     let mut serial = [0; 16];
     getrandom::fill(&mut serial).map_err(IdentityError::Random)?;
-    // The number has 127 bits, because the first bit of a DER integer is its sign.
+    // Clear the first bit, because it is the sign of a DER integer. The serial number then has 127
+    // random bits.
     serial[0] &= 0x7f;
     let mut params = CertificateParams::default();
     params.not_before = time(from_s)?;
@@ -452,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn opening_the_ca_finishes_creating_it_after_an_interruption() {
+    fn half_created_ca_is_completed_when_it_is_opened() {
         let folder = tempfile::tempdir().unwrap();
         files::write(&folder.path().join("ca.pem"), "half a certi").unwrap();
         Authority::open(folder.path(), &NOW).unwrap();
@@ -508,7 +509,7 @@ mod tests {
     }
 
     #[test]
-    fn server_certificate_of_another_ca_is_replaced() {
+    fn server_certificate_is_replaced_if_another_ca_issued_it() {
         let folder = tempfile::tempdir().unwrap();
         let server = folder.path().join("server");
         let wanted = names(&["lift.example"]);
@@ -529,7 +530,7 @@ mod tests {
     }
 
     #[test]
-    fn ca_takes_only_the_public_key_from_a_certificate_request() {
+    fn ca_copies_only_the_public_key_from_a_certificate_request() {
         let folder = tempfile::tempdir().unwrap();
         let authority = Authority::open(folder.path(), &NOW).unwrap();
         let key = KeyPair::generate().unwrap();

@@ -38,7 +38,7 @@ fn hint(source: &io::Error) -> &'static str {
     }
 }
 
-/// Creates a folder with mode 0700, and its parents.
+/// Creates a folder and any missing parent folders, with mode 0700.
 pub fn make_folder(path: &Path) -> Result<(), FileError> {
     DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(|source| FileError {
         path: path.to_owned(),
@@ -83,9 +83,10 @@ pub fn is_owners_only(path: &Path) -> Result<bool, FileError> {
     Ok(others == 0)
 }
 
-/// Checks that nobody except root and this process's user can change the file, either directly or
-/// by replacing a parent folder or changing a link in the file's path. Returns `None` if the file
-/// is safe. Otherwise returns a message that describes the problem and how to fix it.
+/// Checks that only root and this process's user can change the file. The check also covers the
+/// folders and links in the file's path, because replacing one of them would replace the file.
+/// Returns `None` if the file is safe. Otherwise returns a message that describes the problem and
+/// how to fix it.
 pub fn distrust(path: &Path) -> Result<Option<String>, FileError> {
     let own = geteuid().as_raw();
     let real = real_path(path)?;
@@ -94,8 +95,8 @@ pub fn distrust(path: &Path) -> Result<Option<String>, FileError> {
             let failed = |source| FileError { path: part.to_owned(), what: "found", source };
             let found = fs::symlink_metadata(part).map_err(failed)?;
             // A parent folder with the sticky bit is safe even if it is writable, because users
-            // cannot rename the files of others in it. The mode of a symbolic link has no effect,
-            // so it is ignored.
+            // cannot rename each other's files in it. Ignore the mode of a symbolic link, because
+            // that mode has no effect.
             let sticky = part != file && found.mode() & 0o1000 != 0;
             let writable = found.mode() & 0o022 != 0 && !sticky && !found.is_symlink();
             if writable || (found.uid() != 0 && found.uid() != own) {
@@ -229,10 +230,10 @@ fn replace(
     })
 }
 
-/// If the process runs as root, switches it to the user who owns `folder`. Otherwise the process
-/// would create files that the owner cannot read, and would follow the owner's symbolic links with
-/// root privileges. Returns false if the process runs neither as root nor as the owner of the
-/// folder.
+/// If the process runs as root, switches the process to the user who owns `folder`. Without the
+/// switch, the process would create files that the owner cannot read. It would also follow the
+/// owner's symbolic links with root privileges. Returns false if the process runs neither as root
+/// nor as the owner of the folder.
 pub fn act_as_owner(folder: &Path) -> Result<bool, FileError> {
     let failed = |source| FileError { path: folder.to_owned(), what: "used", source };
     let owner = fs::metadata(folder).map_err(failed)?;

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::subject::{Peer, Subject};
 
-/// A revocation of all certificates that an agent or a user had at a certain time. Their owner
-/// needs a new join token to get another certificate.
+/// The revocation of all certificates that were issued to an agent or a user up to a certain time.
+/// That agent or user then needs a new join token to get another certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Revocation {

@@ -1,8 +1,10 @@
-//! Replaces the coordinator's CA in two stages, so that no client is locked out in between.
+//! Replaces the coordinator's CA. The rotation has two stages, so that every client can connect
+//! throughout.
 //!
-//! 1. [`start`] creates the next CA. After the coordinator has restarted, it trusts both CAs and
-//!    signs the certificates of clients with the next CA. The coordinator's own certificate still
-//!    comes from the old CA, because clients learn the next CA only when they connect or log in.
+//! 1. [`start`] creates the new CA, called the next CA. After a restart, the coordinator trusts
+//!    both CAs and signs client certificates with the next CA. Its own certificate is still signed
+//!    by the old CA. This is necessary because a client receives the next CA only after connecting
+//!    or logging in.
 //! 2. [`finish`] marks the rotation as finished. When the coordinator restarts again, it replaces
 //!    the old CA with the next CA ([`complete`]).
 
@@ -12,7 +14,7 @@ use super::authority::{Authority, IdentityError, KeyAndCertificate, read_ca, rem
 use super::files::{self, FileError};
 use crate::clock::Clock;
 
-/// The folder of the next CA. In all functions here, `ca` is the folder of the present CA.
+/// The folder of the next CA. In all functions here, `ca` is the folder of the current CA.
 pub(super) fn next_folder(ca: &Path) -> PathBuf {
     ca.join("next")
 }
@@ -48,14 +50,14 @@ pub fn is_finished(ca: &Path) -> Result<bool, FileError> {
 }
 
 /// Stores `next` as the next CA, or removes the next CA if `next` is `None`. In both cases, also
-/// removes the file that marks the rotation as finished. The restore of a backup uses this
-/// function.
+/// removes the file that marks the rotation as finished. This function is called when a backup is
+/// restored.
 pub fn set_next(ca: &Path, next: Option<&KeyAndCertificate>) -> Result<(), FileError> {
     let folder = next_folder(ca);
     let Some(next) = next else {
-        // Remove the next CA first. Then remove the file that marks the rotation as finished. If
-        // the process crashes between the two removals, this file tells [`complete`] to finish the
-        // work.
+        // Remove the next CA before removing the marker file. The marker says that the rotation is
+        // finished. If the process crashes between the two removals, the marker remains, so
+        // [`complete`] finishes the work.
         remove_ca(&folder)?;
         return files::remove(&finished_mark(ca));
     };

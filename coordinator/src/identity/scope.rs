@@ -35,13 +35,13 @@ named! {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Scope {
-    /// No scope was given. If the owner is an operator, the operator has all rights. If it is an
-    /// agent, the role of its node is not known yet.
+    /// No scope was given. An operator without a scope has all rights. For an agent, a missing
+    /// scope means that the role of its node is not known yet.
     #[default]
     Unset,
-    /// The owner is an operator who has only these rights.
+    /// The certificate belongs to an operator who has only these rights.
     Rights(BTreeSet<Right>),
-    /// The owner is a node with this role.
+    /// The certificate belongs to a node with this role.
     Node(NodeRole),
 }
 

@@ -45,13 +45,12 @@ pub struct ForeignCertificate {
     pub why: &'static str,
 }
 
-/// The owner and the validity of a client certificate.
+/// The owner and the validity period of a client certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
     /// The owner of the certificate.
     pub subject: Subject,
-    /// The rights of the certificate's owner. If the owner is an agent, this is the role of its
-    /// node.
+    /// For a user, the user's rights. For an agent, the role of the agent's node.
     pub scope: Scope,
     /// SHA-256 of the certified public key, in lower-case hexadecimal.
     pub key_sha256: String,
@@ -160,8 +159,8 @@ impl Peer {
         }
         let noun = if missing.len() == 1 { "right" } else { "rights" };
         Err(format!(
-            "{} may not do this, because this action requires the {noun} {}: ask an operator for a token with the \
-             {noun}",
+            "{} lacks the {noun} {}, which this action requires: ask an operator for a token with the \
+             missing {noun}",
             self.subject,
             Scope::Rights(missing)
         ))

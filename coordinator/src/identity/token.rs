@@ -1,5 +1,5 @@
-//! Join tokens, which clients exchange for certificates. A token is shown only when it is created.
-//! With one token, a client can get a certificate for only one key.
+//! Join tokens. A client exchanges a join token for a certificate. A token is shown only when it is
+//! created. With one token, a client can get a certificate for only one key.
 
 use std::hint::black_box;
 
@@ -23,7 +23,7 @@ pub const MAX_AT_ONCE: usize = 5000;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TokenRecord {
-    /// The subject that may use the token.
+    /// The node or user that may use the token.
     pub subject: Subject,
     /// The scope of the certificate that a client gets in exchange for the token.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -53,8 +53,8 @@ pub enum TokenRefused {
     /// The token is unknown or was revoked, or its secret is wrong. All these cases have the same
     /// error, so that an unauthenticated client cannot find out which tokens exist.
     #[error(
-        "the join token is unknown, was revoked, or its secret is wrong: create a new one with \
-         `liftlock token create`"
+        "the join token is unknown, was revoked, or has a wrong secret: create a new token with `liftlock \
+         token create`"
     )]
     Unknown,
     /// The token has expired.
@@ -65,20 +65,20 @@ pub enum TokenRefused {
     },
     /// The token was already used to get a certificate for another key.
     #[error(
-        "join token {id} was used already: create a new one with `liftlock token create`. If someone other than {subject} \
-         has used it, also revoke it with `liftlock token revoke {id}`"
+        "join token {id} was already used: create a new one with `liftlock token create`. If someone \
+         other than {subject} used the old token, also run `liftlock token revoke {id}`"
     )]
     Used {
         /// The token's id.
         id: String,
-        /// The subject of the token.
+        /// The node or operator for which the token was created.
         subject: Subject,
     },
     /// The token is for an agent, but an operator tried to log in with it.
     #[error(
-        "you cannot log in with join token {id}, because it is for the agent of {wanted}. To log in, create a token with \
-         `liftlock token create --operator NAME`. The agent can still use its token: write the token to \
-         /etc/liftlock/join-token on {wanted}"
+        "you cannot log in with join token {id}, because it is for the agent of {wanted}. To log in, \
+         create a token with `liftlock token create --operator NAME`. The agent can still enrol with \
+         token {id}: write that token to /etc/liftlock/join-token on {wanted}"
     )]
     Agents {
         /// The token's id.
@@ -129,8 +129,8 @@ impl TokenRecord {
         )
     }
 
-    /// Checks whether a client with this secret may get a certificate now. `given` is the name of
-    /// the node or operator that enrols. Operators may leave this name empty.
+    /// Checks whether a client with this secret may get a certificate now. `given` is the node name
+    /// or operator name that the client has sent. An operator may leave this name empty.
     pub fn check(&self, id: &str, secret: &str, given: &str, now_ms: u64) -> Result<(), TokenRefused> {
         if !same(&hex(&Sha256::digest(secret)), &self.secret_sha256) || self.revoked {
             return Err(TokenRefused::Unknown);
@@ -152,9 +152,9 @@ impl TokenRecord {
         Ok(())
     }
 
-    /// Checks whether the token may be used to get a certificate for this key. A used token works
-    /// again for the same key until it expires, because the client may not have received its
-    /// certificate.
+    /// Checks whether the token may be used to get a certificate for this key. A client may reuse
+    /// its token for the same key until the token expires. This is allowed because the client may
+    /// not have received its certificate the first time.
     pub fn check_key(&self, id: &str, key_sha256: &str) -> Result<(), TokenRefused> {
         match &self.used_for {
             Some(earlier) if earlier != key_sha256 => {
@@ -175,11 +175,12 @@ impl TokenRecord {
         !self.revoked && self.used_for.is_none() && now_ms < self.expires_at_ms
     }
 
-    /// Whether an operator or a viewer has logged in with this token, and their certificate may
-    /// still be valid. `now_ms` is in milliseconds since the Unix epoch.
+    /// Returns true if an operator or a viewer has logged in with this token and may still have a
+    /// valid certificate. `now_ms` is in milliseconds since the Unix epoch.
     pub fn has_logged_in_user(&self, now_ms: u64) -> bool {
         let life_s = if self.signed_by.is_some() { USER_LIFE } else { OLD_LIFE };
-        // The time of the login is not stored. The latest possible time is the token's expiry.
+        // The time of the login is not stored. Assume the latest possible time, which is when the
+        // token expires.
         let ends_ms = self.expires_at_ms.saturating_add(life_s.unsigned_abs() * 1000);
         !self.revoked && self.used_for.is_some() && self.subject.kind != Role::Agent && now_ms < ends_ms
     }

@@ -16,8 +16,8 @@ use crate::core::plan::refusal::Refusal;
 const LIMIT: Duration = Duration::from_mins(2);
 
 impl Keeper {
-    /// Asks a control plane how each stop's add-ons would change the cluster if they were applied
-    /// now. Nothing is applied.
+    /// Asks a control plane for a preview of each stop's add-ons. A preview shows how the add-ons
+    /// would change the cluster if they were applied now. Nothing is applied.
     pub async fn preview_addons(&self, path: &Path) -> Vec<v1::StopAddons> {
         let mut previews = Vec::new();
         for plan in path.plans() {

@@ -1,13 +1,13 @@
 //! Upgrades of agents. The package manager on the agent's node installs the new version. The
-//! coordinator only tells the agent to start the upgrade. Until the new agent has connected, the
-//! node gets no lease.
+//! coordinator only tells the agent to start the upgrade.
 //!
-//! The coordinator upgrades no other agent until the new agent has connected. This rule also holds
-//! across a restart of the coordinator, because the coordinator stores the new version number
-//! before it tells the agent to upgrade.
+//! The coordinator upgrades one agent at a time, and waits until this agent has reconnected with
+//! the new version. This rule also holds across a restart of the coordinator, because the
+//! coordinator stores the new version number before it tells the agent to upgrade.
 //!
-//! If the coordinator restarts during an agent's upgrade, it may grant a lease to that agent's
-//! node. But the old agent does not start this lease while the package manager is running.
+//! The agent's node normally gets no lease until the agent has reconnected with the new version.
+//! The node can get a lease earlier if the coordinator restarts during the agent's upgrade. Even
+//! then, the old agent runs no step of the lease while the package manager is running.
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::packages::is_version;
@@ -39,9 +39,8 @@ impl Keeper {
         self.set_next_agent(&mut state, node, Some(version), Some(operator), text)
     }
 
-    /// Records that an agent's upgrade has ended, if the agent now runs the expected version.
-    /// `version` is the version that the agent reported. It may lack the package revision, such as
-    /// `-1`.
+    /// If the agent now runs the expected version, records that its upgrade has ended. `version` is
+    /// the version that the agent reported. It may lack the package revision, such as `-1`.
     pub(super) fn agent_has_version(&self, state: &mut State, node: &NodeName, version: &str) -> Result<()> {
         let Some(next) = state.next_agent(node).filter(|next| is_version(next, version)) else {
             return Ok(());
@@ -102,9 +101,9 @@ impl State {
         if belongs_to_an_upgrade { self.may_upgrade_agent(node) } else { Ok(()) }
     }
 
-    /// Fails if the agent on this node must not be upgraded now. This is the case while a rollout
-    /// changes nodes, while any agent is being upgraded, and while an upgraded agent has not
-    /// connected again.
+    /// Fails if the agent on this node must not be upgraded now. An upgrade is refused while a
+    /// rollout is changing nodes, or while any agent is being upgraded. It is also refused until
+    /// every upgraded agent has reconnected.
     fn may_upgrade_agent(&self, node: &NodeName) -> Result<()> {
         let other = self.sessions.keys().find(|node| self.upgrades_agent(node)).map(|node| {
             format!("the agent on {node} is being upgraded: try again when `liftlock nodes` shows that this agent is \
@@ -114,9 +113,9 @@ impl State {
         why.map_or(Ok(()), |why| Err(KeeperError::NotNow(why)))
     }
 
-    /// Returns a refusal if an upgraded agent has not yet reconnected with its new version. Until
-    /// it has, no other agent may be upgraded, because the new version may be broken. Ignores
-    /// agents whose certificate was revoked.
+    /// Returns a refusal if an upgraded agent has not yet reconnected with its new version. The new
+    /// version may be broken, so no other agent may be upgraded until that agent reconnects. This
+    /// function ignores agents with a revoked certificate.
     fn lost_agent(&self) -> Option<String> {
         let mut away = self.saved.enrolled.keys().filter(|node| !self.sessions.contains_key(*node));
         let (node, version) = away.find_map(|node| Some((node, self.next_agent(node)?)))?;
@@ -146,9 +145,10 @@ impl State {
         waits
     }
 
-    /// Returns whether the agent on this node is being upgraded. This is the case while the request
-    /// to upgrade the agent is unanswered. If the upgrade fails, the agent answers with the error.
-    /// If the upgrade succeeds, the agent restarts, which ends its session and the request.
+    /// Returns whether the agent on this node is being upgraded, which means that it has not
+    /// answered an upgrade request yet. If the upgrade fails, the agent answers with the error. If
+    /// the upgrade succeeds, the agent restarts, and the keeper drops the request together with the
+    /// agent's session.
     fn upgrades_agent(&self, node: &NodeName) -> bool {
         let unanswered = self.sessions.get(node).map(|session| &session.unanswered);
         unanswered.is_some_and(|all| all.values().any(|waiting| matches!(waiting, Waiting::Upgrade(_))))

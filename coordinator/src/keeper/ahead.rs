@@ -1,5 +1,5 @@
-//! Warns operators early about files on a node that would prevent the node's upgrade. The warning
-//! comes as soon as the files are reported, which may be hours before that upgrade.
+//! Warns operators early about files that would prevent a node's upgrade. The warning comes as soon
+//! as the node's agent reports the files, which may be hours before the upgrade.
 
 use liftlock_proto::name::NodeName;
 
@@ -13,7 +13,8 @@ use crate::store::records::Change;
 
 impl Keeper {
     /// Checks the files that a node has reported. If they would prevent the node's upgrade, adds a
-    /// warning to the history. Does not repeat the last warning about this node.
+    /// warning to the history. Skips the warning if it is identical to the last warning about this
+    /// node.
     pub(super) fn look_ahead(&self, state: &mut State, node: &NodeName) -> Result<()> {
         let Some(hold) = state.trouble_ahead(node) else {
             state.ahead.remove(node);
@@ -46,15 +47,16 @@ impl State {
         Hold::by_files(rollout, planned, &ClusterReport { nodes, ..ClusterReport::default() })
     }
 
-    /// Returns the warnings for operators about the newest rollout. A warning describes a problem
-    /// that does not block the rollout now, or reports a change such as a restored file.
+    /// Returns the warnings about the newest rollout, to be shown to operators. Some warnings
+    /// describe a problem that does not currently block the rollout. Others report a change, such
+    /// as a restored file.
     pub(super) fn warnings(&self, rollout: &Rollout) -> Vec<String> {
         let is_final = rollout.is_final();
         let waiting = rollout.nodes().filter(|(_, state)| !is_final && waits(state));
         let ahead = waiting.filter_map(|(planned, _)| self.ahead.get(&planned.name));
         let ahead = ahead.filter(|hold| self.held.as_ref() != Some(*hold)).filter_map(Hold::warning);
-        // Show every warning about a lease of this plan, even an old one, because the cause of such
-        // a warning does not disappear by itself.
+        // Show all warnings about this plan's leases, even old warnings. Their causes do not
+        // disappear by themselves.
         let of_leases = self.saved.warnings().filter(|record| record.token.is_some());
         let of_leases = of_leases.filter(|record| record.plan.as_ref() == Some(&rollout.plan.id));
         let paused = "the rollout is also paused, so a retry starts only after `liftlock resume`";

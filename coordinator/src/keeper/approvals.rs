@@ -28,15 +28,16 @@ use crate::store::records::Change;
 const MARGIN_MS: u64 = 30_000;
 
 impl Keeper {
-    /// Returns the [`Terms`] for a signature that an operator would make now for the plans in
-    /// `path`. Also returns the fingerprints of the signing keys that connected agents accept.
+    /// Returns the [`Terms`] for a signature that is made now. An operator signs these terms
+    /// together with the plans in `path`. Also returns the fingerprints of the signing keys that
+    /// connected agents accept.
     pub fn terms_for(&self, path: &Path) -> (Terms, Vec<String>) {
         let state = self.lock();
         (state.terms(path.plans(), self.clock.unix_ms()), state.signer_keys())
     }
 
-    /// Returns the [`Proposal`] that operators must sign for the present rollout, and the list of
-    /// those who have signed it.
+    /// Returns the [`Proposal`] that operators must sign for the current rollout. Also returns the
+    /// list of operators who have already signed.
     pub fn proposal(&self) -> Result<v1::GetProposalResponse> {
         let state = self.lock();
         let approved = state.to_sign(self.clock.unix_ms())?;
@@ -53,7 +54,7 @@ impl Keeper {
         })
     }
 
-    /// Stores an operator's signature for the present rollout. `terms` are the values that the
+    /// Stores an operator's signature for the current rollout. `terms` are the values that the
     /// operator has signed in addition to the plans. The signature replaces an earlier signature
     /// that was made with the same key for the same purpose (upgrade or rollback).
     pub fn approve(&self, terms: Terms, signature: Signature, operator: &str) -> Result<()> {
@@ -67,12 +68,13 @@ impl Keeper {
         let mut state = self.lock();
         let mut approved = state.to_sign(self.clock.unix_ms())?;
         if approved.signatures.is_empty() {
-            // Refuse `terms` if their timestamp is in the future. The first signer cannot make this
-            // check, because the timestamp comes from that signer's own clock.
+            // Refuse `terms` if their timestamp is in the future. The timestamp comes from the
+            // first signer's machine. That machine cannot detect that its own clock is wrong, so
+            // the coordinator must check.
             if terms.is_from_the_future(self.clock.unix_ms()) {
                 return Err(KeeperError::NotNow(
-                    "the signature is refused, because your machine's clock is ahead of the coordinator's: correct the \
-                     wrong clock, and sign again"
+                    "the signature is refused, because your machine's clock is ahead of the \
+                     coordinator's: correct whichever clock is wrong, and sign again"
                         .to_owned(),
                 ));
             }
@@ -80,15 +82,15 @@ impl Keeper {
         }
         let signed = signature.verify(&approved.root()).ok_or_else(|| {
             KeeperError::NotNow(
-                "the signature does not match the present rollout. Another operator may have signed the rollout just \
-                 before you: run `liftlock approve` again"
+                "the signature does not match the current rollout. This can happen if two operators sign \
+                 the rollout at the same time: run `liftlock approve` again"
                     .to_owned(),
             )
         })?;
         if !state.signer_keys().contains(&signed.key) {
             return Err(KeeperError::NotNow(format!(
-                "no connected agent accepts signatures of the key {}: add this key to `keys` under [signing] in \
-                 /etc/liftlock/agent.toml on the nodes, and restart liftlock-agent",
+                "no connected agent accepts signatures made with the key {}: add this key to `keys` under \
+                 [signing] in /etc/liftlock/agent.toml on the nodes, and restart liftlock-agent",
                 signed.key
             )));
         }
@@ -121,8 +123,8 @@ impl State {
         if !unsigned.is_empty() {
             tracing::warn!(
                 agents = unsigned.len(),
-                "agents will run this plan without checking a signature, so whoever controls the coordinator also controls \
-                 the nodes of these agents: `liftlock doctor` shows what to do"
+                "some agents do not check the signatures of plans, so anyone who controls the coordinator \
+                 also controls their nodes: run `liftlock doctor` to see what to do"
             );
         }
         (unsigned.len() < self.sessions.len()).then(|| {
@@ -136,7 +138,7 @@ impl State {
         self.sessions.iter().filter(|(_, session)| session.signers.is_none()).map(|(node, _)| node).collect()
     }
 
-    /// Returns the proof that operators have signed this node's part of the present rollout. The
+    /// Returns the proof that operators have signed this node's part of the current rollout. The
     /// node's agent checks this proof.
     pub(super) fn approval_for(&self, node: &NodeName) -> Option<v1::Approval> {
         let (approved, stop) = self.approved()?;
@@ -156,9 +158,9 @@ impl State {
         true
     }
 
-    /// Checks whether the plan has all signatures that the node's agent requires for an order with
-    /// this `purpose`. Returns a description of the missing signatures, or `None` if none are
-    /// missing.
+    /// Returns a description of the signatures that the plan still lacks, or `None` if it lacks
+    /// none. The node's agent sets which signatures are required. The requirement depends on the
+    /// `purpose` of the order.
     pub(super) fn missing_signatures(
         &self,
         node: &NodeName,
@@ -192,16 +194,16 @@ impl State {
         )
     }
 
-    /// Returns the stored [`Proposal`] with its signatures, and the position of the present
+    /// Returns the stored [`Proposal`] with its signatures, and the position of the current
     /// rollout's plan among the proposal's plans.
     fn approved(&self) -> Option<(&Approved, usize)> {
         let ((number, rollout), approved) = self.saved.newest().zip(self.saved.approved.as_ref())?;
         Some((approved, approved.stop_of(number, &rollout.plan)?))
     }
 
-    /// Returns the [`Proposal`] that operators must sign for the present rollout. If no proposal is
-    /// stored, makes one that contains only the present plan. Until the first operator has signed,
-    /// the proposal's [`Terms`] are computed from the newest facts.
+    /// Returns the [`Proposal`] that operators must sign for the current rollout. If no proposal is
+    /// stored, makes one that contains only the rollout's current plan. As long as no operator has
+    /// signed, the proposal's [`Terms`] are recomputed from the newest facts.
     fn to_sign(&self, now_ms: u64) -> Result<Approved> {
         let (number, rollout) = self.present()?;
         if rollout.is_final() {

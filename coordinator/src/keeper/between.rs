@@ -1,10 +1,10 @@
 //! Checks the gates again before the upgrade of each node. While a gate is closed, the rollout
 //! waits. When the gate opens, the rollout continues by itself.
 //!
-//! The keeper needs no timer to check a closed gate again, because the agents do the waiting. The
-//! keeper immediately asks the control planes for new facts, and their agents wait for
-//! [`LOOK_AGAIN_MS`] before they collect them. Because the keeper has no timer here, this code also
-//! works with the simulation's virtual time.
+//! The keeper does not wait between two checks of a closed gate. It immediately asks the control
+//! planes for new facts, and their agents wait [`LOOK_AGAIN_MS`] milliseconds before they collect
+//! the facts. So the keeper needs no timer, and this code also works with the simulation's virtual
+//! time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,12 +23,12 @@ use crate::core::rollout::hold::Hold;
 use crate::core::rollout::path_progress::Next;
 use crate::core::rollout::{NodeState, Rollout};
 
-/// While the next node is blocked, control planes collect facts repeatedly. This is the pause
-/// before each collection, in milliseconds.
+/// How long a control plane waits before it collects facts again, in milliseconds. Control planes
+/// keep collecting facts while the upgrade of the next node is blocked.
 const LOOK_AGAIN_MS: u32 = 5000;
 
-/// The time that control planes may take to send new facts, in milliseconds. After that,
-/// `liftlock status` says that the rollout waits for their answers.
+/// The time that the control planes get for sending new facts, in milliseconds. After this time,
+/// `liftlock status` says that the rollout is waiting for their answers.
 const LATE_MS: u64 = 60_000;
 
 /// The keeper's last request to the control planes for new facts.
@@ -41,8 +41,8 @@ pub(super) struct Between {
     asked: Asked,
     /// The time at which the keeper requested the facts, in milliseconds on the steady clock.
     asked_at_ms: u64,
-    /// The workers that the keeper has asked about the state of their files, because they may get
-    /// the next lease. Maps each worker to the number of the request.
+    /// Maps each worker to the number of the keeper's request for a report on the worker's files.
+    /// The keeper asks only workers that may get the next lease.
     workers: BTreeMap<NodeName, u64>,
 }
 
@@ -118,8 +118,8 @@ impl State {
         Word::Closed(hold)
     }
 
-    /// Returns whether the keeper is still waiting for a worker to report on the files that kubeadm
-    /// overwrites. Requests a new report after each start or end of a lease.
+    /// Returns whether the keeper is still waiting for a worker's report. The report describes the
+    /// files that kubeadm overwrites. Requests a new report after each start or end of a lease.
     ///
     /// The keeper needs this report only to compare it with the files that the rollout has recorded
     /// for the worker. So it requests no report if the rollout has recorded no files.
@@ -138,8 +138,8 @@ impl State {
         true
     }
 
-    /// Returns whether the coordinator is still waiting for a report from a worker that may get the
-    /// next lease. The report describes the files that kubeadm overwrites.
+    /// Returns whether the coordinator is still waiting for a worker's report about the files that
+    /// kubeadm overwrites. Only the candidates for the next lease are asked for this report.
     pub(super) fn awaits_workers(&self) -> bool {
         let mut asked = self.between.iter().flat_map(|between| &between.workers);
         asked.any(|(node, number)| self.is_to_answer(node, *number))
@@ -152,13 +152,16 @@ impl State {
         });
     }
 
-    /// Describes the files that kubeadm will overwrite on this node, as they are before the node's
-    /// next lease.
+    /// kubeadm will overwrite some files during this node's next lease. Returns a description of
+    /// these files as they are before that lease starts.
     ///
-    /// Uses the agent's latest report if it is newer than the last start or end of a lease. If
-    /// there is no such report, uses the description from the start of the rollout. That
-    /// description may be outdated once the node has had a lease, so in that case the result is
-    /// empty.
+    /// The first case that applies decides the result:
+    /// 1. If the agent has reported since the last start or end of a lease, returns the description
+    ///    in its latest report.
+    /// 2. If the node has not had a lease yet, returns the description from the start of the
+    ///    rollout.
+    /// 3. Otherwise returns an empty description, because the description from the start of the
+    ///    rollout may be outdated.
     pub(super) fn files_before_lease(&self, node: &NodeName) -> RewrittenFiles {
         let Some(between) = &self.between else { return RewrittenFiles::new() };
         let asked = between.workers.get(node).copied().unwrap_or(between.asked.number);
@@ -209,9 +212,9 @@ impl State {
         (!answered || !silent.is_empty()).then_some(silent)
     }
 
-    /// Returns the machines that joined the cluster under the previous plan. They take over the
-    /// pods of the nodes that the present plan removes. The list is empty if `planned` does not
-    /// leave the cluster, or if the present plan adds machines itself.
+    /// Returns the machines that take over the pods of the leaving node `planned`. These machines
+    /// joined the cluster under the previous plan. The list is empty if `planned` stays in the
+    /// cluster, or if the current plan adds machines itself.
     fn joined_before(&self, planned: &PlannedNode, membership: &Membership) -> Vec<NodeName> {
         if planned.part() != Part::Leave || !membership.joins.is_empty() {
             return Vec::new();

@@ -1,5 +1,5 @@
-//! Reads the catalogue, in which an operator lists approved and bad versions. Also answers
-//! `liftlock versions`.
+//! Reads the catalogue, in which an operator lists approved and bad versions. Also provides the
+//! data for `liftlock versions`.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,7 +27,7 @@ const LARGEST: u64 = 1024 * 1024;
 pub enum CatalogueSource {
     /// The catalogue is a local file. Changes of the file take effect at once.
     File(PathBuf),
-    /// A copy of a file from a URL.
+    /// The catalogue is downloaded from a URL and kept as a local copy.
     Fetched(Fetched),
 }
 
@@ -99,8 +99,8 @@ impl Fetched {
     }
 }
 
-/// The reason why the catalogue cannot be used. In this case every plan is refused, because the
-/// catalogue might list the target version as bad.
+/// The reason why the catalogue cannot be read. While it cannot be read, every plan is refused,
+/// because the catalogue might list the target version as bad.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the catalogue {source_name} cannot be read ({why}), so every plan is refused: solve this problem, or \

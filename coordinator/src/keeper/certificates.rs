@@ -21,14 +21,14 @@ use crate::identity::token::{TokenRecord, TokenRefused};
 use crate::store::records::{Change, Enrolled, Issued};
 use crate::view::time::{clock, moment};
 
-/// How long a certificate can be replaced after it was issued, in seconds (30 days). During this
-/// time, an agent can replace even an expired certificate. This lets an upgrade continue without an
-/// operator after a node or the coordinator was switched off.
+/// How long after a certificate was issued the agent can exchange it for a new one, in seconds (30
+/// days). The exchange also works if the certificate has expired. So an upgrade can continue
+/// without an operator after a node or the coordinator has been off for a while.
 const REPLACEABLE_FOR: i64 = 30 * 24 * 3600;
 
-/// How far in the future the validity of a new certificate may start, in seconds. If it would start
-/// later, the coordinator issues no certificate, because TLS would refuse that certificate without
-/// giving a reason.
+/// The maximum delay, in seconds, until a newly issued certificate becomes valid. The coordinator
+/// issues no certificate with a longer delay. The reason is that a TLS server refuses a certificate
+/// that is not valid yet, and does not tell the client why.
 const LONGEST_WAIT: i64 = 60;
 
 /// The certificates that a client gets.
@@ -89,9 +89,10 @@ impl Keeper {
         Ok(certificate_pem)
     }
 
-    /// Replaces an agent's expired certificate with a new certificate for the same key. This is
-    /// safe because the request must be signed with this key, and only the key's owner can use the
-    /// new certificate. Only the agent's newest key is accepted, so a stolen older key is useless.
+    /// Replaces an agent's expired certificate with a new certificate for the same key. The
+    /// replacement is safe: the request must be signed with that key, and only the key's owner can
+    /// use the new certificate. Only the agent's newest key is accepted, so a stolen older key is
+    /// useless.
     fn replace_expired(&self, state: &mut State, request: &v1::EnrollRequest) -> Result<String> {
         // Give the same error for every refusal, so that the unauthenticated client does not learn
         // the exact reason.
@@ -106,8 +107,8 @@ impl Keeper {
         let (subject, key) = (Subject::agent(&node), CheckedRequest::parse(&request.csr_der)?);
         let newest = state.saved.enrolled.get(&node).and_then(|enrolled| enrolled.certificate.as_ref());
         // Also accept the expired certificate that the agent presents, if it is newer than the
-        // stored one. A store that was restored from a backup may lack the agent's newest
-        // certificate.
+        // certificate in the store. The store may lack the agent's newest certificate after a
+        // restore from a backup.
         let presented = Peer::of_pem(&request.expired_certificate_pem).ok().filter(|old| {
             (&old.subject, &old.key_sha256) == (&subject, &key.key_sha256)
                 && newest.is_none_or(|newest| newest.from_s < old.not_before_s)
@@ -121,8 +122,9 @@ impl Keeper {
         let is_needed =
             state.rollout().is_some_and(|rollout| !rollout.is_final() && rollout.node(&node).is_some());
         let is_too_old = now_s(self.clock.as_ref()) > from_s.saturating_add(REPLACEABLE_FOR);
-        // If a machine has no Node, it counts as having left only if it was in the cluster before.
-        // A spare machine also has no Node, but only because it has not joined yet.
+        // A missing Node does not prove that the machine has left the cluster: it may be a spare
+        // machine that has not joined yet. So also check that the machine was in the cluster
+        // before.
         let has_left = newest.is_none_or(|newest| newest.was_member) && state.has_left()(&node);
         if is_revoked || is_too_old || (has_left && !is_needed) {
             return Err(refused());
@@ -141,10 +143,9 @@ impl Keeper {
     ) -> Result<String> {
         let (key, scope) =
             (CheckedRequest::parse(csr_der)?, state.role(node).map(Scope::Node).unwrap_or_default());
-        // Agents of older Liftlock versions get a long-lived certificate. The coordinator
-        // recognises such an agent by its key: an old agent reuses its key when it renews a
-        // certificate, and a newer agent does not. But an agent that has had a short-lived
-        // certificate never gets a long-lived one again.
+        // An agent of an older Liftlock version gets a long-lived certificate, but only if it has
+        // never had a short-lived one. The coordinator recognises such an agent by its key: older
+        // versions reuse their key when they renew a certificate, and newer versions do not.
         let is_old =
             |old: &Peer| old.key_sha256 == key.key_sha256 && old.not_after_s - old.not_before_s > AGENT_LIFE;
         let was_short = state.saved.enrolled.get(node).is_some_and(|enrolled| enrolled.certificate.is_some());
@@ -176,9 +177,9 @@ impl Keeper {
         Ok(certificate_pem)
     }
 
-    /// Signs a certificate that is valid from the current second on. If the subject's earlier
-    /// certificates were revoked in this same second, the revocation would cover the new
-    /// certificate too. In that case the new certificate is valid from the next second on.
+    /// Signs a certificate. Normally its validity starts at the current second. If the subject's
+    /// earlier certificates were revoked in this same second, the validity starts one second later.
+    /// Otherwise the revocation would also apply to the new certificate.
     fn certify(
         &self,
         state: &State,
@@ -193,8 +194,9 @@ impl Keeper {
         if after_revocation > now_s.saturating_add(LONGEST_WAIT) {
             let revoked = clock(moment(after_revocation.unsigned_abs().saturating_mul(1000)));
             return Err(KeeperError::NotNow(format!(
-                "{subject} cannot get a certificate before {revoked}, because its certificates were revoked when the \
-                 coordinator's clock showed that time. Correct the clock if it is wrong now; otherwise wait, or use another name"
+                "{subject} cannot get a new certificate yet: its certificates were revoked at {revoked}, \
+                 and the coordinator's clock shows an earlier time. If the clock is wrong, correct it. \
+                 Otherwise wait until the clock reaches the time of the revocation, or use another name"
             )));
         }
         let from_s = now_s.max(after_revocation);
@@ -205,10 +207,13 @@ impl Keeper {
         Ok((certificate_pem, Issued { key_sha256: key.key_sha256.clone(), from_s, signed_by, was_member }))
     }
 
-    /// Fails if a client's certificate is revoked, or if a user's certificate has expired. TLS
-    /// checks the expiry only when a connection starts, so this function must check it again. It
-    /// accepts an agent's expired certificate, because an agent keeps its old connection after it
-    /// renews the certificate. This function never waits for the disk.
+    /// Fails if a client's certificate is revoked, or if a user's certificate has expired. This
+    /// function must check the expiry, because TLS checks it only when a connection starts.
+    ///
+    /// An agent's certificate is accepted even if it has expired. After a renewal, the agent keeps
+    /// the connection that it opened with the old certificate.
+    ///
+    /// This function never waits for the disk.
     pub fn check_peer(&self, peer: &Peer) -> Result<()> {
         let revoked = self.revoked.read().unwrap_or_else(PoisonError::into_inner);
         let why = if revoked.get(&peer.subject).is_some_and(|revocation| revocation.covers(peer)) {
@@ -241,9 +246,11 @@ impl Keeper {
         revoked.extend(revocations.into_iter().map(|revocation| (revocation.subject.clone(), revocation)));
     }
 
-    /// Revokes the certificates of the machines that a path has removed from the cluster, by adding
-    /// the revocations to `change`. Does nothing unless rollout `number` completes the path,
-    /// because until then a removed machine may have to join again.
+    /// Revokes the certificates of the machines that were removed from the cluster during an
+    /// upgrade path. Adds the revocations to `change`.
+    ///
+    /// Does nothing unless rollout `number` completes the path. Until the path is complete, a
+    /// removed machine may have to join again.
     pub(super) fn revoke_removed_nodes(
         &self,
         state: &State,

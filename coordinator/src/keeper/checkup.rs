@@ -132,7 +132,8 @@ fn check_server_certificate(path: &Path, now_s: i64) -> Check {
     check_certificate("certificate", "the coordinator's certificate", path, now_s, fix)
 }
 
-/// Checks the CA in `folder`. `running` is the rotation that the coordinator found when it started.
+/// Checks the CA in `folder`. `running` is the CA rotation that was in progress when the
+/// coordinator started, if any.
 fn check_ca(folder: &Path, running: Option<&v1::CaRotation>, now_s: i64) -> Result<Check, FileError> {
     let restart = "run `systemctl restart liftlock` on the coordinator's machine";
     Ok(if rotation::is_finished(folder)? {
@@ -170,12 +171,13 @@ fn check_rotation(rotation: &v1::CaRotation) -> Check {
             "the CA is being rotated, and these agents and users still need the old CA: {}",
             first_few(&rotation.behind)
         ),
-        "wait until these agents have connected and these users have logged in, which gives each a new certificate; \
-         then run `liftlock ca finish`",
+        "wait until these agents have connected and these users have logged in, so that each has a new \
+         certificate; then run `liftlock ca finish`",
     )
 }
 
-/// Warns if every user can read the configuration, which can contain secret URLs.
+/// Warns if every user of the coordinator's machine can read the configuration file. This file may
+/// contain secret URLs.
 fn check_secrecy(config: &Path) -> Option<Check> {
     let is_public = files::found(config).ok()??.permissions().mode() & 0o004 != 0;
     let path = config.display();
@@ -188,7 +190,7 @@ fn check_secrecy(config: &Path) -> Option<Check> {
     })
 }
 
-/// Joins the first few names into a text, and adds the number of the remaining names.
+/// Lists the first few names and says how many were left out, as in `… and 5 more`.
 fn first_few(names: &[impl ToString]) -> String {
     const SHOWN: usize = 8;
     let shown: Vec<String> = names.iter().take(SHOWN).map(ToString::to_string).collect();
@@ -234,7 +236,7 @@ mod tests {
     use crate::identity::authority::Authority;
 
     #[test]
-    fn certificate_that_expires_soon_needs_attention() {
+    fn checkup_warns_of_a_server_certificate_that_expires_soon() {
         let folder = tempfile::tempdir().unwrap();
         let authority = Authority::open(&folder.path().join("ca"), &SystemClock).unwrap();
         authority.server(&folder.path().join("server"), &["localhost".to_owned()], &SystemClock).unwrap();
@@ -250,7 +252,10 @@ mod tests {
             assert_eq!(check.result(), result, "{}", check.finding);
             assert_eq!(check.fix.contains("`systemctl restart liftlock`"), result != CheckResult::Passed);
         }
-        assert_eq!(check_ca(&folder.path().join("ca/ca.pem"), now_s).result(), CheckResult::Passed);
-        assert_eq!(check_ca(&folder.path().join("nothing"), now_s).result(), CheckResult::Failed);
+        assert_eq!(check_ca(&folder.path().join("ca"), None, now_s).unwrap().result(), CheckResult::Passed);
+        assert_eq!(
+            check_ca(&folder.path().join("nothing"), None, now_s).unwrap().result(),
+            CheckResult::Failed
+        );
     }
 }

@@ -1,5 +1,5 @@
-//! Edits an active rollout. Only maintenance windows, alerts and hooks can be edited. The settings
-//! that the plan's hash covers cannot change.
+//! Edits an active rollout. Only maintenance windows, alerts and hooks can be edited. A setting
+//! cannot be edited if it is part of the plan's hash.
 
 use liftlock_proto::plan::Plan;
 
@@ -10,8 +10,8 @@ use crate::core::rollout::{Event, Rollout};
 use crate::document::{Difference, UpgradePlan, differences};
 use crate::store::records::Change;
 
-/// The fields of an `UpgradePlan` that an operator may change during a rollout. They affect only
-/// the nodes whose upgrade has not started yet.
+/// The fields of an `UpgradePlan` that an operator may change during a rollout. A change to these
+/// fields affects a node only if the node's upgrade has not started yet.
 const EDITABLE: [&str; 3] = ["spec.windows", "spec.alerts", HOOKS];
 
 /// The field of an `UpgradePlan` that lists the hooks. During a rollout, an operator may change the
@@ -19,15 +19,15 @@ const EDITABLE: [&str; 3] = ["spec.windows", "spec.alerts", HOOKS];
 const HOOKS: &str = "spec.hooks";
 
 impl Keeper {
-    /// Applies this document to the present rollout. The document may differ from the rollout only
+    /// Applies this document to the current rollout. The document may differ from the rollout only
     /// in windows, alerts and hooks.
     pub fn edit(&self, document: &UpgradePlan, operator: &str) -> Result<()> {
         self.edit_as(document, operator, None)
     }
 
-    /// Changes the windows, alerts and hooks of the present rollout to those in `document`. This is
-    /// [`Keeper::edit`] for a document that the coordinator watches in a folder or in the cluster.
-    /// `hash` is the document's hash.
+    /// Changes the windows, alerts and hooks of the current rollout to those in `document`. Use
+    /// this method instead of [`Keeper::edit`] if the document comes from a watched folder or from
+    /// the cluster. `hash` is the document's hash.
     pub fn edit_by_document(&self, document: &UpgradePlan, followed: &Followed, hash: String) -> Result<()> {
         self.edit_as(document, &followed.to_string(), Some((followed, hash)))
     }
@@ -66,9 +66,10 @@ impl Keeper {
             )));
         }
         if changed.is_empty() {
-            // The document changes nothing. If an operator has submitted it by hand, succeed. If
-            // the coordinator watches it, return an error, so that it does not count as handled.
-            // The coordinator will check the document again after the rollout has ended.
+            // The document changes nothing. If an operator submitted the document by hand, return
+            // success. If the document comes from a source that the coordinator watches, return an
+            // error. The error keeps the document from counting as handled, so the coordinator
+            // checks it again after the rollout has ended.
             if acted_on.is_none() {
                 return Ok(());
             }
@@ -87,8 +88,8 @@ impl Keeper {
         let record = self.record(HistoryKind::Edited, format!("changed {}", fields.join(", ")));
         let record = HistoryRecord { operator: Some(operator.to_owned()), ..record };
         // Store the edit and the document's hash in one batch. The hash marks the document as
-        // handled. Without it, the document could start a new rollout after this rollout is
-        // aborted.
+        // handled. Without this mark, the same document could start a new rollout after an operator
+        // has aborted the current one.
         let remembered = acted_on.map(|(followed, hash)| followed.remember(hash, Some(number)));
         let change = Change { history: vec![record], ..remembered.unwrap_or_default() };
         self.happen_with(&mut state, &Event::Edited { conduct }, change)?;
@@ -104,7 +105,7 @@ fn wanted(rollout: &Rollout) -> UpgradePlan {
     UpgradePlan::new(target, rollout.plan.policy.clone()).conducted(rollout.conduct.clone())
 }
 
-/// Returns whether `field` is the field `whole` or a part of it.
+/// Returns whether `field` equals `whole` or is nested in `whole`, as `a.b` is nested in `a`.
 fn is_within(field: &str, whole: &str) -> bool {
     field.strip_prefix(whole).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }

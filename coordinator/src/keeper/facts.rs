@@ -38,7 +38,7 @@ pub(super) struct Asked {
 /// The machine that the coordinator runs on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Whereabouts {
-    /// The machine is the node with this name.
+    /// The coordinator runs on the node with this name.
     Node(NodeName),
     /// The machine is identified by this [hash](liftlock_proto::machine::mark) of its machine-id.
     Marked(String),
@@ -62,9 +62,9 @@ impl Keeper {
         let asked = self.lock().ask_for_facts(refresh_packages);
         self.wait_for_facts(&asked, LIMIT).await;
         let silent = self.lock().unanswered(&asked);
-        // A lease may have ended while this function waited for the answers. The answers may then
-        // not reflect the last steps of that lease. So also wait for the facts that the keeper
-        // requested when that lease ended.
+        // If a lease ended while this function waited for the answers, the answers may not reflect
+        // the lease's last steps. The keeper requests new facts at the end of a lease, so wait for
+        // these facts too.
         if silent.is_empty() {
             self.facts_after_leases(LIMIT).await;
         }
@@ -92,8 +92,8 @@ impl Keeper {
         Refusal::joined(silent.iter().map(|node| (node, refusal(node))))
     }
 
-    /// When the last leases ended, the keeper requested new facts from agents. This function waits
-    /// for those facts, but no longer than `limit`.
+    /// When leases end, the keeper asks agents for new facts. This function waits for the answers
+    /// to the most recent such requests, but no longer than `limit`.
     pub async fn facts_after_leases(&self, limit: Duration) {
         let asked = self.lock().after_leases.clone();
         self.wait_for_facts(&asked, limit).await;
@@ -149,8 +149,8 @@ impl State {
         number
     }
 
-    /// The number that identifies the last facts request that this node's agent has answered. 0 if
-    /// the agent has answered none.
+    /// The number of the last request for facts that this node's agent has answered. 0 if the agent
+    /// has answered none.
     pub(super) fn facts_answer(&self, node: &NodeName) -> u64 {
         self.facts.get(node).map_or(0, |reported| reported.answered)
     }
@@ -166,7 +166,7 @@ impl State {
         self.sessions.contains_key(node) && self.facts_answer(node) < number
     }
 
-    /// The newest report of a control plane about the cluster.
+    /// The newest facts about the cluster that any control plane has reported.
     pub(super) fn cluster(&self) -> Option<&v1::ClusterFacts> {
         self.last_word(|_, _| true)
     }
@@ -199,9 +199,10 @@ impl State {
         let enrolled = self.saved.enrolled.keys().cloned().collect();
         let mut report = ClusterReport { enrolled, ..ClusterReport::default() };
         if let Some(cluster) = self.cluster() {
-            // A control plane reports no etcd members if etcd is external, but also if its own
-            // member is down. So etcd counts as external only if no connected control plane reports
-            // any member. Reports of disconnected agents are ignored, because they can be outdated.
+            // A control plane reports no etcd members in two cases: etcd is external, or the
+            // control plane's own member is down. So etcd counts as external only if every
+            // connected control plane reports zero members. Reports of disconnected agents are
+            // ignored, because they can be outdated.
             let members_known = |name: &NodeName, cluster: &v1::ClusterFacts| {
                 cluster.etcd_members > 0 && connected.contains(name)
             };

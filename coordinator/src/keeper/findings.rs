@@ -12,9 +12,9 @@ use crate::core::cluster::{
     Workload, unsaid,
 };
 
-/// Converts a fact from an agent's gRPC message to the type of the core. If the agent could not
-/// collect the fact, returns the reason as an error. The message has this reason in its field
-/// `unread`.
+/// Converts a fact from an agent's gRPC message to the type that the core uses. If the agent could
+/// not collect the fact, the field `unread` says why, and the macro returns this reason as an
+/// error.
 macro_rules! fact {
     ($message:expr, $found:ident => $read:expr) => {
         $message.as_ref().map_or_else(unsaid, |$found| unless(&$found.unread, $read))
@@ -47,8 +47,8 @@ pub(super) fn of_node(facts: &v1::NodeFacts) -> NodeFindings {
     }
 }
 
-/// Converts a gRPC message that describes a file which kubeadm overwrites. Returns the file's path
-/// and the converted description.
+/// Converts the gRPC description of a file that kubeadm overwrites. Returns the file's path and a
+/// `RewrittenFile`.
 pub(super) fn rewritten(message: &v1::RewrittenFile) -> (String, RewrittenFile) {
     let v1::RewrittenFile { path, sha256, lost } = message.clone();
     (path, RewrittenFile { sha256, lost: lost.into_iter().collect() })
@@ -90,9 +90,10 @@ fn addons(message: &v1::AddonFacts) -> BTreeMap<String, Addons> {
     message.sets.iter().map(read).collect()
 }
 
-/// Converts a control plane's findings about the cluster to the types of the module `core`. The
-/// findings about etcd are taken from `seeing_etcd`, the report of a control plane that can see the
-/// etcd members. `certificates` is the folder with the certificates of the control planes.
+/// Converts the cluster facts that a control plane has reported to the types of the module `core`.
+/// The facts about etcd come from the argument `seeing_etcd`. That argument is the report of a
+/// control plane that can reach the etcd members. `certificates` is the folder with the
+/// certificates of the control planes.
 pub(super) fn of_cluster(
     facts: &v1::ClusterFacts,
     seeing_etcd: &v1::ClusterFacts,

@@ -23,7 +23,7 @@ use crate::messages;
 const LIMIT: Duration = Duration::from_secs(30);
 
 impl Keeper {
-    /// Returns the present workloads of the cluster, or the reason why they are unknown. Asks the
+    /// Returns the current workloads of the cluster, or the reason why they are unknown. Asks the
     /// control planes in turn until one of them answers. Changes nothing.
     pub async fn workloads(&self) -> Result<Workloads, String> {
         let mut why = "no control plane's agent is connected".to_owned();

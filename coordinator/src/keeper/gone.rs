@@ -10,8 +10,8 @@ use super::{Keeper, State};
 use crate::core::history::{HistoryKind, HistoryRecord};
 use crate::core::rollout::{Event, NodeState};
 
-/// The interval at which the keeper asks a control plane whether disconnected nodes have left the
-/// cluster, in milliseconds.
+/// The interval, in milliseconds, at which the keeper asks a control plane whether disconnected
+/// nodes have left the cluster.
 const ASK_AGAIN_MS: u64 = 30_000;
 
 impl Keeper {
@@ -26,7 +26,7 @@ impl Keeper {
             let record = HistoryRecord { node: Some(node.clone()), ..record };
             tracing::info!("{}", record.text);
             if let Err(error) = self.happen(state, event, vec![record]) {
-                tracing::error!(%error, "could not store this change: {node} {text}");
+                tracing::error!(%error, "could not store the event \"{node} {text}\" in the database");
                 return false;
             }
             state.forget_prepared(node);
@@ -60,8 +60,8 @@ impl State {
     }
 
     /// Returns a function that checks whether a Node is missing from the newest report of a control
-    /// plane. A report without any Node is ignored. Such a report must be incomplete, because it
-    /// lacks even the Node of the control plane that sent it.
+    /// plane. A report that lists no Nodes is ignored: a complete report would list at least the
+    /// control plane that sent it.
     fn is_no_node(&self) -> impl Fn(&NodeName) -> bool {
         let nodes = self.cluster().map(|cluster| &cluster.nodes).filter(|nodes| !nodes.is_empty());
         let names = |nodes: &Vec<v1::ClusterNode>| nodes.iter().map(|node| node.name.clone()).collect();

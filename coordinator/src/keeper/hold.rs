@@ -16,7 +16,7 @@ use crate::core::rollout::hold::{self, Hold};
 use crate::core::rollout::{NodeState, Rollout};
 
 impl Keeper {
-    /// Plans an upgrade from the present facts, but does not start it. Also checks that the upgrade
+    /// Plans an upgrade from the current facts, but does not start it. Also checks that the upgrade
     /// is possible with the maintenance windows, alerts and hooks in `conduct`. If the upgrade is
     /// not possible, returns all refusals.
     pub fn plan_conducted(
@@ -58,9 +58,9 @@ impl State {
 
     /// Checks whether the next node may get its lease. If the node must wait, remembers the reason.
     ///
-    /// A node that has already had a lease normally does not wait: the node may be unhealthy, and
-    /// only another lease can repair it. The exception is a node that a new machine replaces. Such
-    /// a node waits until the new machine accepts pods.
+    /// A node that has already had a lease normally gets another lease without waiting. The node
+    /// may be unhealthy, and only a new lease can repair it. There is one exception: if the node is
+    /// being replaced by a new machine, it waits until the new machine accepts pods.
     pub(super) fn may_begin(&mut self, rollout: &Rollout, node: &NodeName, clock: &dyn Clock) -> bool {
         let Some((planned, state)) = rollout.node(node) else { return true };
         if rollout.goes_on_again(node) {
@@ -80,8 +80,8 @@ impl State {
             let expected = Expected::of(&rollout.plan.policy, self.saved.rollouts.values());
             let lease_ms = expected.lease_ms(planned.role);
             if let Some(hold) = Hold::by_windows(&rollout.conduct, clock.now(), lease_ms) {
-                // Discard the facts that the control planes have sent, because they will be
-                // outdated when the window opens.
+                // Discard the facts that the control planes have sent. These facts will be outdated
+                // when the maintenance window opens.
                 self.ask_anew();
                 return self.held_by(hold);
             }

@@ -1,4 +1,5 @@
-//! Decides which hook must be called now, and stores the results. The server calls the hooks.
+//! Decides which hook must be called now, and stores the results of the calls. The calls themselves
+//! are made by the `serve` module.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,8 +25,8 @@ const AGAIN_AFTER_MS: u64 = 60_000;
 pub struct HookOrder {
     /// The number of the rollout.
     rollout: u64,
-    /// The id of the hook call, which is unique among all coordinators. If the coordinator repeats
-    /// the call, the id stays the same.
+    /// The id of the hook call. No other call has this id, not even on another coordinator. If the
+    /// coordinator repeats the call, the id stays the same.
     pub id: String,
     /// The hook, and the point in the rollout at which it is called, such as before a certain node.
     pub call: Call,
@@ -65,7 +66,7 @@ impl Keeper {
         self
     }
 
-    /// Returns the call of a hook that is due now, if there is one.
+    /// Returns the hook call that is due now, if there is one.
     pub fn wanted_hook(&self) -> Option<HookOrder> {
         let state = self.lock();
         let (rollout, present) = state.saved.newest().filter(|_| state.failure.is_none())?;
@@ -122,7 +123,7 @@ impl Keeper {
         let Call { moment, hook, .. } = order.call.clone();
         let event = Event::HookEnded { moment, target: hook.target, failure, at_ms: self.clock.unix_ms() };
         self.happen(&mut state, &event, history)?;
-        // Time has passed while the hook ran, so the last results of the alert and gate checks are
+        // The alerts and the gates were last checked before the hook ran, so those results are now
         // outdated.
         state.ask_anew();
         state.forget_alerts();

@@ -1,9 +1,10 @@
 //! Credentials for machines that join the cluster. The joining machine asks for them under its
 //! lease, a control plane creates them, and the coordinator forwards them.
 //!
-//! The control plane encrypts the credentials to a key of the joining machine, unless one of the two
-//! agents is too old for this. The coordinator never stores, logs or shows them. If it restarts before
-//! it has sent them, they are lost and the machine asks again.
+//! The control plane encrypts the credentials with a key of the joining machine, unless the agent
+//! of either machine is too old for this encryption. The coordinator never stores, logs or shows
+//! the credentials. If the coordinator restarts before it has forwarded them, they are lost and the
+//! machine asks again.
 
 use liftlock_proto::name::{FencingToken, NodeName};
 use liftlock_proto::plan::Role;
@@ -54,12 +55,13 @@ impl State {
         let asked = v1::Asked { kind: Some(Asked::Invite(invite)) };
         let waiting = Waiting::Joining(node.clone(), token);
         self.send_question(&host, asked, now_ms, waiting).map_err(|error| error.to_string())?;
-        tracing::info!(lease = %token, "asked {host} for the credentials with which {node} joins the cluster");
+        tracing::info!(lease = %token, "asked {host} to create credentials, so that {node} can join the \
+            cluster");
         Ok(())
     }
 
     /// Returns the role that a node gets when it joins the cluster. Returns `None` if `token` is
-    /// not the node's present lease, or if this lease includes no step to join.
+    /// not the node's current lease, or if this lease includes no step to join.
     fn joins_as(&self, node: &NodeName, token: FencingToken) -> Option<Role> {
         let (planned, _) = self.planned(node).filter(|_| self.holds(node, token))?;
         planned.steps.iter().find_map(|step| match step {
@@ -94,7 +96,7 @@ impl State {
         outcome: Outcome,
     ) {
         if self.joins_as(node, token).is_none() {
-            tracing::info!(lease = %token, "did not send {node} the credentials to join the cluster, because its lease has ended");
+            tracing::info!(lease = %token, "the lease of {node} has ended, so {node} gets no join credentials");
             return;
         }
         let answer = match outcome {

@@ -1,11 +1,12 @@
 //! Manages the taint of nodes that are not upgraded yet. Whenever the set of these nodes may have
 //! changed, the keeper orders one control plane to update the taint. The keeper repeats this order
-//! until a control plane confirms the update, even after the end of the rollout. Each order says
-//! how long the agent must wait before the update. This time gets longer after each failure.
+//! until a control plane confirms the update. The repeats continue even after the rollout has
+//! ended. Each order says how long the agent must wait before the update. This delay gets longer
+//! after each failure.
 //!
 //! The taint is only a preference for the scheduler, so a rollout does not wait long for an update.
-//! The next node waits until the first answer to the order arrives, but at most for
-//! [`PATIENCE_MS`].
+//! Before the next node is upgraded, the keeper waits for the first answer to the order. It waits
+//! at most [`PATIENCE_MS`].
 
 use std::collections::BTreeSet;
 
@@ -19,8 +20,8 @@ use super::{Keeper, State};
 use crate::core::rollout::marks::to_mark;
 use crate::core::rollout::{NodeState, Rollout};
 
-/// How long the coordinator waits for an update of the taint before it grants the next lease
-/// anyway, in milliseconds. The taint marks the nodes that are not upgraded yet.
+/// The longest time that the coordinator delays the next lease while it waits for a taint update,
+/// in milliseconds. The taint marks the nodes that are not upgraded yet.
 const PATIENCE_MS: u64 = 30_000;
 
 /// The time that an agent waits before it repeats a failed update of the taint, in milliseconds.
@@ -33,10 +34,11 @@ const LONGEST_PAUSE_MS: u32 = 60_000;
 /// The state of Liftlock's taint, which marks nodes that are not upgraded yet.
 #[derive(Debug, Default)]
 pub(super) struct Marks {
-    /// If true, nodes that are not upgraded yet should have the taint during a rollout. If false,
-    /// no node should have the taint.
+    /// Whether Liftlock's taint is enabled. If true, a node should have the taint during a rollout
+    /// until the node is upgraded. If false, no node should have the taint.
     wished: bool,
-    /// The last order to update the taint, if no agent has answered it yet.
+    /// The last order to update the taint. `None` if the agent has already answered it, or if there
+    /// is no such order.
     told: Option<Order>,
     last_id: u64,
     /// The nodes that have the taint, according to the last successful update. `None` if there was
@@ -57,7 +59,8 @@ struct Order {
     wanted: BTreeSet<NodeName>,
     /// The time at which the order was sent, in milliseconds of the steady clock.
     at_ms: u64,
-    /// True if a node's first lease must wait until the agent has answered this order.
+    /// True if the keeper must wait for the agent's answer to this order. Until the answer arrives,
+    /// no node gets its first lease.
     awaited: bool,
 }
 
@@ -84,8 +87,9 @@ impl Keeper {
         true
     }
 
-    /// Orders a control plane to update Liftlock's taint on the nodes that are not upgraded yet.
-    /// Does nothing if an order for the same set of nodes has succeeded or is still unanswered.
+    /// Orders the agent of a control plane to update Liftlock's taint. The taint marks the nodes
+    /// that are not upgraded yet. Does nothing if an order for the same set of nodes has succeeded
+    /// or is still unanswered.
     pub(super) fn tell_marks(&self, state: &mut State) {
         state.forget_lost_orders();
         let Some(marks) = &state.marks else { return };
@@ -114,16 +118,17 @@ impl Keeper {
 }
 
 impl State {
-    /// Returns whether this node must wait for its lease until Liftlock has updated the taint on
-    /// the nodes that are not upgraded yet. A node that has already had a lease does not wait.
+    /// Returns whether this node's first lease must wait until an agent has updated the taint on
+    /// the nodes that are not upgraded yet. Returns false if this node has already had a lease.
     pub(super) fn awaits_marks(&self, rollout: &Rollout, node: &NodeName) -> bool {
         let told = self.marks.as_ref().and_then(|marks| marks.told.as_ref());
         matches!(rollout.node(node), Some((_, NodeState::Prepared)))
             && told.is_some_and(|order| order.awaited)
     }
 
-    /// Handles a new session of an agent. The agent may still be carrying out an earlier order to
-    /// update the taint, or may never have received this order.
+    /// Handles a new session of an agent. If the agent had an order to update the taint, the keeper
+    /// forgets that order. The state of the order is unknown: the agent may still be carrying it
+    /// out, or may never have received it.
     pub(super) fn marks_of_a_new_session(&mut self, node: &NodeName) {
         if let Some(marks) = &mut self.marks {
             marks.told.take_if(|order| order.node == *node);
@@ -131,8 +136,8 @@ impl State {
         }
     }
 
-    /// Forgets an unanswered order to update the taint if the agent that got the order has
-    /// disconnected. The keeper can then send the order to another agent.
+    /// If an agent disconnects before it answers an order to update the taint, forgets that order.
+    /// The keeper can then send the order to another agent.
     fn forget_lost_orders(&mut self) {
         let Self { marks, sessions, .. } = self;
         if let Some(marks) = marks {
@@ -140,8 +145,8 @@ impl State {
         }
     }
 
-    /// Handles an agent's answer after the keeper has told the agent to update the taint. Only the
-    /// answer to the latest order counts.
+    /// Handles an agent's answer to an order to update the taint. Only the answer to the latest
+    /// order counts.
     pub(super) fn marked(&mut self, node: &NodeName, answer: &v1::NodesMarked) {
         let Some(marks) = &mut self.marks else { return };
         let Some(order) = marks.told.take_if(|order| order.id == answer.id && order.node == *node) else {
@@ -164,16 +169,18 @@ impl State {
         } else {
             let failure = clipped(&answer.failure);
             tracing::warn!(failure, "the agent on {node} could not update the taint {}", not_raised::KEY);
-            // The failed update may have changed some of the nodes.
+            // The failed update may have changed the taint on some nodes, so it is no longer known
+            // which nodes have it.
             marks.confirmed = None;
             marks.trouble = Some((node.clone(), failure));
             marks.pause_ms = marks.pause_ms.saturating_mul(2).clamp(FIRST_PAUSE_MS, LONGEST_PAUSE_MS);
         }
     }
 
-    /// Returns a message for operators about the taint that marks nodes as not upgraded. There is a
-    /// message in two cases. Either the last update of the taint has failed, or the rollout has
-    /// ended, nodes may still have the taint, and no control plane is connected to remove it.
+    /// Returns a message for operators if there is a problem with the taint that marks nodes as not
+    /// upgraded. Two problems are reported. The first is that the last update of the taint has
+    /// failed. The second is that nodes may still have the taint after the rollout has ended, while
+    /// no control plane is connected to remove the taint.
     pub(super) fn trouble_with_marks(&self, now_ms: u64) -> Option<String> {
         let marks = self.marks.as_ref()?;
         if let Some((node, failure)) = &marks.trouble {
@@ -198,15 +205,17 @@ impl State {
         })
     }
 
-    /// Chooses the connected control plane whose agent gets the next order to update the taint. The
-    /// first choice is an agent that may still be carrying out an earlier order. The second choice
-    /// is an agent that holds no lease and does not get the next lease. The agent that most
-    /// recently failed to update the taint is chosen only if there is no other agent.
+    /// Chooses the connected control plane whose agent gets the next order to update the taint.
+    ///
+    /// The first choice is an agent that may still be carrying out an earlier order. The second
+    /// choice is an agent that neither holds a lease nor is next in line for one. The agent that
+    /// most recently failed to update the taint is chosen only if there is no other agent.
     fn to_be_told_marks(&self, now_ms: u64) -> Option<NodeName> {
         let marks = self.marks.as_ref()?;
         let rollout = self.rollout();
-        // If the plan replaces nodes, the roles in the plan do not show which nodes are control
-        // planes now. In that case, use only the agents' reports to find the control planes.
+        // If the plan was made by `liftlock replace`, its node roles do not show which nodes are
+        // currently control planes. In that case, use only the agents' reports to find the control
+        // planes.
         let planned: BTreeSet<&NodeName> = rollout
             .into_iter()
             .filter(|rollout| rollout.plan.policy.replacement.is_none())

@@ -47,7 +47,7 @@ impl Keeper {
         &self.measured
     }
 
-    /// The present state of the coordinator and its agents.
+    /// The current state of the coordinator and its agents.
     pub fn health(&self) -> Health {
         let (state, now_ms) = (self.lock(), self.clock.unix_ms());
         let has_left = state.has_left();
@@ -72,8 +72,8 @@ impl Keeper {
     }
 
     /// Adds the duration of a step to the metrics. `index` is the position of the step among the
-    /// steps of the node's lease. The metric's label is the step's name in the plan, not the name
-    /// in the agent's report. Otherwise agents could create any number of label values.
+    /// steps of the node's lease. The metric's label is the step's name, taken from the plan. If
+    /// the name were taken from the agent's report, agents could create any number of label values.
     pub(super) fn measure_step(&self, state: &State, node: &NodeName, index: u32, took_ms: u64) {
         let Some((planned, NodeState::Leased { purpose, .. })) = state.planned(node) else { return };
         let Some(rollout) = state.rollout() else { return };

@@ -1,4 +1,4 @@
-//! Applies the decisions of the core, which does no I/O. The [`Keeper`] owns the present state and
+//! Applies the decisions of the core, which does no I/O. The [`Keeper`] owns the current state and
 //! the lock that protects it.
 //!
 //! The keeper handles every event in the same order:
@@ -84,7 +84,7 @@ pub use path::LOOK_AGAIN;
 pub use plans::Followed;
 pub use sessions::{LEASE_TTL_MS, Outbox, SessionId};
 
-/// The present state of the coordinator, and all functions that change this state.
+/// The current state of the coordinator, and all functions that change this state.
 pub struct Keeper {
     store: Box<dyn Store>,
     authority: Arc<Authority>,
@@ -116,10 +116,10 @@ struct State {
     /// [`State::within_role`] removes this claim from the facts that the keeper uses. The
     /// unfiltered facts stay here until a known control plane confirms the claim.
     unconfirmed: BTreeMap<NodeName, v1::NodeFacts>,
-    /// The last request for new facts that was sent because a lease had ended.
+    /// The end of a lease can trigger a request for new facts. This is the latest such request.
     after_leases: facts::Asked,
-    /// The last check of the gates before the upgrade of a node. `None` if the keeper checks the
-    /// gates only before the rollout.
+    /// The keeper's last request for new facts. The keeper needs these facts to check the gates
+    /// before each node's upgrade. `None` if the keeper checks the gates only before the rollout.
     between: Option<between::Between>,
     /// The machine that the coordinator runs on, if it is known.
     machine: Option<Whereabouts>,
@@ -127,23 +127,25 @@ struct State {
     alerts: Option<alerts::Alerts>,
     /// The reason why the upgrade of the next node does not start.
     held: Option<Hold>,
-    /// The waiting nodes whose upgrade is blocked by a problem with their files, each with the
-    /// reason. For example, an operator has changed a setting that the upgrade would overwrite.
+    /// The nodes that are still to be upgraded but are blocked by a problem with their files. The
+    /// value describes the problem. For example, an operator has changed a setting that the upgrade
+    /// would overwrite.
     ahead: BTreeMap<NodeName, Hold>,
     /// The names of the hooks in the coordinator's configuration. `None` if hooks are not called.
     hooks: Option<BTreeSet<String>>,
     /// The URLs that an `UpgradePlan` document is allowed to use as hooks.
     hook_urls: HookUrls,
-    /// The reason why the keeper withholds an order from a node: the plan lacks signatures that the
-    /// node's agent requires.
+    /// Set if a node's agent requires more signatures than the plan has. The keeper then does not
+    /// send its order to that agent. The message says which node is waiting.
     unsigned: Option<String>,
     /// The next hook to call. The rollout waits until this hook has succeeded.
     hook: Option<Call>,
     /// The state of the taint that marks nodes that are not upgraded yet. `None` if the coordinator
     /// does not manage this taint.
     marks: Option<marks::Marks>,
-    /// The time at which the keeper last asked a control plane whether disconnected nodes have left
-    /// the cluster, in milliseconds of the steady clock.
+    /// The time of the keeper's last question about disconnected nodes, in milliseconds on the
+    /// monotonic clock. With this question, the keeper asks a control plane whether these nodes
+    /// have left the cluster.
     asked_for_absent_ms: Option<u64>,
     last_seen_ms: BTreeMap<NodeName, u64>,
     /// The time at which a node's last session ended, in milliseconds since the Unix epoch.
@@ -157,7 +159,8 @@ struct State {
     /// from an older copy.
     unknown_leases: BTreeMap<NodeName, FencingToken>,
     soak: Option<soak::Soak>,
-    /// The newest check of the cluster between two stops of a path.
+    /// The most recent check of the cluster. The keeper makes such checks between two stops of an
+    /// upgrade path.
     look: Option<path::Look>,
     /// Messages for operators about the `UpgradePlan` documents that the coordinator watches.
     plans: Vec<String>,
@@ -273,9 +276,9 @@ impl Keeper {
         self
     }
 
-    /// Makes the keeper manage Liftlock's taint through the agents on the control planes. If
-    /// `wished` is true, the nodes that are not upgraded yet have the taint during a rollout. If
-    /// `wished` is false, the taint is removed from every node.
+    /// Makes the keeper manage Liftlock's taint. The agents on the control planes add and remove
+    /// the taint for the keeper. If `wished` is true, a node is tainted during a rollout until it
+    /// is upgraded. If `wished` is false, the taint is removed from every node.
     #[must_use]
     pub fn marking_nodes(self, wished: bool) -> Self {
         self.lock().marks = Some(marks::Marks::new(wished));
@@ -322,13 +325,13 @@ impl Keeper {
         self.revision.send_modify(|revision| *revision += 1);
     }
 
-    /// Applies an event to the present rollout, and stores the result together with these history
-    /// records.
+    /// Applies an event to the current rollout. Stores the changed rollout together with the
+    /// records in `history`.
     fn happen(&self, state: &mut State, event: &Event, history: Vec<HistoryRecord>) -> Result<()> {
         self.happen_with(state, event, Change { history, ..Change::default() })
     }
 
-    /// Applies an event to the present rollout, and stores the result in one batch with `change`.
+    /// Applies an event to the current rollout, and stores the result in one batch with `change`.
     fn happen_with(&self, state: &mut State, event: &Event, mut change: Change) -> Result<()> {
         let (number, before) = state.present()?;
         let after = before.after(event)?;
@@ -462,7 +465,7 @@ impl State {
         self.rollout()?.node(node)
     }
 
-    /// The newest rollout and its number, or an error if there is none.
+    /// Returns the newest rollout and its number. Returns an error if no rollout exists.
     fn present(&self) -> Result<(u64, &Rollout)> {
         self.saved.newest().ok_or_else(|| {
             let none = "there is no rollout yet: start one with `liftlock apply VERSION`";
@@ -475,13 +478,13 @@ impl State {
         self.sessions.keys().cloned().collect()
     }
 
-    /// Sends the agents the messages that are due according to the stored state. Returns the node
-    /// that should get a lease next.
+    /// Uses the stored state to decide which messages the agents need now, and sends them. Returns
+    /// the node that should get a lease next.
     fn tell(&mut self, clock: &dyn Clock) -> Option<(NodeName, Purpose)> {
         let (number, rollout) = self.saved.newest()?;
         let rollout = rollout.clone();
-        // Select only the `after-…` hooks here, which run after a node, a pool or the plan.
-        // `may_begin` selects the `before-…` hooks, as soon as nothing else blocks the next node.
+        // Select only the `after-…` hooks here. They run after a node, a pool or the plan. The
+        // function `may_begin` selects the `before-…` hooks when nothing else blocks the next node.
         self.hook = rollout.hook_after();
         let (stranger, silent) = (self.holder_of_unknown_lease(), self.silent());
         self.follow_soak(&rollout, clock);

@@ -23,7 +23,7 @@ use crate::document::ObjectName;
 use crate::identity::scope::Right;
 use crate::store::records::Change;
 
-/// An operator's command for the present rollout.
+/// An operator's command for the current rollout.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Order {
     /// Do not start the upgrade of another node. Nodes that hold a lease finish their work.
@@ -69,7 +69,7 @@ pub fn right_for(membership: Option<&Membership>) -> Right {
 }
 
 impl Keeper {
-    /// Plans a path from the present facts, or returns all refusals. Changes nothing. While a
+    /// Plans a path from the current facts, or returns all refusals. Changes nothing. While a
     /// rollout is active, only the gate `rollout-active` is reported. The other gates are not
     /// checked then, because they could mistake the rollout's unfinished changes for problems.
     pub fn plan(&self, target: KubernetesVersion, policy: &Policy) -> Result<Path, Vec<Refusal>> {
@@ -82,7 +82,7 @@ impl Keeper {
     }
 
     /// Starts the rollout of the first plan of `path`, with the maintenance windows, alerts and
-    /// hooks in `conduct`. Before that, the keeper makes the plans again from the present facts,
+    /// hooks in `conduct`. Before that, the keeper makes the plans again from the current facts,
     /// and fails if the result differs from `path`. `name` is the name of the `UpgradePlan`
     /// document.
     pub fn apply_conducted(
@@ -95,10 +95,11 @@ impl Keeper {
         self.start(path, conduct, name, operator, None)
     }
 
-    /// Starts the rollout for an `UpgradePlan` that the coordinator watches. Makes the same checks
-    /// as [`Keeper::apply_conducted`]. `document` is the hash of the `UpgradePlan`. Refuses an
-    /// `UpgradePlan` that has already started a rollout. Refuses every `UpgradePlan` while a
-    /// rollout is active, or while an upgrade over several minor versions is between two stops.
+    /// Starts the rollout for a watched `UpgradePlan`. `document` is the hash of the `UpgradePlan`.
+    /// Makes the same checks as [`Keeper::apply_conducted`].
+    ///
+    /// One `UpgradePlan` cannot start a rollout twice. No `UpgradePlan` can start a rollout while
+    /// another rollout is active, or while a path is between two stops.
     pub fn apply_document(
         &self,
         path: &Path,
@@ -150,13 +151,13 @@ impl Keeper {
             }
             if let Some(emptied) = present.nodes_that_wait_emptied() {
                 return Err(KeeperError::NotNow(format!(
-                    "cannot apply another plan now: the active rollout has drained nodes that it will remove next \
-                     ({emptied}). First undo the drain with `liftlock rollback --cluster`, or end the rollout with \
-                     `liftlock abort`. Then apply the other plan"
+                    "cannot apply another plan now: some nodes ({emptied}) are drained, and the active \
+                     rollout will remove them next. First undo the drain with `liftlock rollback \
+                     --cluster`, or end the rollout with `liftlock abort`. Then apply the other plan"
                 )));
             }
-            // An operator may apply a new path while the current path waits between two stops. This
-            // aborts the current path.
+            // An operator may apply a new path while the current path waits between two stops. In
+            // that case, abort the current path.
             let ended = present.after(&Event::Aborted { at_ms })?;
             change.history.push(self.ended(&ended));
             change.rollouts.insert(number, ended);
@@ -165,9 +166,9 @@ impl Keeper {
             && let Some(call) = present.hook_after()
         {
             return Err(KeeperError::NotNow(format!(
-                "the rollout of plan {} has ended, but one of its hooks has not: {}. No other rollout can start \
-                 until this hook ends; see `liftlock status`. To stop waiting for the hook, remove it from spec.hooks of the document \
-                 and run `liftlock edit`",
+                "the rollout of plan {} has ended, but one of its hooks is unfinished (status: {}). No \
+                 other rollout can start until this hook ends; see `liftlock status`. To stop waiting for \
+                 the hook, remove it from spec.hooks of the document and run `liftlock edit`",
                 present.plan.id,
                 call.waiting()
             )));
@@ -220,7 +221,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// The rights that an operator needs to give orders for the present rollout.
+    /// The rights that an operator needs to give orders for the current rollout.
     pub fn rights_for_rollout(&self) -> BTreeSet<Right> {
         let state = self.lock();
         let Some(rollout) = state.rollout() else { return BTreeSet::new() };
@@ -243,7 +244,7 @@ impl Keeper {
         Ok(v1::Rollout { warnings, ..told })
     }
 
-    /// Carries out an operator's command for the present rollout.
+    /// Carries out an operator's command for the current rollout.
     pub fn order(&self, order: &Order, operator: &str) -> Result<()> {
         let mut state = self.lock();
         let (event, kind, text) = state.event_of(order, self.clock.unix_ms());
@@ -265,12 +266,12 @@ impl Keeper {
 }
 
 impl State {
-    /// Returns the event for an operator's command, and the kind and text of the history record
-    /// about it.
+    /// Converts an operator's command to an event. Also returns the kind and the text of the
+    /// command's history record.
     ///
-    /// Two commands can have a special meaning. If a node waits because its upgrade would lose
-    /// changed settings, a retry of this node accepts the loss. If a rollback is stuck, an
-    /// abort ends the rollback.
+    /// Two commands can have a special meaning. A node may be waiting because its upgrade would
+    /// lose settings that an operator has changed. A retry of such a node tells Liftlock to upgrade
+    /// it and lose these settings. An abort of a stuck rollback ends the rollback.
     fn event_of(&self, order: &Order, at_ms: u64) -> (Event, HistoryKind, String) {
         if *order == Order::Abort && self.rollback_is_stuck(at_ms) {
             let text = "the rollout is aborted, and not every node is rolled back";
@@ -279,17 +280,18 @@ impl State {
         if let Order::Retry(node) = order {
             let lost = self.late_edits(node);
             if !lost.is_empty() {
-                let text = format!("{node} will be upgraded and lose settings: {}", lost.join(", "));
+                let text =
+                    format!("{node} will be upgraded, and these settings will be lost: {}", lost.join(", "));
                 return (Event::LossAccepted { node: node.clone() }, HistoryKind::Retried, text);
             }
         }
         order.event(at_ms)
     }
 
-    /// Returns whether the present rollback waits for a signature or for a lost node. A node is lost
-    /// if its agent has been disconnected for more than [`BACK_WITHIN_S`] seconds. A disconnected
-    /// node whose certificate was revoked is lost at once. `now_ms` is in milliseconds since the
-    /// Unix epoch.
+    /// Returns whether the current rollback waits for a signature or for a lost node. A node is
+    /// lost if its agent has been disconnected for more than [`BACK_WITHIN_S`] seconds. If the
+    /// node's certificate was revoked, the node counts as lost as soon as its agent is
+    /// disconnected. `now_ms` is in milliseconds since the Unix epoch.
     pub(super) fn rollback_is_stuck(&self, now_ms: u64) -> bool {
         let is_lost = |node: &NodeName| {
             let absent_ms = now_ms.saturating_sub(self.absent_since_ms(node));
@@ -301,8 +303,9 @@ impl State {
         self.rollout().is_some_and(|rollout| rollout.rollback_is_stuck(is_stuck))
     }
 
-    /// Lists the settings that were changed on a node after the rollout started, and that the
-    /// node's upgrade would lose. The list is empty if the node's upgrade has already started.
+    /// Lists the settings that the node's upgrade would lose. Includes only settings that were
+    /// changed after the rollout started. The list is empty if the node's upgrade has already
+    /// started.
     fn late_edits(&self, node: &NodeName) -> Vec<String> {
         let Some((planned, NodeState::Prepared)) = self.planned(node) else { return Vec::new() };
         self.rollout().map_or_else(Vec::new, |rollout| rollout.late_edits(planned, &self.report()))

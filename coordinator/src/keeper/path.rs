@@ -1,13 +1,13 @@
 //! Continues a path from one stop to the next.
 //!
 //! When every node has reached a stop, the keeper asks every agent for new facts and makes the next
-//! plan from them. If this plan equals the plan that the operator applied, the keeper starts its
-//! rollout. The keeper stores the end of the previous rollout in the same batch.
+//! plan from them. If this plan equals the plan that the operator applied, the keeper starts the
+//! next rollout. It stores the new rollout and the end of the previous rollout in one batch.
 //!
 //! An obstacle to the next stop may be temporary: for example, a pod that was just moved is not
-//! ready yet. So the keeper keeps checking for [`PATIENCE_MS`] before it halts the path. If an
-//! agent does not answer, the keeper waits without a time limit. This is safe because nothing
-//! changes the cluster between two stops.
+//! ready yet. So the keeper keeps checking for up to [`PATIENCE_MS`] milliseconds before it halts
+//! the path. If an agent does not answer, the keeper waits without a time limit. This is safe
+//! because nothing changes the cluster between two stops.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -34,22 +34,24 @@ pub const LOOK_AGAIN: Duration = Duration::from_secs(5);
 /// time, the path halts. The time is long enough for evicted pods to become ready on other nodes.
 const PATIENCE_MS: u64 = 5 * 60 * 1000;
 
-/// The check of the cluster that the keeper makes between two stops of a path.
+/// Between two stops of an upgrade path, the keeper checks the cluster. This is the state of that
+/// check.
 pub(super) struct Look {
     /// The number of the rollout that upgrades the cluster to the path's current stop.
     rollout: u64,
     /// The id of a request for new facts. Every agent must answer this request before the rollout
     /// to the next stop starts.
     asked: u64,
-    /// Set while the keeper cannot start the next rollout of the path. Contains the time at which
-    /// this problem began, in milliseconds of the steady clock, and the reason.
+    /// Set while the keeper cannot start the next rollout of the path. The first value is the time
+    /// at which the problem began, in milliseconds of the steady clock. The second value is the
+    /// reason.
     against: Option<(u64, String)>,
 }
 
 impl Keeper {
-    /// Checks whether a waiting rollout can continue. This is necessary because a wait can end
-    /// without a message from an agent, for example when a soak time is over. The caller must call
-    /// this function at intervals of [`LOOK_AGAIN`].
+    /// Checks whether a waiting rollout can continue. Some waits, such as a soak time, end without
+    /// a message from an agent. So this function must be called regularly, at intervals of
+    /// [`LOOK_AGAIN`].
     pub fn look_again(&self) {
         let mut state = self.lock();
         let given_up = self.give_up_marks(&mut state);
@@ -64,9 +66,9 @@ impl Keeper {
         if given_up || moved_on || against || soaks || waits {
             self.advance(&mut state);
         }
-        // Notify the watchers if the status may have changed without an event. This happens in two
-        // cases: a soak time is counting down, or an agent has missed the deadline to reconnect
-        // after a restart of the coordinator.
+        // Notify the clients that watch the rollout if its status may have changed with the passing
+        // of time alone. This happens while a soak time counts down. It also happens if the
+        // coordinator has restarted and an agent has not reconnected in time.
         let now_ms = state.soak_time_ms(self.clock.as_ref());
         let waits = state.rollout().and_then(|rollout| rollout.due(now_ms).err());
         let soaks = matches!(waits, Some(Wait::Soaking { .. } | Wait::LookingAtNewNodes { .. }));
@@ -142,7 +144,7 @@ impl Keeper {
             (None, None) => format!("next: {} on {nodes}", plan.to_version),
         };
         let text =
-            format!("reached stop {} of {}, {}; {on}", path.stop, path.stops(), reached.plan.to_version);
+            format!("reached stop {} of {} ({}); {on}", path.stop, path.stops(), reached.plan.to_version);
         let record =
             HistoryRecord { plan: Some(plan.id.clone()), ..self.record(HistoryKind::StopReached, text) };
         let history = vec![self.ended(&ended), record];
@@ -152,7 +154,7 @@ impl Keeper {
     }
 
     /// Remembers why the rollout to the next stop cannot start. Halts the path if the keeper has
-    /// already tried for [`PATIENCE_MS`].
+    /// tried to start this rollout for at least [`PATIENCE_MS`].
     fn hold(&self, state: &mut State, reached: &Rollout, next: &Stop, against: String) -> Result<()> {
         let Some(look) = &mut state.look else { return Ok(()) };
         let now_ms = self.clock.steady_ms();
@@ -164,9 +166,9 @@ impl Keeper {
         }
         let target = reached.path.onward.last().unwrap_or(next).to_version;
         let why = format!(
-            "reached stop {} of {}, {}, but the upgrade to the next stop ({}) could not start: {against}. To try \
-             again, run `liftlock resume`. To take a new path from here instead, check it with `liftlock plan \
-             {target}`, then start it with `liftlock apply {target}`",
+            "reached stop {} of {} ({}), but the upgrade to the next stop ({}) could not start: \
+             {against}. To try again, run `liftlock resume`. To take a new path from here instead, check \
+             it with `liftlock plan {target}`, then start it with `liftlock apply {target}`",
             reached.path.stop,
             reached.path.stops(),
             reached.plan.to_version,
@@ -178,7 +180,8 @@ impl Keeper {
 }
 
 impl State {
-    /// The present rollout, its number and the next stop, if the path is between two stops.
+    /// If the path is between two stops, returns the current rollout's number, the rollout, and the
+    /// next stop.
     fn between_stops(&self) -> Option<(u64, Rollout, Stop)> {
         let (number, rollout) = self.saved.newest()?;
         if rollout.phase() != Phase::BetweenStops {

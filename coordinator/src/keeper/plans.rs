@@ -1,5 +1,5 @@
-//! Remembers which `UpgradePlan`s have started a rollout. The coordinator finds them in a folder
-//! or in the cluster (see [`crate::plans`]).
+//! Remembers which `UpgradePlan`s have started a rollout. The coordinator reads `UpgradePlan`s from
+//! a folder or from the cluster (see [`crate::plans`]).
 
 use std::fmt;
 
@@ -41,9 +41,9 @@ impl fmt::Display for Followed {
 }
 
 impl Followed {
-    /// Returns a [`Change`] for the store, which marks this document as handled. The document then
-    /// cannot start another rollout until its hash changes. `document` is the document's hash, and
-    /// `rollout` is the number of its rollout.
+    /// Returns a [`Change`] that marks this document as handled in the store. The document then
+    /// cannot start another rollout until its hash changes. The argument `document` is the
+    /// document's current hash, and `rollout` is the number of its rollout.
     pub(super) fn remember(&self, document: String, rollout: Option<u64>) -> Change {
         match self {
             Self::File { .. } => Change { acted_on: Some(ActedOn { document }), ..Change::default() },
@@ -56,8 +56,9 @@ impl Followed {
 }
 
 impl State {
-    /// Returns the hash that the document had when the coordinator last handled it. A document is
-    /// handled when it starts a rollout or turns out to need no upgrade.
+    /// Returns the hash that the document had when the coordinator last handled it. A document
+    /// counts as handled once the coordinator has started a rollout for it, or has found that no
+    /// upgrade is needed.
     pub(super) fn acted_on(&self, followed: &Followed) -> Option<&str> {
         match followed {
             Followed::File { .. } => Some(self.saved.acted_on.as_ref()?.document.as_str()),
@@ -67,15 +68,16 @@ impl State {
 }
 
 impl Keeper {
-    /// Returns the hash of the document as it was when the keeper last acted on it. The keeper has
-    /// acted on a document if it has started a rollout for it, or has found that no upgrade is
-    /// needed. The document starts no further rollout until its hash changes.
+    /// Returns the hash that the document had when the keeper last handled it. A document is
+    /// handled once the keeper has started a rollout for it, or has found that no upgrade is
+    /// needed. The keeper starts no further rollout for the document until the document's hash
+    /// changes.
     pub fn acted_on(&self, followed: &Followed) -> Option<String> {
         self.lock().acted_on(followed).map(str::to_owned)
     }
 
-    /// Returns the plan id of the newest rollout if this rollout is unfinished. A rollout is
-    /// unfinished until it has ended and its last hook has been called.
+    /// Returns the ID of the newest rollout's plan, or `None` if that rollout is finished. A
+    /// rollout counts as finished when it has ended and its last hook has been called.
     pub fn unfinished(&self) -> Option<PlanId> {
         let state = self.lock();
         let goes_on = |rollout: &Rollout| !rollout.is_final() || rollout.hook_after().is_some();
@@ -111,8 +113,8 @@ impl Keeper {
         Ok(self.commit(&mut state, followed.remember(document, None))?)
     }
 
-    /// Replaces the messages that tell operators about the watched `UpgradePlan`s. Logs only the
-    /// messages that were not in the previous list.
+    /// Sets the messages that operators see about the watched `UpgradePlan`s. `said` replaces the
+    /// previous list. Only messages that were not in the previous list are logged.
     pub fn report_plans(&self, said: Vec<String>) {
         let mut state = self.lock();
         if state.plans == said {

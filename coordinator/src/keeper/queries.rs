@@ -25,8 +25,8 @@ use crate::core::rollout::hooks::Call;
 use crate::core::rollout::{Lease, Phase, Rollout};
 use crate::messages::{self, Live};
 
-/// The note that [`Keeper::nodes`] adds to the facts of a node if a lease may have changed the node
-/// since its agent's last report.
+/// A note that warns of outdated facts. [`Keeper::nodes`] adds it to a node's facts if the agent
+/// has sent no new facts since the node's last lease ended.
 const OUTDATED: &str =
     "these facts can be outdated: the agent has sent no new facts since the node's last lease ended";
 
@@ -63,10 +63,10 @@ impl Keeper {
         let mut gates = gates_on_the_way(&report, target, policy, &catalogue);
         if let Some(why) = under_way {
             for (gate, verdict, found) in &mut gates {
-                // The rollout itself can close a gate, for example because an etcd member restarts.
-                // So during a rollout, a closed gate is usually shown as unknown. It is shown as
-                // closed only if no node holds a lease and the gate is checked again before each
-                // node.
+                // The rollout itself can close a gate, for example by restarting an etcd member. So
+                // during a rollout, a closed gate is usually shown as unknown. It is shown as
+                // closed only if no node holds a lease and the gate is one of those that are
+                // checked again before each node.
                 let may_be_own_work = is_node_at_work || gate.when == When::Before;
                 if gate.name == ROLLOUT_ACTIVE.name {
                     (*verdict, *found) = (Verdict::Refused, vec![why.clone()]);
@@ -92,8 +92,8 @@ impl Keeper {
         self.lock().report().raised_by_hand().map(ToString::to_string).collect()
     }
 
-    /// Returns the settings that operators have changed by hand and that kubeadm would overwrite.
-    /// Maps each setting to the nodes that have it. Covers every node that `path` upgrades.
+    /// Returns the operators' manual settings that kubeadm would overwrite. Maps each setting to
+    /// the nodes that have it. Checks every node that `path` upgrades.
     pub fn edits_on(&self, path: &Path) -> BTreeMap<Edit, Vec<NodeName>> {
         path.edits(&self.lock().report())
     }
@@ -134,15 +134,16 @@ impl Keeper {
         names.into_iter().map(entry).collect()
     }
 
-    /// Returns the data for a forecast of the rest of the current rollout: a [`Path`] with only the
-    /// nodes that still wait for a lease, and the rollout's windows, alerts and hooks. Fails if the
-    /// rollout has ended.
+    /// Returns the input for a forecast of the remaining rollout. The [`Path`] contains only the
+    /// nodes that still wait for a lease. The [`Conduct`] contains the rollout's windows, alerts
+    /// and hooks. Fails if the rollout has ended.
     pub fn not_started(&self) -> Result<(Path, Conduct)> {
         let state = self.lock();
         let (_, rollout) = state.present()?;
         if rollout.is_final() {
             return Err(KeeperError::NotNow(format!(
-                "the rollout of plan {} has ended: `liftlock plan VERSION` shows the forecast of a new rollout",
+                "the rollout of plan {} has ended: to see the forecast for a new rollout, run `liftlock \
+                 plan VERSION`",
                 rollout.plan.id
             )));
         }
@@ -193,10 +194,10 @@ impl State {
         newest_first.find(|(_, rollout)| rollout.plan.id == *id).map(|(number, rollout)| (*number, rollout))
     }
 
-    /// If a rollout is active, returns a message that tells the operator to wait for its end and
-    /// then plan again. During a rollout, the gates would mistake its unfinished changes for
-    /// problems of the cluster. Returns `None` if the rollout has ended or has reached a stop of
-    /// its upgrade path.
+    /// Returns a message that tells the operator to plan again after the active rollout has ended.
+    /// Planning must wait because the gates would mistake the rollout's unfinished changes for
+    /// problems of the cluster. Returns `None` if no rollout is active, or if the rollout has
+    /// reached a stop of its path.
     pub(super) fn under_way(&self) -> Option<String> {
         let rollout = self.rollout().filter(|rollout| !rollout.is_final() && !rollout.is_raised())?;
         let now = match rollout.phase() {
@@ -287,12 +288,13 @@ impl State {
         }
     }
 
-    /// The time at which the present rollout stops waiting and continues by itself, in milliseconds
+    /// The time at which the current rollout stops waiting and continues by itself, in milliseconds
     /// since the Unix epoch. Returns 0 if the rollout does not wait, or if the time is unknown.
     /// Also returns 0 if `newest` is false, which means that the caller asks about an older
     /// rollout.
     fn held_until_ms(&self, newest: bool, now_ms: u64) -> u64 {
-        // Whether a node would get a lease now if nothing blocked it.
+        // Whether the rollout's own state allows the next lease now. This check ignores a `Hold`,
+        // such as a closed gate.
         let is_due = newest && self.rollout().is_some_and(|rollout| rollout.due(now_ms).is_ok());
         let until = self.held.as_ref().filter(|_| is_due).and_then(Hold::until);
         until.and_then(|until| u64::try_from(until.as_millisecond()).ok()).unwrap_or(0)
@@ -320,18 +322,19 @@ impl State {
         let expected = || {
             self.silent().filter(|_| self.awaits_agents(now_ms)).map(|node| {
                 format!(
-                    "the coordinator has just started, and {node}'s agent is expected back within {BACK_WITHIN_S} s of \
-                     the start: until then no node is upgraded"
+                    "the coordinator has just started, and {node}'s agent is expected to reconnect within \
+                     {BACK_WITHIN_S} s of the start: until then no node is upgraded"
                 )
             })
         };
         let away = || {
             self.silent().map(|node| {
                 format!(
-                    "{node} has not connected since this coordinator started. The start was more than {BACK_WITHIN_S} \
-                     s ago. {node} may hold a lease, so no node is upgraded until {node} has connected. Check \
-                     `systemctl status liftlock-agent` on {node}. If the machine is lost, switch it off and revoke its \
-                     join token (`liftlock token list`, `liftlock token revoke ID --fenced`)"
+                    "this coordinator started more than {BACK_WITHIN_S} s ago, and {node} has not \
+                     connected since. {node} may hold a lease, so no node is upgraded until {node} has \
+                     connected. Check `systemctl status liftlock-agent` on {node}. If the machine is \
+                     lost, switch it off and revoke its join token (`liftlock token list`, `liftlock \
+                     token revoke ID --fenced`)"
                 )
             })
         };
@@ -354,8 +357,9 @@ impl State {
                 next_stop.or_else(|| absent().map(of(Cause::AgentAway)))
             }
         };
-        // Only the most important reason to wait is reported. A failed hook takes priority over the
-        // reasons in `held_up`. A hook that has not failed has the lowest priority.
+        // Report only the most important reason for the wait. A failed hook is more important than
+        // the reasons that `held_up` returns. A hook that is only pending is the least important
+        // reason.
         let hook = |counts: fn(&Call) -> bool| {
             let call = self.hook.as_ref().filter(|call| counts(call));
             call.map(|call| (Cause::Hook, call.waiting()))

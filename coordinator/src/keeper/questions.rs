@@ -38,7 +38,7 @@ pub(super) enum Waiting {
 }
 
 impl Keeper {
-    /// Asks the agent of a node and waits for its answer, at most `limit`.
+    /// Sends a question to a node's agent, and waits up to `limit` for the answer.
     pub async fn ask(&self, node: &NodeName, asked: v1::Asked, limit: Duration) -> Result<v1::Reply> {
         let answer = self.lock().put_question(node, asked, self.clock.unix_ms())?;
         let outcome = match tokio::time::timeout(limit, answer).await {
@@ -90,7 +90,7 @@ impl Keeper {
 }
 
 impl State {
-    /// Fails if `asked` is a request to remove backups and a rollback could still need them.
+    /// Fails if `asked` is a request to remove backups that a rollback could still need.
     fn refuse_in_a_failure(&self, node: &NodeName, asked: &v1::Asked) -> Result<()> {
         if !matches!(asked.kind, Some(Asked::PruneBackups(_))) {
             return Ok(());
@@ -172,8 +172,8 @@ impl State {
     pub(super) fn answered(&mut self, node: &NodeName, answer: v1::Answer) -> Result<()> {
         let outcome = answer.outcome.ok_or_else(|| {
             KeeperError::Invalid(format!(
-                "the coordinator does not know the kind of answer that the agent on {node} sent: install the same version of \
-                 Liftlock on {node} and on the coordinator"
+                "the agent on {node} sent a kind of answer that the coordinator does not know: install \
+                 the same version of Liftlock on {node} and on the coordinator"
             ))
         })?;
         match self.unanswered_of(node).and_then(|unanswered| unanswered.remove(&answer.id)) {

@@ -74,9 +74,10 @@ impl State {
         }
     }
 
-    /// Restores the full facts of each node that is now confirmed to be a control plane. Until a
-    /// known control plane confirms a node's claim to be one, [`Self::within_role`] removes that
-    /// claim and the cluster facts from the node's report.
+    /// Restores the full facts of each node that is now confirmed to be a control plane.
+    ///
+    /// If a node claims to be a control plane, a known control plane must confirm this claim. Until
+    /// then, [`Self::within_role`] removes the claim and the cluster facts from the node's report.
     pub(super) fn confirm_control_planes(&mut self) {
         let confirmed: Vec<NodeName> =
             self.unconfirmed.keys().filter(|node| self.is_control_plane(node)).cloned().collect();
@@ -102,9 +103,9 @@ impl State {
         listed.map(|listed| listed.control_plane).or(planned).unwrap_or_else(is_first)
     }
 
-    /// Returns the updated record of a node if this event changes the node's role. A machine gets
-    /// its role when it is granted the lease to join the cluster. A node counts as a worker after
-    /// `kubeadm reset` has run on it.
+    /// Returns the updated record of a node if this event changes the node's role. A new machine
+    /// gets its role when the coordinator grants it the lease for joining the cluster. After
+    /// `kubeadm reset` has run on a node, the node counts as a worker.
     pub(super) fn role_after(&self, event: &Event) -> Option<(NodeName, Enrolled)> {
         let (node, role) = match event {
             Event::LeaseGranted { node, purpose: Purpose::Raise, .. } => {

@@ -2,7 +2,7 @@
 //! core's decisions to the agent.
 //!
 //! A node that stops answering keeps its lease. No timeout gives the lease to another node, because
-//! two control planes that change at the same time are worse than an upgrade that waits. When a
+//! it is safer to delay the upgrade than to change two control planes at the same time. When a
 //! lease expires, its agent starts nothing new, but the node keeps the lease.
 
 use std::collections::BTreeSet;
@@ -61,8 +61,8 @@ pub(super) struct Session {
     pub(super) certificate: Option<Peer>,
     /// The operators whose signatures the agent requires. `None` if it accepts unsigned plans.
     pub(super) signers: Option<Signers>,
-    /// The public key with which a control plane encrypts this machine's credentials for joining
-    /// the cluster. Empty for an older agent.
+    /// The public key of the agent's machine. When that machine joins the cluster, a control plane
+    /// encrypts the join credentials with this key. Empty for an older agent.
     pub(super) invitation_key: String,
 }
 
@@ -75,8 +75,8 @@ enum Notice {
 }
 
 impl Session {
-    /// Ends the session and sends the reason. An agent that does not read its messages does not get
-    /// the reason.
+    /// Ends the session and tries to send the reason to the agent. If the queue of messages for the
+    /// agent is full, the reason is dropped.
     fn end(self, why: Status) {
         let _ = self.outbox.try_send(Err(why));
     }
@@ -148,7 +148,7 @@ impl Keeper {
     }
 
     /// Handles a message from an agent, and puts any answers into the session's [`Outbox`]. Returns
-    /// false if `session` is no longer the node's present session.
+    /// false if `session` is no longer the node's current session.
     pub fn hear(&self, node: &NodeName, session: SessionId, said: Said) -> Result<bool> {
         let mut state = self.lock();
         if state.sessions.get(node).is_none_or(|present| present.id != session) {
@@ -245,9 +245,9 @@ impl Keeper {
         }
         if reported.0.saturating_sub(known.0) > LARGEST_LEAP {
             return Err(KeeperError::Invalid(format!(
-                "the agent on {node} reports fencing token {reported}, but {known} is the highest that was ever \
-                 granted. This means that the agent's state folder is damaged: move the folder away and enrol the \
-                 agent again"
+                "the agent on {node} reports fencing token {reported}, but the highest token ever granted \
+                 is {known}. Such a large gap means that the agent's state folder is damaged: move the \
+                 folder away and enrol the agent again"
             )));
         }
         let text = format!(
@@ -277,11 +277,11 @@ impl Keeper {
         let token = FencingToken(held.fencing_token);
         let result = match held.ended {
             // The agent has finished this lease. Do not record the end yet, because some step
-            // reports may be missing. The agent sends them next. The coordinator then sends the
-            // lease again, and the agent reports the end once more.
+            // reports may be missing. The agent sends these reports next. Then the coordinator
+            // sends the lease again, and the agent reports the end once more.
             Some(_) if state.holds(node, token) => Ok(()),
             Some(end) => {
-                // This is not the node's present lease, so ignore the step reports that the agent
+                // This is not the node's current lease, so ignore the step reports that the agent
                 // will send for it.
                 state.ignore_steps_of(node, token);
                 self.lease_ended(state, node, &end)
@@ -338,15 +338,15 @@ impl Keeper {
         let (kind, text) = match report.state() {
             v1::StepState::Started => (HistoryKind::StepStarted, format!("{node} started {step}{again}")),
             v1::StepState::Adopted => {
-                (HistoryKind::StepAdopted, format!("{node} found {step} already complete"))
+                (HistoryKind::StepAdopted, format!("{node} found that {step} was already complete"))
             }
             v1::StepState::Succeeded => (HistoryKind::StepSucceeded, format!("{node} completed {step}")),
             v1::StepState::Failed => (HistoryKind::StepFailed, format!("{node} failed at {step}: {failure}")),
             v1::StepState::Undone => (HistoryKind::StepUndone, format!("{node} undid {step}")),
             v1::StepState::Unspecified => {
                 return Err(KeeperError::Invalid(format!(
-                    "{node} reports a state of the step {step} that the coordinator does not know: install the same version of \
-                     Liftlock on {node} and on the coordinator"
+                    "the coordinator does not know the state that {node} reports for the step {step}: \
+                     install the same version of Liftlock on {node} and on the coordinator"
                 )));
             }
         };
@@ -380,9 +380,9 @@ impl Keeper {
         Ok(())
     }
 
-    /// Makes a history record about an event that happened `age_ms` ago. Agents report events late
-    /// if the coordinator was unavailable. The new record never gets an earlier time than the last
-    /// record about a step of this lease.
+    /// Creates a history record for an event that happened `age_ms` ago. Agents report events late
+    /// if the coordinator was unavailable. The new record is never dated earlier than the record of
+    /// the lease's most recent step.
     fn record_of_lease(
         &self,
         state: &State,
@@ -399,8 +399,8 @@ impl Keeper {
         HistoryRecord { at_ms, ..record }
     }
 
-    /// Stores an agent's remark about a step in the history. Ignores the remark if it belongs
-    /// to an earlier lease.
+    /// Adds an entry to the history with an agent's remark about a step. Ignores the remark if it
+    /// belongs to an earlier lease.
     fn remarked(&self, state: &mut State, node: &NodeName, remark: &v1::Remark) -> Result<()> {
         let token = FencingToken(remark.fencing_token);
         if !state.holds(node, token) {
@@ -439,13 +439,14 @@ impl Keeper {
             };
             self.happen(state, &event, vec![record])?;
             self.measure_lease(state, node, timings);
-            // If nodes join or leave under this plan, the facts of every node may have changed.
+            // If the plan adds nodes to the cluster or removes nodes from it, the facts of every
+            // node may have changed.
             let members = Membership::of(&state.present()?.1.plan).is_some();
             let changed = if members { state.connected() } else { [node.clone()].into() };
             state.ask_after_lease(changed, self.clock.as_ref());
         }
-        // Either the end of the lease is stored now, or this lease no longer matters. In both cases
-        // the agent may close its journal.
+        // At this point, the end of the lease is stored, or the lease no longer matters. In both
+        // cases the agent may close its journal.
         if state.unknown_leases.get(node) == Some(&token) {
             state.unknown_leases.remove(node);
         }
@@ -460,14 +461,14 @@ impl State {
         self.unknown_leases.keys().next().cloned()
     }
 
-    /// A node of the present rollout that has not connected since this coordinator started. It is
-    /// unknown whether this node holds a lease.
+    /// Returns a node of the current rollout whose agent has not connected since this coordinator
+    /// started. The coordinator does not know whether such a node holds a lease.
     pub(super) fn silent(&self) -> Option<NodeName> {
         let mut names = self.rollout()?.nodes().map(|(planned, _)| &planned.name);
         names.find(|node| self.waits_to_hear(node)).cloned()
     }
 
-    /// Returns whether this node belongs to the present rollout and has not connected since this
+    /// Returns whether this node belongs to the current rollout and has not connected since this
     /// coordinator started. A node whose certificate was revoked does not count.
     pub(super) fn waits_to_hear(&self, node: &NodeName) -> bool {
         // Call `planned` last, because it is slow: it searches thousands of nodes. Speed matters,
@@ -489,8 +490,8 @@ impl State {
         revocation.is_some_and(|revocation| enrolled_s <= revocation.up_to_s)
     }
 
-    /// Returns true if the store shows that this lease was granted, or that this node has reported
-    /// the lease before.
+    /// Returns true if the coordinator's store has a record of this lease. The record may say that
+    /// the lease was granted, or that this node has reported the lease before.
     fn knows_of(&self, node: &NodeName, token: FencingToken) -> bool {
         let reported = |record: &HistoryRecord| {
             record.kind == HistoryKind::FenceRaised && record.node.as_ref() == Some(node)
@@ -558,15 +559,17 @@ impl State {
         let Some(session) = self.sessions.get(node) else { return };
         if session.outbox.try_send(Ok(told)).is_err() {
             tracing::warn!(
-                "the agent on {node} does not read the coordinator's messages, so the coordinator closes the connection"
+                "the agent on {node} has stopped reading the coordinator's messages, so the coordinator \
+                 closes the connection"
             );
             self.sessions.remove(node);
         }
     }
 
     pub(super) fn send_prepare(&mut self, number: u64, rollout: &Rollout, node: &NodeName) {
-        // Check `first_time` first, because that check is fast. Speed matters here: after every
-        // message of any agent, this function is called for every node that is not prepared.
+        // Call `first_time` before the other check, because `first_time` is fast. Speed matters
+        // here: whenever an agent sends a message, `send_prepare` is called for every node that is
+        // not prepared.
         if self.first_time(node, Notice::Prepare { rollout: number })
             && let Some((planned, _)) = rollout.node(node)
         {
@@ -619,12 +622,13 @@ impl State {
         self.planned(node).is_some_and(|(planned, _)| decided_for(planned) == OnBlocked::Skip)
     }
 
-    /// Returns whether the node's present lease is for a rollback.
+    /// Returns whether the node's current lease is for a rollback.
     fn rolls_back(&self, node: &NodeName) -> bool {
         matches!(self.planned(node), Some((_, NodeState::Leased { purpose: Purpose::RollBack, .. })))
     }
 
-    /// Describes the result of a node's lease for the history.
+    /// Describes the result of a node's lease, such as `w1 is upgraded`. The caller records this
+    /// text in the history.
     fn done_by(&self, node: &NodeName) -> String {
         let planned = self.planned(node).map(|(planned, _)| planned);
         let ended: Vec<&str> = planned.into_iter().flat_map(ended_by).map(NodeName::as_str).collect();
@@ -653,7 +657,7 @@ impl State {
         self.lease_of(node).is_some_and(|lease| lease.token == token)
     }
 
-    /// Returns whether the present rollout belongs to this plan and has not ended.
+    /// Returns whether the current rollout belongs to this plan and has not ended.
     fn goes_on(&self, plan: &str) -> bool {
         self.rollout().is_some_and(|rollout| !rollout.is_final() && rollout.plan.id.as_str() == plan)
     }
@@ -693,10 +697,11 @@ impl State {
     }
 }
 
-/// Returns `result`, but ignores an error of the store. The keeper has already reported such an
-/// error to operators, and grants no further lease. The agent's session continues, so that the
-/// agent can renew its lease and finish its work. The agent reports the end of the lease again when
-/// the coordinator can store it.
+/// Returns `result`, but turns a store error into `Ok`.
+///
+/// The keeper has already told operators about such an error, and grants no further lease. Ignoring
+/// the error keeps the agent's session open, so the agent can renew its lease and finish its work.
+/// Once the store works again, the agent repeats its report that the lease has ended.
 pub(super) fn unless_unrecorded(node: &NodeName, result: Result<()>) -> Result<()> {
     match result {
         Err(KeeperError::Store(error)) => {

@@ -12,9 +12,9 @@ pub(super) struct Soak {
     /// The start of the soak period, in milliseconds since the Unix epoch. This value also
     /// distinguishes one soak period from the next.
     ended_at_ms: u64,
-    /// The moment at which the keeper started to measure the soak time, as a pair: the system time
-    /// and the time of the steady clock. Both are in milliseconds. The system time counts from the
-    /// Unix epoch, and is never less than `ended_at_ms`.
+    /// The times that two clocks showed when the keeper started to measure the soak time: first the
+    /// system clock, then the steady clock. Both times are in milliseconds. The system time counts
+    /// from the Unix epoch, and is never less than `ended_at_ms`.
     seen: (u64, u64),
 }
 
@@ -27,8 +27,8 @@ impl State {
         }
         self.soak = ended_at_ms.map(|ended_at_ms| Soak {
             ended_at_ms,
-            // Take the first reading from the system clock, so that any downtime of the coordinator
-            // counts towards the soak time.
+            // Start measuring from the system time, so that the soak time includes any period in
+            // which the coordinator was down.
             seen: (clock.unix_ms().max(ended_at_ms), clock.steady_ms()),
         });
     }

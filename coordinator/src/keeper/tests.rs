@@ -216,7 +216,7 @@ impl Coordinator {
         self.keeper.create_token(subject, &Scope::Unset, 3600, "alice").unwrap().0
     }
 
-    /// Creates a key, and exchanges a join token for the certificate of this key.
+    /// Creates a key, and uses the join token to get a certificate for this key.
     fn enroll(&self, token: &JoinToken, node: &str) -> Result<Certified> {
         self.keeper.enroll(&enrolment(&token.id, &token.secret, node, &request().csr_der))
     }
@@ -316,8 +316,8 @@ impl Agent {
         self.received().into_iter().filter_map(grant).collect()
     }
 
-    /// Sends a message from the agent to the coordinator. Facts in the message that have no request
-    /// number get the number of the coordinator's newest request.
+    /// Sends a message from the agent to the coordinator. If the message contains facts without a
+    /// request number, this function fills in the number of the coordinator's newest request.
     fn says(&self, coordinator: &Coordinator, mut said: Said) -> Result<bool> {
         if let Said::Facts(facts) = &mut said
             && facts.answers == 0
@@ -362,7 +362,8 @@ fn held(fencing_token: u64) -> v1::HeldLease {
     v1::HeldLease { fencing_token, ..v1::HeldLease::default() }
 }
 
-/// A lease that has ended successfully. The coordinator has not acknowledged its end.
+/// A lease that has ended successfully. The coordinator has not yet acknowledged the end of the
+/// lease.
 fn done(fencing_token: u64) -> v1::HeldLease {
     v1::HeldLease { ended: Some(end(fencing_token, "")), ..held(fencing_token) }
 }
@@ -388,7 +389,8 @@ fn running() -> (Coordinator, Vec<Agent>) {
     prepared(Coordinator::new())
 }
 
-/// A rollout whose nodes are all prepared. The first node gets lease 1, unless it has to wait.
+/// Starts a rollout and prepares all its nodes. The first node gets lease 1, unless the node has to
+/// wait.
 fn prepared(coordinator: Coordinator) -> (Coordinator, Vec<Agent>) {
     prepared_with(coordinator, &Policy::default(), &Conduct::default())
 }
@@ -402,7 +404,7 @@ fn prepared_with(coordinator: Coordinator, policy: &Policy, conduct: &Conduct) -
 }
 
 #[test]
-fn preview_shows_the_effect_of_a_command_and_changes_nothing() {
+fn preview_shows_the_effect_of_a_command_without_running_it() {
     let (coordinator, _agents) = running();
     let before = coordinator.rollout();
     let aborted = coordinator.keeper.preview(&Order::Abort).unwrap();
@@ -489,7 +491,8 @@ fn step_report_that_is_sent_twice_is_stored_once() {
     assert_eq!(coordinator.node("cp1").step_number, 1);
 }
 
-/// The agent sends all of its step reports again, but each report is recorded only once.
+/// After the outage, the agent sends all of its step reports again. The coordinator records each
+/// report only once.
 #[test]
 fn steps_are_recorded_in_order_after_a_coordinator_outage() {
     use v1::StepState::{Started, Succeeded};
@@ -507,7 +510,7 @@ fn steps_are_recorded_in_order_after_a_coordinator_outage() {
 }
 
 #[test]
-fn step_that_the_agent_finds_already_done_counts_towards_the_progress_of_its_node() {
+fn progress_of_a_node_includes_steps_whose_work_was_already_done() {
     let (coordinator, agents) = running();
     let Said::StepReport(report) = drain(1, 0, v1::StepState::Adopted) else { unreachable!() };
     for _ in 0..2 {
@@ -535,8 +538,8 @@ fn history_shows_when_an_event_happened_not_when_it_was_reported() {
     let (coordinator, agents) = prepared(Coordinator::with_clock(&Watch::at("2026-11-28T12:00:00Z")));
     let granted_ms = coordinator.clock.unix_ms();
     let last_ms = || coordinator.keeper.history(None).last().unwrap().1.at_ms;
-    // Simulate that the coordinator is unavailable for five minutes. The times in the report below
-    // come from the node's clock, which is wrong.
+    // Simulate a five-minute outage of the coordinator. The times in the report below come from the
+    // node's clock, which is wrong.
     coordinator.clock.pass(300_000);
     let Said::StepReport(report) = drain(1, 1, v1::StepState::Started) else { unreachable!() };
     let report = v1::StepReport { at_ms: 10_000, sent_at_ms: 250_000, ..report };
@@ -644,13 +647,13 @@ async fn planning_uses_facts_collected_after_the_last_lease_ended() {
 }
 
 #[test]
-fn plan_refusal_says_when_agents_are_expected_back_after_a_coordinator_restart() {
+fn refusal_of_a_plan_says_how_long_the_agents_may_take_to_reconnect() {
     let coordinator = Coordinator::new();
     coordinator.enrolled("w1");
     let _agents = ["cp1", "cp2", "cp3"].map(|node| coordinator.connect(node));
     let refusals = coordinator.keeper.plan(TARGET, &Policy::default()).unwrap_err();
     assert_eq!(refusals[0].rule, "node-without-agent");
-    assert_has(&refusals[0].message, &["w1's agent has not connected", "expected back within 60 s"]);
+    assert_has(&refusals[0].message, &["w1's agent has not connected", "expected to reconnect within 60 s"]);
 }
 
 #[test]
@@ -711,7 +714,7 @@ fn last_seen_time_of_an_agent_is_the_time_at_which_it_disconnected() {
 }
 
 #[test]
-fn second_session_of_a_node_ends_the_first() {
+fn coordinator_closes_the_old_session_if_the_same_node_connects_again() {
     let coordinator = Coordinator::new();
     let mut first = coordinator.connect("cp1");
     let second = coordinator.connect("cp1");
@@ -871,9 +874,9 @@ fn coordinator_restored_from_an_old_backup_never_grants_two_leases_at_once() {
 }
 
 // Invariant: BACK-1
-/// A lease is unknown if the coordinator's store has no record of it.
+/// "Unknown lease" means a lease that is not recorded in the coordinator's store.
 #[test]
-fn rollback_includes_a_node_that_reported_an_unknown_lease() {
+fn rollback_includes_a_node_whose_reported_lease_is_missing_from_the_store() {
     let (coordinator, _agents) = running();
     let coordinator = coordinator.restarted();
     let mut w1 = coordinator.reconnect("w1", done(5));
@@ -898,8 +901,8 @@ fn unknown_fencing_token_is_recorded_only_once() {
     agents.insert(0, coordinator.connect_with("cp1", 40, None).unwrap());
     agents.push(coordinator.connect_with("w1", 41, None).unwrap());
     assert_eq!(coordinator.count("fence-raised"), 2);
-    // The rollout must still be preparing: an unknown fencing token does not mean that a node has
-    // started work on the new plan.
+    // The rollout must still be in the phase `Preparing`. An agent has reported an unknown fencing
+    // token, but this does not mean that its node has started work on the new plan.
     assert_eq!(coordinator.rollout().phase(), v1::RolloutPhase::Preparing);
     prepare_all(&coordinator, &agents);
     assert_eq!(agents[0].grants()[0].fencing_token, 42);
@@ -940,7 +943,7 @@ fn restarted_coordinator_waits_for_all_agents_before_granting_a_lease() {
     let mut cp2 = coordinator.connect_with("cp2", 2, None).unwrap();
     let _w1 = coordinator.connect("w1");
     assert!(cp2.grants().is_empty(), "cp3 holds lease 3, which the coordinator does not know yet");
-    assert_has(&coordinator.reason(), &["cp3's agent is expected back within 60 s"]);
+    assert_has(&coordinator.reason(), &["cp3's agent is expected to reconnect within 60 s"]);
     coordinator.clock.pass(60_000);
     assert_has(&coordinator.reason(), &["cp3 has not connected", "more than 60 s ago", "switch it off"]);
     let cp3 = coordinator.reconnect("cp3", held(3));
@@ -964,7 +967,7 @@ fn rollout_does_not_wait_for_a_node_whose_certificate_was_revoked() {
 }
 
 #[test]
-fn agent_with_another_version_of_the_step_list_is_refused() {
+fn coordinator_refuses_an_agent_with_a_different_version_of_the_list_of_steps() {
     let (outbox, _inbox) = mpsc::channel(64);
     let hello = v1::Hello { step_list_version: STEP_LIST_VERSION + 1, ..v1::Hello::default() };
     let error =
@@ -985,7 +988,7 @@ fn agent_that_does_not_read_its_messages_is_disconnected() {
 }
 
 #[test]
-fn etcd_does_not_count_as_external_if_one_member_is_stopped() {
+fn stopped_etcd_member_is_not_mistaken_for_an_external_etcd() {
     let coordinator = Coordinator::new();
     let agents = coordinator.connect_all();
     for (agent, members, healthy) in [(&agents[0], 3, 2), (&agents[2], 0, 0)] {
@@ -1025,7 +1028,7 @@ fn changed_or_outdated_plan_cannot_be_applied() {
 }
 
 #[test]
-fn output_of_commands_is_shown_but_not_stored() {
+fn last_line_of_command_output_is_shown_but_not_stored() {
     let (coordinator, agents) = running();
     let line = v1::OutputLine { line: "[upgrade] \u{1b}[1mpulling".to_owned(), ..v1::OutputLine::default() };
     agents[0].says(&coordinator, Said::OutputLine(line)).unwrap();
@@ -1054,7 +1057,7 @@ fn join_token_is_bound_to_one_node_and_one_key() {
     let certified = enroll(&token.secret, "cp1", &first.csr_der).unwrap();
     assert_eq!(peer(&certified.certificate_pem).subject, Subject::agent(&"cp1".parse().unwrap()));
     enroll(&token.secret, "cp1", &first.csr_der).expect("the same key again: the answer may have been lost");
-    assert_fails(coordinator.enroll(&token, "cp1"), &["was used already"]);
+    assert_fails(coordinator.enroll(&token, "cp1"), &["was already used"]);
     assert!(coordinator.keeper.nodes().iter().any(|node| node.name == "cp1" && node.enrolled));
 }
 
@@ -1073,7 +1076,7 @@ fn used_join_token_is_still_refused_after_a_restart() {
     coordinator.enroll(&token, "cp1").unwrap();
     let stored: Vec<u8> = coordinator.store.load().unwrap().into_values().flatten().collect();
     assert!(!String::from_utf8_lossy(&stored).contains(&token.secret));
-    assert_fails(coordinator.restarted().enroll(&token, "cp1"), &["was used already"]);
+    assert_fails(coordinator.restarted().enroll(&token, "cp1"), &["was already used"]);
 }
 
 /// The coordinator must store that the join token was used before it returns the certificate.
@@ -1088,7 +1091,7 @@ fn enrolment_fails_if_the_store_is_full() {
 
 // Invariant: ACCESS-6
 #[test]
-fn revoked_node_cannot_enrol_again_with_an_earlier_join_token() {
+fn revoking_a_node_also_invalidates_a_join_token_that_it_used_earlier() {
     let coordinator = Coordinator::new();
     let (first, second, key) = (coordinator.token("cp1"), coordinator.token("cp1"), request());
     let again = || coordinator.keeper.enroll(&enrolment(&first.id, &first.secret, "cp1", &key.csr_der));
@@ -1111,7 +1114,7 @@ fn batch_of_join_tokens_is_created_completely_or_not_at_all() {
     let coordinator = Coordinator::new();
     let nodes: Vec<NodeName> = (0..=5000).map(|number| format!("w{number}").parse().unwrap()).collect();
     let create = |nodes: &[NodeName]| coordinator.keeper.create_tokens(nodes, &Scope::Unset, 86_400, "alice");
-    assert_fails(create(&nodes), &["at most 5000", "not 5001"]);
+    assert_fails(create(&nodes), &["the limit is 5000", "create 5001"]);
     assert!(coordinator.keeper.tokens().is_empty());
     let (tokens, _) = create(&nodes[..5000]).unwrap();
     assert_eq!((tokens.len(), coordinator.keeper.tokens().len()), (5000, 5000));
@@ -1321,7 +1324,8 @@ impl Agent {
 }
 
 impl Coordinator {
-    /// Asks cp1's agent for its backups, and then runs `meanwhile`, in which the agent can answer.
+    /// Asks cp1's agent to list its backups, and then calls `meanwhile`. The test can send the
+    /// agent's answer from that closure.
     async fn ask<T>(&self, meanwhile: impl FnOnce() -> T) -> Result<v1::Reply> {
         let node = "cp1".parse().unwrap();
         let question = v1::Asked { kind: Some(v1::asked::Kind::ListBackups(v1::ListBackups {})) };
@@ -1370,7 +1374,7 @@ fn no_backup_is_pruned_after_a_rollout_that_failed() {
 }
 
 #[tokio::test]
-async fn operator_gets_only_the_answer_to_their_own_question() {
+async fn coordinator_accepts_an_agents_answer_only_if_its_id_matches_an_open_question() {
     let coordinator = Coordinator::new();
     let mut cp1 = coordinator.connect("cp1");
     let answer = coordinator.ask(|| {
@@ -1399,7 +1403,7 @@ async fn operator_gets_an_error_if_the_agent_disconnects_before_it_answers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn agent_that_does_not_answer_is_reported_after_the_time_limit() {
+async fn request_to_an_agent_fails_with_a_timeout_if_the_agent_does_not_answer() {
     let coordinator = Coordinator::new();
     let mut cp1 = coordinator.connect("cp1");
     let why = "cp1's agent is connected but did not answer within 60 s";
@@ -1409,7 +1413,7 @@ async fn agent_that_does_not_answer_is_reported_after_the_time_limit() {
 }
 
 #[tokio::test]
-async fn question_to_a_node_without_a_connected_agent_fails() {
+async fn querying_a_node_fails_if_its_agent_is_not_connected() {
     let coordinator = Coordinator::new();
     let error = coordinator.ask(|| ()).await.unwrap_err();
     let unknown =
@@ -1421,7 +1425,7 @@ async fn question_to_a_node_without_a_connected_agent_fails() {
 }
 
 #[tokio::test]
-async fn question_numbers_are_never_used_again_even_after_a_restart() {
+async fn ids_of_questions_to_agents_stay_unique_across_coordinator_restarts() {
     let coordinator = Coordinator::new();
     let mut cp1 = coordinator.connect("cp1");
     let mut numbers = Vec::new();
@@ -1430,13 +1434,14 @@ async fn question_numbers_are_never_used_again_even_after_a_restart() {
         answer.await.unwrap();
     }
     assert!(numbers.is_sorted_by(|a, b| a < b), "{numbers:?}");
-    // The coordinator numbers its questions to agents. After a restart, it starts counting at the
-    // current time in milliseconds. This time must be higher than all earlier numbers, so that no
-    // number is used twice.
+    // The coordinator numbers its questions to agents. After a restart, the first number is the
+    // current time in milliseconds. So that no number is used twice, the current time must exceed
+    // all numbers used so far.
     assert!(coordinator.clock.unix_ms() > numbers[2]);
 }
 
-/// Makes the control planes report all Nodes of the cluster, with these changes.
+/// Makes the control planes report all Nodes of the cluster. The closure `change` edits the list of
+/// Nodes in each report.
 fn report_nodes(coordinator: &Coordinator, agents: &[Agent], change: impl Fn(&mut Vec<v1::ClusterNode>)) {
     for agent in &agents[..3] {
         agent.reports(coordinator, |facts| change(&mut facts.cluster.as_mut().unwrap().nodes));
@@ -1514,7 +1519,7 @@ fn status_names_a_control_plane_whose_facts_are_still_missing_after_a_minute() {
         agent.reports(&coordinator, |_| {});
     }
     wait();
-    assert_has(&coordinator.reason(), &["no report came from cp2: `journalctl -u liftlock-agent`"]);
+    assert_has(&coordinator.reason(), &["No report has come from cp2 for more than a minute"]);
     report_ready(&coordinator, &agents, None);
     assert_eq!((agents[0].grants().len(), coordinator.reason().as_str()), (1, ""));
 
@@ -1559,7 +1564,7 @@ fn old_worker_stays_until_its_replacement_has_a_node_object() {
     report_ready(&coordinator, &agents, None);
     report_ready(&coordinator, &agents, None);
     assert_eq!(agents[3].grants(), []);
-    assert_has(&coordinator.reason(), &["n1 has joined but its Node was deleted"]);
+    assert_has(&coordinator.reason(), &["n1 has joined, but its Node was deleted"]);
     report_nodes(&coordinator, &agents, |nodes| {
         nodes.push(v1::ClusterNode { name: "n1".to_owned(), ..nodes[3].clone() });
     });

@@ -17,7 +17,7 @@ use crate::identity::token::{MAX_AT_ONCE, MAX_TTL_SECONDS, TokenRecord};
 use crate::store::records::Change;
 
 impl Keeper {
-    /// Creates a join token for an agent or an operator. Also returns when the token expires, in
+    /// Creates a join token for an agent or an operator. Returns the token and its expiry time, in
     /// milliseconds since the Unix epoch.
     pub fn create_token(
         &self,
@@ -34,7 +34,7 @@ impl Keeper {
     }
 
     /// Creates a join token for the agent of each of these nodes, as [`Keeper::create_token`] does.
-    /// After an error, none of these tokens exists.
+    /// If the call fails, it creates no token at all.
     pub fn create_tokens(
         &self,
         nodes: &[NodeName],
@@ -44,7 +44,7 @@ impl Keeper {
     ) -> Result<(Vec<JoinToken>, u64)> {
         if nodes.len() > MAX_AT_ONCE {
             return Err(KeeperError::Invalid(format!(
-                "at most {MAX_AT_ONCE} join tokens can be created at once, not {}",
+                "cannot create {} join tokens at once: the limit is {MAX_AT_ONCE}",
                 nodes.len()
             )));
         }
@@ -115,15 +115,17 @@ impl Keeper {
         self.lock().saved.tokens.clone().into_iter().collect()
     }
 
-    /// Revokes a join token. If the token was used, also revokes all certificates that the token's
-    /// subject has now. In that case the function does more, depending on the subject. For a node,
-    /// it ends the node's session and lease. For an operator other than the caller, it revokes the
-    /// unused tokens that this other operator has created. Returns a message about the lease or
-    /// about unused tokens, if there are any.
+    /// Revokes a join token. If the token was used, also revokes all current certificates of its
+    /// subject (a node or a user).
     ///
-    /// If the subject is a node that may hold a lease, the function fails unless `fenced` is true.
-    /// With `fenced`, the caller confirms that the machine is switched off or isolated from the
-    /// cluster.
+    /// For a node's used token, the function also ends the node's session and lease. If the node
+    /// may hold a lease, the function fails unless `fenced` is true. With `fenced`, the caller
+    /// confirms that the machine is switched off or isolated from the cluster.
+    ///
+    /// For an operator's used token, the function also revokes the unused tokens that this operator
+    /// has created, unless this operator is the caller.
+    ///
+    /// Returns a message about the lease or the unused tokens, if there are any.
     pub fn revoke_token(&self, id: &str, fenced: bool, operator: &str) -> Result<Option<String>> {
         let mut state = self.lock();
         let token = state.saved.tokens.get(id).cloned().ok_or_else(|| {
@@ -143,8 +145,9 @@ impl Keeper {
             text.push_str("; the operator confirmed that the machine is off or isolated");
         }
         let record = about(&token, self.record(HistoryKind::TokenRevoked, text));
-        // If this token was used, also revoke the other used tokens of the same node or user. Until
-        // it expires, a used token lets a client get a new certificate for the same key.
+        // If this token was used, also revoke all other used tokens of the same node or user. A
+        // client can present a used token again until the token expires. So if those tokens stayed
+        // valid, the client could get a new certificate for the key that it has already enrolled.
         let ends = |(other_id, other): &(&String, &TokenRecord)| {
             *other_id == id || (used && other.subject == subject && other.used_for.is_some())
         };
@@ -180,12 +183,12 @@ impl Keeper {
         Ok(self.commit(&mut state, change)?)
     }
 
-    /// Revokes the unused tokens that `user` has created, so that the user cannot log in again with
-    /// one of them. Exception: if users revoke their own certificates, these tokens stay valid for
-    /// their next login.
+    /// Revokes the unused tokens that `user` has created, so that `user` cannot use them to log in
+    /// again. Exception: if `user` is revoking their own certificates, these tokens stay valid for
+    /// the next login.
     ///
-    /// Returns a message that lists the revoked tokens. It also lists the tokens through which
-    /// `user` may still have access.
+    /// Returns a message with two lists: the revoked tokens, and the tokens that may still give
+    /// `user` access.
     fn revoke_spare_tokens(
         &self,
         state: &State,
@@ -226,8 +229,8 @@ impl Keeper {
         change.tokens.insert(id.to_owned(), TokenRecord { revoked: true, ..token.clone() });
     }
 
-    /// Ends the lease of a node whose certificate was revoked. The node's agent cannot renew the
-    /// lease, so it starts no more work. It cannot report the end of the lease either. The lease
+    /// Ends the lease of a node whose certificate was revoked. The node's agent can neither renew
+    /// the lease nor report its end. Without a renewal, the agent starts no more work. The lease
     /// counts as failed, and an operator decides what happens to the changes on the node.
     fn dismiss_holder(&self, state: &mut State, node: &NodeName) -> Result<Option<String>> {
         let Some(Lease { token, .. }) = state.lease_of(node) else { return Ok(None) };
@@ -241,8 +244,8 @@ impl Keeper {
 }
 
 impl State {
-    /// Refuses to revoke the certificate of a node that may hold a lease. Otherwise, the next
-    /// node's upgrade could start while commands still run on this node.
+    /// Refuses to revoke the certificate of a node that may hold a lease. A revocation could let
+    /// the next node's upgrade start while commands still run on this node.
     fn refuse_to_dismiss(&self, node: &NodeName, id: &str, now_ms: u64) -> Result<()> {
         let goes_on = self.rollout().is_some_and(|rollout| !rollout.is_final());
         let holds = if let Some(lease) = self.lease_of(node) {
@@ -256,8 +259,9 @@ impl State {
         };
         if self.waits_to_hear(node) && self.awaits_agents(now_ms) {
             return Err(KeeperError::NotNow(format!(
-                "cannot revoke the join token yet: {node} {holds}. The coordinator has just started, and {node}'s \
-                 agent is expected back within {BACK_WITHIN_S} s of the start: try again after this time"
+                "cannot revoke the join token yet: {node} {holds}. The coordinator has just started and \
+                 is waiting for {node}'s agent to reconnect: try again when the coordinator has run for \
+                 {BACK_WITHIN_S} s"
             )));
         }
         let heard = match self.last_seen_ms.get(node) {
@@ -268,12 +272,12 @@ impl State {
             None => "its agent has not connected since this coordinator started".to_owned(),
         };
         Err(KeeperError::NotNow(format!(
-            "refusing to revoke the join token: {node} {holds}, and {heard}. Revoking the token and the node's \
-             certificate would end the lease, but commands that run on {node}, such as kubeadm, would continue while \
-             the next node is upgraded. Switch the machine off or isolate it from the cluster, and confirm this with \
-             `liftlock token revoke {id} --fenced`. Then the node counts as failed, and the rollout is halted until \
-             you decide how it continues. If the machine is healthy, run `liftlock pause` and wait until the lease has \
-             ended"
+            "refusing to revoke the join token: {node} {holds}, and {heard}. Revoking the token and the \
+             node's certificate would end the lease. But commands on {node}, such as kubeadm, would keep \
+             running while the next node is upgraded. If the machine is healthy, run `liftlock pause` and \
+             wait until the lease has ended. Otherwise switch the machine off or isolate it from the \
+             cluster, and confirm this with `liftlock token revoke {id} --fenced`. The node then counts \
+             as failed, and the rollout halts until you decide how to continue"
         )))
     }
 }

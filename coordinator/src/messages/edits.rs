@@ -18,7 +18,8 @@ impl Edit {
         Self { file, setting, value, fate, instead }
     }
 
-    /// Makes the gRPC message that describes this changed setting and lists the nodes that have it.
+    /// Converts this changed setting to a gRPC message. `nodes` are the nodes that have the
+    /// setting.
     pub fn on_nodes(self, nodes: Vec<String>) -> v1::PlannedEdit {
         let Self { file, setting, value, fate, instead } = self;
         let fate = match fate {

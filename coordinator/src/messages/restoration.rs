@@ -1,5 +1,5 @@
-//! Converts the control planes' reports about etcd to the types of `core/`. The restore of an etcd
-//! snapshot needs these reports.
+//! Converts the control planes' reports about etcd to the types of `core/`. These reports are
+//! needed to restore an etcd snapshot.
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::v1;

@@ -38,7 +38,8 @@ pub(super) struct Mail {
     encryption: Encryption,
     from: Address,
     to: Vec<Address>,
-    /// The user's name, and the file with the password. The file is read for every mail.
+    /// The user name for the mail server, and the file with the password. The file is read again
+    /// for every mail.
     login: Option<(String, PathBuf)>,
     /// The file with the CAs that may sign the server's certificate. Without this file, the
     /// coordinator trusts the machine's CAs.
@@ -53,7 +54,7 @@ enum Encryption {
     /// The connection is encrypted with STARTTLS (`smtp://`). If the server does not offer it,
     /// nothing is sent.
     StartTls,
-    /// The connection is not encrypted, because the server runs on this machine.
+    /// The connection is not encrypted, because the mail server runs on the coordinator's machine.
     Local,
 }
 
@@ -137,8 +138,8 @@ impl Mail {
             Ok(accepted) => accepted.map_err(|error| failed(error.to_string()))?,
             Err(_) => return Err(failed(format!("it did not answer within {} s", LIMIT.as_secs()))),
         };
-        // Ignore an error of the final QUIT command. The server has already accepted the mail, and
-        // an error would make the coordinator send the mail again.
+        // Ignore an error of the final QUIT command, because the server has already accepted the
+        // mail. Returning the error would make the coordinator send the mail again.
         let _ = timeout(GOODBYE, server.quit()).await;
         Ok(())
     }

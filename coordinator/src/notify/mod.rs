@@ -1,12 +1,12 @@
 //! Notifications about rollouts: by webhook, Slack or e-mail (`[[notify]]` in the coordinator's
 //! configuration).
 //!
-//! No part of a rollout depends on notifications. The notifier only reads the newest rollout, and
-//! it keeps its own file for each destination, outside of the store.
+//! No part of a rollout depends on notifications. The notifier only reads the newest rollout. It
+//! keeps the pending notifications outside of the store, in one file for each destination.
 //!
-//! A notification is removed from this file when its destination has accepted it. If the
-//! coordinator stops between the destination's answer and the removal, the destination gets the
-//! notification twice, with the same id.
+//! A notification is removed from its file when the destination has accepted it. If the coordinator
+//! stops between the destination's answer and the removal, the destination gets the notification
+//! twice, with the same id.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -69,8 +69,8 @@ impl Notifier {
             && let Err(error) = files::make_folder(folder)
         {
             tracing::warn!(
-                "cannot record which notifications were already sent, so some may be repeated or lost if the \
-                 coordinator restarts: {error}"
+                "cannot record which notifications were sent; if the coordinator restarts, some \
+                 notifications may be repeated or lost: {error}"
             );
         }
         Self { coordinator, posts: to.into_iter().map(|to| Post::open(to, folder)).collect() }
@@ -82,15 +82,15 @@ impl Notifier {
         join_all(self.posts.iter().map(|post| post.run(&keeper, &self.coordinator))).await;
     }
 
-    /// Describes each destination. If `test` is true, also sends a test message to each of them,
-    /// and reports the result of this message.
+    /// Describes each destination. If `test` is true, also sends a test message to each
+    /// destination, and reports whether sending succeeded.
     pub async fn destinations(&self, test: bool) -> Vec<v1::NotifyDestination> {
         let notice = test.then(|| Notice::test(&self.coordinator, SystemClock.now()));
         join_all(self.posts.iter().map(|post| post.describe(notice.as_ref()))).await
     }
 
-    /// Returns the name of each destination, with the number of notifications that it has not
-    /// accepted yet.
+    /// Returns the name of each notification destination, together with the number of notifications
+    /// that still have to be delivered to it.
     pub fn waiting(&self) -> impl Iterator<Item = (&str, usize)> {
         self.posts.iter().map(|post| (post.to.name.as_str(), post.outbox().len()))
     }
@@ -166,8 +166,8 @@ impl Post {
             let stored = blocking(move || store(&file, &outbox)).await;
             if let Err(error) = stored {
                 tracing::warn!(
-                    "cannot record which notifications the destination {} has accepted, so some may be repeated or \
-                     lost if the coordinator restarts: {error}",
+                    "cannot record which notifications the destination {} has accepted; if the \
+                     coordinator restarts, some notifications may be repeated or lost: {error}",
                     self.to.name
                 );
             }

@@ -12,8 +12,8 @@ use crate::view::paint::Paint;
 use crate::view::rollout::RolloutView;
 use crate::view::standstill::Standstill;
 
-/// The maximum length of a notification's text, in characters. The limit matters after an abort,
-/// when the text has a list of all unfinished work.
+/// The maximum length of a notification's text, in characters. A text can get this long after an
+/// abort, because it then lists all unfinished work.
 const LONGEST: usize = 4000;
 
 /// The value of [`Notice::event`] in a test message. There is no [`Topic`] for this value, because
@@ -50,7 +50,7 @@ struct About {
     to_version: String,
     /// The phase of the rollout, as in the JSON output of `liftlock status`.
     phase: String,
-    /// The cause that prevents the rollout's progress, as one word. `null` if there is none.
+    /// One word that says why the rollout makes no progress. `null` if nothing holds it up.
     cause: Option<Cause>,
     /// The node that blocks the rollout, or null.
     node: Option<String>,

@@ -1,6 +1,7 @@
-//! The state that the coordinator stores for one destination of notifications. It has two parts:
-//! the notifications that the destination has not accepted yet, and the rollout's state at the last
-//! check. Because the coordinator stores both, a restart neither loses nor repeats a notification.
+//! The state that the coordinator stores for one destination of notifications. This state has two
+//! parts: the notifications that the destination has not accepted yet, and the rollout's state when
+//! the coordinator last checked it for new events. Because both parts are stored, no notification
+//! is lost or repeated after a restart.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +15,8 @@ const GIVE_UP_MS: u64 = 24 * 3_600_000;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct Outbox {
-    /// The state of the rollout at the last check; `None` before the first check.
+    /// The state of the rollout when the coordinator last checked it for new events; `None` before
+    /// the first check.
     known: Option<Known>,
     waiting: Vec<Waiting>,
     /// The reason why the last attempt to send a message has failed; `None` if it succeeded.

@@ -22,7 +22,7 @@ named! {
     pub(crate) enum Kind {
         /// A POST request with JSON.
         Webhook = "webhook",
-        /// A POST request as Slack expects it.
+        /// A POST request in the format that Slack expects.
         Slack = "slack",
         /// An e-mail.
         Email = "email",
@@ -51,13 +51,13 @@ pub(crate) struct Table {
     password_file: Option<PathBuf>,
 }
 
-/// A destination of notifications, with valid settings.
+/// A destination of notifications. Its settings have been validated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Destination {
     /// The destination's name in the configuration. The file that stores the destination's
     /// notifications has the same name.
     pub(super) name: String,
-    /// The topics that the destination wants.
+    /// The topics about which this destination receives notifications.
     pub(super) topics: Vec<Topic>,
     /// How long a rollout must be blocked before a notification is sent, in milliseconds.
     pub(super) patience_ms: u64,
@@ -148,7 +148,7 @@ impl Table {
 }
 
 impl Destination {
-    /// The type of the destination, as in the configuration.
+    /// The type of the destination (webhook, Slack or email), as set in the configuration.
     pub(super) fn kind(&self) -> Kind {
         match &self.via {
             Via::Webhook(Webhook { format: Format::Json, .. }) => Kind::Webhook,
@@ -178,7 +178,7 @@ mod tests {
     /// By default, a destination gets all events, and a blocked rollout is reported after 15
     /// minutes.
     #[test]
-    fn destination_uses_defaults_for_missing_settings() {
+    fn omitted_notification_settings_get_default_values() {
         let all = read(&format!("{SLACK}{MAIL}events = ['halt']\nblocked-minutes = 5\n")).unwrap();
         let told = |destination: &Destination| (destination.kind(), destination.patience_ms / 60_000);
         assert_eq!(all.iter().map(told).collect::<Vec<_>>(), [(Kind::Slack, 15), (Kind::Email, 5)]);
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn error_says_which_destination_and_setting_are_invalid() {
+    fn error_for_an_invalid_notification_setting_says_where_the_mistake_is() {
         for (text, parts) in [
             (format!("{SLACK}{SLACK}"), ["\"chat\"", "another destination has this name"]),
             (SLACK.replace("'chat'", "'Chat'"), ["\"Chat\"", "lower-case"]),

@@ -82,7 +82,7 @@ async fn webhook_notification_is_not_sent_again_after_a_restart() {
 }
 
 #[tokio::test]
-async fn refused_notification_is_kept_for_a_later_attempt() {
+async fn notification_is_queued_for_retry_if_the_receiver_returns_an_error() {
     let folder = tempfile::tempdir().unwrap();
     let url_file = folder.path().join("chat.url");
     let (url, heard) = server("503 Service Unavailable").await;
@@ -105,9 +105,9 @@ async fn refused_notification_is_kept_for_a_later_attempt() {
 }
 
 /// The list of destinations shows whether each destination has accepted a test message. If a
-/// destination's URL file does not exist, the list shows this error.
+/// destination's URL file does not exist, the list says so.
 #[tokio::test]
-async fn destination_list_shows_the_result_of_a_test_message() {
+async fn list_of_notification_destinations_shows_the_result_of_a_test_message() {
     let folder = tempfile::tempdir().unwrap();
     let url_file = folder.path().join("chat.url");
     let table = format!("name = 'chat'\ntype = 'slack'\nurl-file = '{}'\n", url_file.display());
@@ -150,7 +150,8 @@ fn notification_is_dropped_if_sending_it_still_fails_after_a_day() {
     assert!(!outbox.failed(&id, "no answer", 2 + 24 * 3_600_000) && outbox.len() == 0);
 }
 
-/// Starts a mail server that accepts one mail. Returns everything that the client says.
+/// Starts a mail server that accepts one mail. Returns the server's address and its task. The
+/// task's result is everything that the client has sent.
 async fn mail_server() -> (SocketAddr, tokio::task::JoinHandle<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();

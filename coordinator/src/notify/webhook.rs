@@ -107,8 +107,9 @@ fn signature(secret: &str, timestamp: u64, body: &str) -> String {
     format!("sha256={}", hex(tag.as_ref()))
 }
 
-/// Escapes the characters with which Slack marks links and mentions
-/// (<https://api.slack.com/docs/message-formatting>). `"mrkdwn": false` turns off other markup.
+/// Escapes `&`, `<` and `>`, because Slack uses these characters for links and mentions
+/// (<https://api.slack.com/docs/message-formatting>). Other markup needs no escaping: the message
+/// disables it with `"mrkdwn": false`.
 fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
@@ -120,7 +121,7 @@ mod tests {
     /// The expected value comes from this command:
     /// `printf '1767236400.{"a":1}' | openssl dgst -sha256 -hmac s3cret`
     #[test]
-    fn signature_equals_the_one_that_openssl_computes() {
+    fn webhook_signature_matches_the_hmac_that_openssl_computes() {
         let expected = "sha256=47518ba090f57c0a8f0ed8eb4d2f1a043af7af57b3a1d0f809f7629ab9ea749c";
         assert_eq!(signature("s3cret", 1_767_236_400, r#"{"a":1}"#), expected);
     }

@@ -23,7 +23,7 @@ pub(crate) const SESSION_LIFE_MS: u64 = 12 * 60 * 60 * 1000;
 /// applies to sessions. At the limit, a new code or session replaces the operator's oldest one.
 const MOST: usize = 10;
 
-/// The characters of a code. Letters that look like digits are left out.
+/// The characters that a sign-in code can contain. Letters that look like digits are left out.
 const ALPHABET: &[u8; 32] = b"0123456789ABCDEFGHJKMNPQRSTVWXYZ";
 
 /// The valid sign-in codes and the sessions.
@@ -43,7 +43,7 @@ pub(crate) struct Visitor {
     pub(crate) form_token: String,
 }
 
-/// A new session.
+/// A session of the web page. It has just been created for an operator who signed in.
 pub(crate) struct Session {
     /// The secret of the session, which the browser sends in a cookie.
     pub(crate) secret: String,
@@ -51,8 +51,8 @@ pub(crate) struct Session {
     pub(crate) peer: Peer,
 }
 
-/// A list of sign-in codes or of sessions, each with its owner. Only the hash of each secret is
-/// kept.
+/// A list of secrets, each with its owner. The secrets are either sign-in codes or session cookies.
+/// Only the hash of each secret is kept.
 #[derive(Default)]
 struct Grants(Vec<Grant>);
 
@@ -186,7 +186,7 @@ mod tests {
     /// The code may be typed in lower case, and with letters in place of similar digits (`o` for
     /// `0`).
     #[test]
-    fn sign_in_code_is_accepted_in_lower_case_and_with_letters_in_place_of_similar_digits() {
+    fn sign_in_code_is_case_insensitive_and_accepts_the_letter_o_as_zero() {
         assert_eq!(typed(" oil0-abcde\n"), "0110ABCDE");
         let access = Access::default();
         let code = access.invite(alice(), 0).unwrap();
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn session_ends_after_twelve_hours_or_when_its_owner_signs_out() {
+    fn web_session_ends_after_twelve_hours_or_when_the_user_signs_out() {
         let access = Access::default();
         let open = || access.sign_in(&access.invite(alice(), 0).unwrap(), 0).unwrap().unwrap().secret;
         let (first, second) = (open(), open());

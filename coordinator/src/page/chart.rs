@@ -61,7 +61,8 @@ impl Chart {
                 _ => continue,
             };
             let what = event.text.strip_prefix(node).unwrap_or(&event.text).trim_start();
-            // Cut off the reason for a failure, because the page already shows it beside the chart.
+            // Remove the failure's reason from the text, because the page already shows the reason
+            // beside the chart.
             let what = what.split_once(": ").filter(|_| tone == Tone::Bad).map_or(what, |(what, _)| what);
             let what = what.to_owned();
             let lease = leases.entry(token).or_insert_with(|| Lease::start(node, time));
@@ -185,8 +186,7 @@ impl Lease {
         }
         let open = self.steps.pop_if(|step| step.to.is_none());
         if kind == "step-started" {
-            // If the previous attempt at a step has no recorded end, end its bar where the new
-            // attempt starts.
+            // A step starts. If the previous bar is still unfinished, make it end at this time.
             self.steps.extend(open.map(|step| Bar { to: Some(time), ..step }));
             self.steps.push(bar);
             return;
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn step_bars_are_scaled_to_the_duration_of_their_lease() {
+    fn bar_width_in_the_chart_is_the_step_duration_divided_by_the_lease_duration() {
         let later = |event: HistoryEventView| HistoryEventView { fencing_token: Some(8), ..event };
         let events = [
             event(0, "lease-granted", "lease 7 was granted to w1"),
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn bar_of_a_failed_lease_ends_at_the_time_of_the_failure() {
+    fn chart_bar_of_a_failed_lease_ends_at_the_time_of_the_failure() {
         let events = [
             event(0, "lease-granted", "lease 7 was granted to w1"),
             event(60, "lease-failed", "w1 failed: it broke"),
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn upgrade_without_a_lease_has_no_chart() {
+    fn no_chart_is_drawn_before_the_first_lease_is_granted() {
         assert!(Chart::of(&[event(0, "paused", "the rollout is paused")], at(1)).is_none());
     }
 }

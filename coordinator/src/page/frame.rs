@@ -5,7 +5,7 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use super::access::Visitor;
 
-/// The style of the page and of reports.
+/// The stylesheet of the web page and of upgrade reports.
 pub(crate) const STYLE: &str = include_str!("style.css");
 
 /// The JavaScript that keeps the page up to date. Without it, a visitor has to reload the page to
@@ -31,9 +31,9 @@ pub(crate) struct Page {
     pub(crate) title: String,
     /// Whether the page's script updates the content whenever something changes.
     pub(crate) live: bool,
-    /// Whether an upgrade is running. This affects the warning that the page shows when the
-    /// coordinator stops answering: during an upgrade, the warning adds that the upgrade will
-    /// continue later.
+    /// Whether an upgrade is running. The page shows a warning when the coordinator stops
+    /// answering. If this field is true, the warning also says that the upgrade will continue
+    /// later.
     pub(crate) upgrades: bool,
     /// The content of the page, without its header.
     pub(crate) content: Markup,
@@ -68,7 +68,7 @@ impl Page {
     }
 }
 
-/// A page that needs no sign-in, with this heading.
+/// Renders a page that needs no sign-in. The page shows `heading` above `content`.
 pub(crate) fn public(heading: &str, content: &Markup) -> String {
     let body = html! {
         main {

@@ -22,9 +22,9 @@ const LIMIT: Duration = Duration::from_secs(20);
 /// everything.
 const SHOWN: usize = 64 * 1024;
 
-/// Reads the output of the newest command on a node. If `step` is not empty, reads the output of
-/// all commands of this step instead, from the newest plan that ran the step. Cuts off the start of
-/// an output that is too long for the page.
+/// Reads command output from a node. If `step` is empty, reads the output of the newest command.
+/// Otherwise finds the newest plan that ran `step`, and reads the output of all commands of that
+/// step. If an output is too long for the web page, its start is cut off.
 pub(super) async fn read(keeper: &Keeper, node: &NodeName, step: &str) -> Result<LogsView, KeeperError> {
     let wanted = Asked::ListCommands(ListCommands { step: step.to_owned() });
     let Some(Answered::Commands(commands)) = answer(keeper, node, wanted).await? else {
@@ -55,8 +55,8 @@ fn unexpected(node: &NodeName) -> KeeperError {
     ))
 }
 
-/// Renders the commands that steps ran on a node, newest first. Shows the output of a command if
-/// `view` contains this output.
+/// Renders the commands that were run on a node, newest first. Also shows the output of each
+/// command, if `view` contains it.
 pub(crate) fn commands(view: &LogsView, medium: Medium) -> Markup {
     html! {
         @if view.commands.is_empty() {

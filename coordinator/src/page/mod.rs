@@ -116,9 +116,10 @@ impl Site {
 }
 
 impl Address {
-    /// Returns the URL of the page. If a URL is configured, returns that URL. If the page listens
-    /// only on a loopback address, the URL has that address. Otherwise the URL has `host`, the name
-    /// with which the caller reaches the coordinator.
+    /// Returns the URL of the page. If a URL is configured, returns that URL. Otherwise, if the
+    /// page listens on a loopback address or `host` is empty, builds the URL from the listening
+    /// address. In all other cases, builds the URL from `host`. `host` is the host name with which
+    /// the caller reaches the coordinator.
     fn url(&self, host: &str) -> String {
         let scheme = if self.encrypted { "https" } else { "http" };
         match &self.url {

@@ -62,8 +62,9 @@ pub(crate) fn retry_link(node: &str) -> Markup {
 /// `after` is the rollout as it will be once `order` is carried out.
 fn preview(order: &Order, after: v1::Rollout) -> Result<(String, String), KeeperError> {
     let asked = match order {
-        // The other orders reuse the confirmation texts of the command line. `liftlock pause` asks
-        // for no confirmation, so the page needs its own text.
+        // `liftlock pause` asks for no confirmation, so the command line has no confirmation text
+        // that the page could reuse. For all other orders, the page reuses the texts of the command
+        // line.
         Order::Pause => {
             let effect = format!("No other node is upgraded until you resume the rollout.\n{}", after.reason);
             return Ok(("Pause the rollout?".to_owned(), effect));
@@ -83,7 +84,7 @@ fn preview(order: &Order, after: v1::Rollout) -> Result<(String, String), Keeper
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Target {
-    /// The node to retry. Empty if the operator is to confirm an action other than `retry`.
+    /// The node to retry. Empty for every action other than `retry`.
     node: String,
 }
 
@@ -112,7 +113,8 @@ fn order_of(visitor: &Visitor, name: &str, node: &str) -> Result<Order, Failure>
     read(name, node).ok_or_else(|| {
         Failure::new(
             StatusCode::NOT_FOUND,
-            "The request is not valid: it must pause, resume or end the upgrade, or retry a node with a valid name.",
+            "The request is not valid. The only valid requests are to pause, resume or end the upgrade, \
+             and to retry a node with a valid name.",
         )
     })
 }

@@ -173,8 +173,8 @@ impl Site {
         format!("\"{session}.{revision}.{}\"", self.clock.unix_ms() / 60_000)
     }
 
-    /// Collects what the page shows about an upgrade: the newest upgrade of `plan` or, if `plan` is
-    /// `None`, the newest of all upgrades.
+    /// Collects the data that the web page shows about an upgrade. Uses the newest rollout of
+    /// `plan`. If `plan` is `None`, uses the newest rollout of any plan.
     fn upgrade(&self, plan: Option<&PlanId>) -> Result<Upgrade, KeeperError> {
         let rollout = self.keeper.rollout(plan)?;
         let id = rollout.plan.as_ref().and_then(|plan| plan.id.parse::<PlanId>().ok());
@@ -182,8 +182,8 @@ impl Site {
         Ok(Upgrade::new(rollout.into(), history, self.clock.now()))
     }
 
-    /// Answers a request for a live page, which a script in the browser keeps up to date. The
-    /// status is 304 if the browser already has the current content.
+    /// Answers a request for a live page. A script in the browser keeps such a page up to date. The
+    /// HTTP status is 304 if the browser already has the current content.
     async fn live(
         self: Arc<Self>,
         visitor: Visitor,
@@ -211,7 +211,7 @@ fn events_of(history: Vec<(u64, HistoryRecord)>) -> Vec<HistoryEventView> {
     HistoryView::from(v1::HistoryResponse { events: events.collect() }).0
 }
 
-/// Renders a static page, which the browser's script does not update.
+/// Renders a static page. The script in the browser does not update such a page.
 pub(super) fn still(visitor: &Visitor, title: &str, content: Markup) -> Html<String> {
     Html(frame::Page { title: title.to_owned(), live: false, upgrades: false, content }.document(visitor))
 }
@@ -249,7 +249,8 @@ async fn of_plan(
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Output {
-    /// The step whose output is shown. If this is empty, the output of the newest command is shown.
+    /// The step whose output the page shows. If this field is empty, the page shows the output of
+    /// the newest command.
     step: String,
 }
 

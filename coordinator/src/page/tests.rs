@@ -140,7 +140,7 @@ async fn viewer_can_open_the_page_but_cannot_change_the_rollout() {
 
 // Invariant: ACCESS-5
 #[tokio::test]
-async fn session_ends_when_its_certificate_is_revoked_or_its_owner_signs_out() {
+async fn web_session_ends_when_the_operator_signs_out_or_their_certificate_is_revoked() {
     let alice = Browser::signed_in(Role::Operator).await;
     let keeper = &alice.site.keeper;
     let subject = Subject { kind: Role::Operator, name: "alice".to_owned() };
@@ -177,7 +177,7 @@ async fn unchanged_page_is_not_sent_again() {
 
 /// If no URL is configured, the link uses the coordinator's address.
 #[test]
-fn link_to_the_page_prefers_the_configured_url() {
+fn link_to_the_web_page_uses_the_configured_url_if_one_is_set() {
     let url = |bound: &str, encrypted, url: Option<&str>| {
         let (bound, url) = (bound.parse().unwrap(), url.map(str::to_owned));
         Address { bound, encrypted, url, certificate_sha256: String::new() }.url("lift.example")
@@ -189,7 +189,7 @@ fn link_to_the_page_prefers_the_configured_url() {
 }
 
 #[test]
-fn link_to_the_page_replaces_a_loopback_address_with_the_host_name() {
+fn url_of_the_web_page_has_the_coordinators_host_name_instead_of_a_loopback_address() {
     let folder = tempfile::tempdir().unwrap();
     let keeper = Arc::into_inner(keeper(folder.path(), SystemClock)).unwrap();
     let keeper = Arc::new(keeper.reached_at("https://lift.example:7443".to_owned()));
@@ -263,7 +263,7 @@ fn nasty() -> Upgrade {
 }
 
 #[test]
-fn texts_from_other_machines_are_escaped_in_html() {
+fn web_page_escapes_html_in_text_from_nodes() {
     let plan = plan(vec![planned("w1", NodeRole::Worker, Vec::new())]).into();
     for shown in [
         nasty().markup(Medium::Page { may_order: true }).into_string(),
@@ -335,14 +335,14 @@ fn page_shows_the_retry_command_only_once() {
 }
 
 #[test]
-fn events_on_the_page_include_the_start_of_the_upgrade() {
+fn web_page_lists_the_start_of_the_upgrade_as_an_event() {
     assert_has(&page(v1::RolloutPhase::Halted), &["started an upgrade: v1.30.4 to v1.31.2"]);
 }
 
 /// A report shows the time at which it was made. If the upgrade is stuck, the report says so, but
 /// does not say for how long.
 #[test]
-fn report_omits_how_long_the_upgrade_has_been_stuck() {
+fn upgrade_report_says_that_the_upgrade_is_stuck_but_not_for_how_long() {
     let plan = plan(vec![planned("w1", NodeRole::Worker, Vec::new())]).into();
     let report = report::document(&upgrade(v1::RolloutPhase::Halted), &plan);
     assert_has(&report, &["Made <time datetime=\"2026-01-01T12:01:40Z\"", "STUCK"]);
@@ -380,14 +380,14 @@ fn page_shows_whether_an_upgrade_runs_waits_or_is_complete() {
 
 // Invariant: BACK-4
 #[test]
-fn page_hides_its_command_buttons_during_a_rollback() {
+fn web_page_hides_the_pause_and_abort_buttons_during_a_rollback() {
     assert_has(&page(v1::RolloutPhase::Running), &["/orders/pause", "/orders/abort"]);
     let shown = page(v1::RolloutPhase::RollingBack);
     assert!(!shown.contains("/orders/"), "{shown}");
 }
 
 #[test]
-fn report_is_one_file_without_links_to_other_files() {
+fn html_report_is_one_file_without_links_to_other_files() {
     let plan = plan(vec![planned("w1", NodeRole::Worker, Vec::new())]).into();
     let report = report::document(&nasty(), &plan);
     assert_has(&report, &["<!DOCTYPE html>", "default-src 'none'", "STUCK", "What was changed", "Events"]);

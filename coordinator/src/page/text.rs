@@ -11,7 +11,8 @@ use crate::printable;
 use crate::view::paint::Tone;
 use crate::view::time::clock;
 
-/// Converts a text to HTML. Keeps its line breaks, and shows each command in backquotes as code.
+/// Converts a text to HTML and keeps its line breaks. Each part that is enclosed in backticks
+/// becomes a `<code>` element.
 pub(crate) fn prose(text: &str) -> Markup {
     let text = printable::but_for(text, &["\n"]);
     let parts: Vec<&str> = text.split('`').collect();

@@ -1,5 +1,5 @@
-//! An upgrade as HTML, for the page and for reports: its state, its nodes, the chart of their steps
-//! and the events.
+//! Renders an upgrade as HTML, for the web page and for reports. Shows the upgrade's state, its
+//! nodes, a chart of the nodes' steps, and the events.
 
 use std::collections::BTreeMap;
 
@@ -42,10 +42,10 @@ pub(crate) struct Upgrade {
     pub(crate) now: Timestamp,
 }
 
-/// The medium that shows an upgrade: the web page or a report.
+/// Where an upgrade is shown: on the web page or in a report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Medium {
-    /// The web page, which has links to other pages.
+    /// The upgrade is shown on the web page. Unlike a report, the page has links to other pages.
     Page {
         /// Whether the page also has links for operators' commands, such as `pause`.
         may_order: bool,
@@ -55,7 +55,7 @@ pub(crate) enum Medium {
 }
 
 impl Medium {
-    /// Whether this is the page, not a report.
+    /// Whether the output is for the web page rather than for a report.
     pub(crate) fn is_page(self) -> bool {
         self != Self::Report
     }
@@ -66,9 +66,9 @@ impl Medium {
 }
 
 impl Upgrade {
-    /// Collects the data that the page or a report shows about a rollout, except the output of
-    /// failed steps. `history` has the events of the rollout's plan. Events of earlier rollouts of
-    /// this plan are left out.
+    /// Collects the data that the web page or a report shows about a rollout. Does not collect the
+    /// output of failed steps. `history` may contain events from every rollout of the same plan.
+    /// Events from before the start of this rollout are left out.
     pub(crate) fn new(rollout: RolloutView, history: HistoryView, now: Timestamp) -> Self {
         let HistoryView(events) = history.since(rollout.started_at);
         Self { rollout, events, outputs: BTreeMap::new(), now }
@@ -92,8 +92,8 @@ impl Upgrade {
     fn state_and_tone(&self, standstill: Option<&Standstill>, medium: Medium) -> (String, Tone) {
         match standstill {
             Some(Standstill { stuck: true, since, .. }) => {
-                // A report does not say how long the rollout has been stuck, because reports are
-                // often read much later.
+                // Unlike the live page, a report omits how long the rollout has been stuck, because
+                // a report is often read long after it was written.
                 let since = since.filter(|_| medium.is_page());
                 let lasts = since.map(|since| format!(" for {}", elapsed(self.now.duration_since(since))));
                 (format!("STUCK{}", lasts.unwrap_or_default()), Tone::Bad)

@@ -11,9 +11,9 @@ use crate::core::plan::refusal::Refusal;
 use crate::document::UpgradePlan;
 use crate::keeper::{Followed, Keeper, KeeperError, addons};
 
-/// How long the coordinator waits before it retries a refused document, unless it learns that the
-/// cluster has changed. The wait is long because each attempt makes the nodes update their package
-/// lists.
+/// How long the coordinator waits before it retries a refused document. It retries earlier if it
+/// learns that the cluster has changed. The wait is long because each attempt makes the nodes
+/// update their package lists.
 const TRY_AGAIN: Duration = Duration::from_mins(5);
 
 /// The reason why the coordinator did not start the upgrade that an `UpgradePlan` document
@@ -22,8 +22,8 @@ const TRY_AGAIN: Duration = Duration::from_mins(5);
 pub(super) enum NotBegun {
     /// Gates refuse the upgrade.
     Refused(Vec<Refusal>),
-    /// The upgrade cannot start now, for example because an agent has not answered or the cluster
-    /// has changed since the plan was made.
+    /// The upgrade cannot start now. For example, an agent has not answered, or the cluster has
+    /// changed after the plan was made.
     NotNow(Vec<String>),
 }
 
@@ -39,8 +39,8 @@ impl fmt::Display for NotBegun {
     }
 }
 
-/// Remembers the last failed attempt to start an upgrade, so that the coordinator does not ask the
-/// agents for new facts again while nothing has changed.
+/// Remembers the last failed attempt to start an upgrade. This lets the coordinator avoid asking
+/// the agents for new facts if nothing has changed since that attempt.
 #[derive(Default)]
 pub(super) struct Attempts {
     failed: Option<Failed>,
@@ -48,18 +48,19 @@ pub(super) struct Attempts {
 
 struct Failed {
     hash: String,
-    /// The refusals that the gates returned just before the failed attempt, based on the facts that
-    /// the coordinator had at that time. Before each retry, the coordinator evaluates the gates
-    /// again. Different refusals mean that the cluster has changed. The coordinator then retries
-    /// without waiting.
+    /// The refusals that the gates returned just before the failed attempt, based on the facts
+    /// known at that time. Before each retry, the coordinator evaluates the gates again. If the new
+    /// refusals differ from these, the cluster has changed, and the coordinator retries without
+    /// waiting.
     known: Vec<Refusal>,
     why: NotBegun,
     at: Instant,
 }
 
 impl Attempts {
-    /// Starts the upgrade that a document describes. If the same document was refused a short time
-    /// ago, returns that refusal again, unless the coordinator has learned of a change since then.
+    /// Starts the upgrade that a document describes. Makes no new attempt if the same document was
+    /// refused a short time ago and the results of the gates have not changed. In that case,
+    /// returns the earlier refusal.
     pub(super) async fn begin(
         &mut self,
         keeper: &Arc<Keeper>,

@@ -1,7 +1,8 @@
-//! Reads the documents in a folder to which other programs write.
+//! Reads the `UpgradePlan` documents in a folder. Other programs, such as Git, write to this
+//! folder.
 //!
-//! A document is used only after two checks in a row have found the same content. This is necessary
-//! because Git writes files in place, and the first half of a document can be valid.
+//! A document is used only after two consecutive checks have found the same content. Git writes
+//! files in place, so a single check could read a half-written document that happens to be valid.
 
 use std::path::{Path, PathBuf};
 
@@ -22,8 +23,8 @@ pub(super) enum FolderError {
     /// who can write to the folder cannot make the coordinator read other files.
     #[error("{} links to a file outside of {}: only files in the folder are read", path.display(), folder.display())]
     Elsewhere { path: PathBuf, folder: PathBuf },
-    /// The file's name contains invisible characters or control characters. In `name` they are
-    /// escaped.
+    /// The file's name contains invisible characters or control characters. The field `name`
+    /// contains the name with these characters escaped.
     #[error("\"{name}\" in {} is not a valid name for a document: use visible characters only", folder.display())]
     Unseen { name: String, folder: PathBuf },
     #[error("{} has more than {LARGEST} bytes: keep only the document itself, without its status", path.display())]

@@ -2,8 +2,8 @@
 //! folder, and `--plans-kubeconfig FILE` watches the objects in the cluster ([`resource`]).
 //!
 //! The folder is a Git checkout or a mounted `ConfigMap`. It must have exactly one document. The
-//! coordinator starts the upgrade only if no other rollout is active. Two checks in a row must also
-//! have found the same content, so that a half-written document is never used.
+//! coordinator starts the upgrade only if no other rollout is active. It also waits until it has
+//! read the same content twice in a row, so that it never uses a half-written document.
 //!
 //! The coordinator stores a hash of the document atomically with the new rollout. So an upgrade
 //! that was aborted, rolled back or completed does not start again until the document changes.
@@ -31,7 +31,7 @@ use wanted::Wanted;
 /// The pause between two checks of the folder or of the objects.
 const LOOK: Duration = Duration::from_secs(2);
 
-/// Watches a folder, and starts the upgrade that the `UpgradePlan` document in this folder
+/// Watches a folder for an `UpgradePlan` document, and starts the upgrade that the document
 /// describes.
 pub struct Follower {
     keeper: Arc<Keeper>,
@@ -56,8 +56,8 @@ impl Follower {
         }
     }
 
-    /// Checks the watched folder once, and starts the upgrade that the document in it describes, if
-    /// possible. The error says why the upgrade did not start.
+    /// Checks the watched folder once. If possible, starts the upgrade that the folder's document
+    /// describes. The error says why the upgrade did not start.
     async fn look(&mut self) -> Result<(), String> {
         let folder = self.folder.clone();
         let found = blocking(move || folder::documents(&folder)).await;

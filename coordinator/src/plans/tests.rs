@@ -24,7 +24,7 @@ fn write(path: &Path, text: &str) {
 }
 
 #[test]
-fn documents_are_found_in_a_git_checkout_and_a_mounted_config_map() {
+fn upgrade_plan_files_are_found_in_a_git_checkout_or_a_mounted_config_map() {
     let checkout = tempfile::tempdir().unwrap();
     write(&checkout.path().join(".git/config.yaml"), "not a plan");
     write(&checkout.path().join("README.md"), "not a plan");
@@ -74,7 +74,7 @@ fn unsafe_files_in_the_plans_folder_are_refused() {
 #[test]
 fn folder_of_plans_must_contain_exactly_one_document() {
     let only_one = |found: &[Found]| only_one(Path::new("/srv/plans"), found);
-    assert_fails(only_one(&[]), &["/srv/plans has no document"]);
+    assert_fails(only_one(&[]), &["/srv/plans contains no UpgradePlan document"]);
     let two = [found("a.yaml", PLAN), found("b.yaml", PLAN)];
     assert_fails(only_one(&two), &["a.yaml, b.yaml", "exactly one"]);
     let unread = only_one(&[found("a.yaml", "spec: 1\n")]).unwrap_err();

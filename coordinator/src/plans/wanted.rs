@@ -19,12 +19,16 @@ pub(super) struct Wanted {
     pub(super) hash: String,
 }
 
-/// Returns the only document, or an error if there are none or several.
+/// Parses the one `UpgradePlan` document in `folder`. Fails if the folder contains no document or
+/// several documents.
 pub(super) fn only_one(folder: &Path, found: &[Found]) -> Result<Wanted, String> {
     let [Found { name, content }] = found else {
         let names: Vec<&str> = found.iter().map(|found| found.name.as_str()).collect();
         return Err(match names.as_slice() {
-            [] => format!("{} has no document, so there is nothing to upgrade", folder.display()),
+            [] => format!(
+                "the folder {} contains no UpgradePlan document, so no upgrade starts",
+                folder.display()
+            ),
             names => format!(
                 "{} has several documents ({}): keep exactly one and remove the others",
                 folder.display(),

@@ -53,8 +53,9 @@ pub(super) fn operator<T>(
     Ok(peer.subject.name)
 }
 
-/// Fails if the client's certificate was revoked while its request waited for the keeper. Call this
-/// before new tokens are sent to the client, because the revocation has missed these tokens.
+/// Fails if the client's certificate was revoked while the request waited for the keeper. Call this
+/// function before sending new tokens to the client. Revoking the client's certificate does not
+/// invalidate tokens that are created after the revocation.
 pub(super) fn recheck<T>(keeper: &Keeper, request: &Request<T>) -> Result<(), Status> {
     authenticated(keeper, request).map(drop)
 }

@@ -32,7 +32,8 @@ const OUTBOX: usize = 64;
 /// report on thousands of nodes and their pods.
 pub const MAX_MESSAGE: usize = 4 * 1024 * 1024;
 
-/// The maximum size of a request to enrol, in bytes. Everyone who reaches the port can send one.
+/// The maximum size of an enrolment request, in bytes. Anyone who can reach the port can send such
+/// a request.
 pub const MAX_ENROLMENT: usize = 16 * 1024;
 
 /// The time that an agent has to send its `Hello` after it has opened a stream.
@@ -90,8 +91,9 @@ impl AgentService for Agents {
         request: Request<v1::EnrollRequest>,
     ) -> Result<Response<v1::EnrollResponse>, Status> {
         let certified = with_keeper(&self.keeper, move |keeper| keeper.enroll(request.get_ref())).await?;
-        // Wait until the certificate is valid, because the client uses it at once and TLS would
-        // refuse it. Wait at most one second: `valid_in` is longer only if the clock was set back.
+        // The client uses the certificate at once, and TLS refuses a certificate that is not valid
+        // yet. So wait until it is valid, but at most one second. `valid_in` exceeds one second
+        // only if the clock was set back.
         sleep(certified.valid_in.min(Duration::from_secs(1))).await;
         Ok(Response::new(v1::EnrollResponse {
             certificate_pem: certified.certificate_pem,

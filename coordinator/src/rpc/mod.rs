@@ -23,7 +23,8 @@ async fn with_keeper<T: Send + 'static>(
     let keeper = Arc::clone(keeper);
     let done = tokio::task::spawn_blocking(move || call(&keeper)).await;
     let inside = |error| {
-        tracing::error!(%error, "a request failed because of an internal error: please report it with the log lines before this one");
+        tracing::error!(%error, "a request failed because of an internal error: please report this error, \
+            and include the preceding log lines");
         Status::internal(format!(
             "the request failed because of an internal error in the coordinator: {error}"
         ))
@@ -31,7 +32,8 @@ async fn with_keeper<T: Send + 'static>(
     done.map_err(inside)?.map_err(|error| status(&error))
 }
 
-/// The gRPC status of an error. The error's message says what to do.
+/// Converts an error to a gRPC status. The status carries the error's message, which tells the user
+/// what to do.
 fn status(error: &KeeperError) -> Status {
     let code = match error {
         KeeperError::NotFound(_) => Code::NotFound,

@@ -32,8 +32,7 @@ use crate::messages;
 use crate::notify::Notifier;
 use crate::page::Site;
 
-/// If a lease has just ended, a request for the list of nodes waits for new facts. It waits at most
-/// this long.
+/// After a lease has ended, a request for the list of nodes waits at most this long for new facts.
 const CHANGES_LIMIT: Duration = Duration::from_secs(5);
 
 /// The time that an agent may take to answer a question. The agent may have to read a backup of
@@ -67,7 +66,7 @@ impl Operators {
         Self { keeper, notifier: Arc::default(), page: None }
     }
 
-    /// Sets the destinations of notifications, which operators can list and test.
+    /// Sets the destinations for notifications. Operators can list and test these destinations.
     #[must_use]
     pub fn notifying(self, notifier: Arc<Notifier>) -> Self {
         Self { notifier, ..self }
@@ -346,8 +345,8 @@ impl OperatorService for Operators {
     ) -> Result<Response<v1::CreateTokenResponse>, Status> {
         let asked = request.get_ref();
         let scope = Scope::parse(&asked.scope).map_err(Status::invalid_argument)?;
-        // An operator can create a token for another operator only with rights that the creator
-        // also has.
+        // To create a token for another operator, the caller must have every right that the token
+        // grants.
         let passed_on = Some(scope.rights()).filter(|_| asked.subject() == v1::Subject::Operator);
         let operator =
             operator(&self.keeper, &request, passed_on.into_iter().flatten().chain([Right::Tokens]))?;
@@ -440,8 +439,8 @@ impl OperatorService for Operators {
         let kind = request.get_ref().asked.as_ref().and_then(|asked| asked.kind.as_ref());
         let kind = kind.ok_or_else(|| {
             Status::unimplemented(
-                "the coordinator does not know this question: install the same version of Liftlock on your machine and on \
-                 the coordinator",
+                "the coordinator does not support this request: install the same version of Liftlock on \
+                 your machine and on the coordinator",
             )
         })?;
         let operator = match kind {
@@ -567,9 +566,9 @@ struct Watched {
 }
 
 impl Watched {
-    /// Sends the rollout to the client if it has changed. If the rollout is complete and the
-    /// upgrade continues to another stop, also sends the rollout for that stop. Returns `None` if
-    /// the client will get no more updates.
+    /// Sends the client the rollout's state if this state has changed. If the rollout is complete
+    /// and the upgrade continues to another stop, also sends the state of that stop's rollout.
+    /// Returns `None` if the client will get no more updates.
     async fn tell(
         &mut self,
         keeper: &Arc<Keeper>,

@@ -10,7 +10,7 @@ use tonic::Status;
 use super::with_keeper;
 use crate::keeper::Keeper;
 
-/// The number of records of the store that are sent in one gRPC message.
+/// The maximum number of store records in one gRPC message.
 const RECORDS_A_MESSAGE: usize = 100;
 
 /// A stream of gRPC messages that together contain all records of the store.

@@ -1,10 +1,9 @@
-//! Limits the connections of strangers, and closes the connections of clients whose certificate is
-//! revoked.
+//! Limits the connections of clients that have not authenticated yet. These clients are called
+//! strangers. Also closes a client's connections if its certificate is revoked.
 //!
-//! A stranger is a client that has not authenticated yet. Its connection needs a file descriptor
-//! before the coordinator knows who opened it. So the coordinator limits the number of such
-//! connections ([`STRANGERS`]), their duration ([`AUTHENTICATE_WITHIN`]) and their calls
-//! ([`STRANGER_CALLS`]). Strangers cannot displace a client that has authenticated.
+//! Even a stranger's connection uses one of the coordinator's file descriptors. So the coordinator
+//! limits the number of such connections ([`STRANGERS`]), their duration ([`AUTHENTICATE_WITHIN`])
+//! and their calls ([`STRANGER_CALLS`]). Strangers cannot displace a client that has authenticated.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -41,12 +40,12 @@ const STRANGERS: usize = 256;
 pub(super) const STRANGER_CALLS: u64 = 16;
 
 /// How often the coordinator looks for connections whose certificate was revoked. The coordinator
-/// also waits this long before it closes such a connection, so that its last answer can still reach
-/// the client.
+/// also waits this long before it closes such a connection, so that the client can still receive
+/// the last answer.
 const REVOKED_EVERY: Duration = Duration::from_secs(1);
 
-/// The pause after a connection could not be accepted, for example because the system had no file
-/// descriptor left.
+/// How long the server waits if it fails to accept a connection, for example because the system has
+/// no file descriptor left.
 const BREATH: Duration = Duration::from_millis(250);
 
 /// The open connections of one port.
@@ -155,8 +154,8 @@ impl Connections {
         stranger.is_none_or(|stranger| stranger.calls.fetch_add(1, Ordering::Relaxed) < STRANGER_CALLS)
     }
 
-    /// Closes each connection whose certificate is revoked, and with it all its streams. Runs until
-    /// the task is stopped.
+    /// Closes each connection whose certificate is revoked. This also ends all streams on that
+    /// connection. Runs until the task is stopped.
     pub(super) async fn close_revoked(self, keeper: Arc<Keeper>) {
         loop {
             let revoked: Vec<Arc<Connection>> = (self.open().certified.values())
@@ -181,8 +180,9 @@ impl Open {
         self.strangers.remove_entry(&number)
     }
 
-    /// Closes one unauthenticated connection: the oldest one from the IP address that has the most
-    /// of them. So a flood from one machine does not displace an agent that is still in its TLS
+    /// Closes one unauthenticated connection. Finds the IP address with the most unauthenticated
+    /// connections, and closes the oldest unauthenticated connection from that address. This way, a
+    /// flood of connections from one machine does not disconnect an agent that is still in its TLS
     /// handshake.
     fn close_one_stranger(&mut self) {
         let mut counts: HashMap<IpAddr, usize> = HashMap::new();
@@ -230,7 +230,8 @@ impl Interceptor for Greeter {
     }
 }
 
-/// A connection that the coordinator can close while the server uses it.
+/// A TCP connection of a client. The coordinator can close the connection at any time, even while a
+/// request is being served.
 pub(super) struct Guest {
     stream: TcpStream,
     connections: Connections,
@@ -328,10 +329,10 @@ mod tests {
         drop(silent);
     }
 
-    /// A connection is silent until its client authenticates. A client can authenticate with a gRPC
-    /// call, for example.
+    /// A connection counts as unauthenticated until its client has proved its identity, for example
+    /// in a gRPC call.
     #[tokio::test]
-    async fn oldest_silent_connection_is_closed_when_there_are_too_many() {
+    async fn oldest_unauthenticated_connection_is_closed_when_there_are_too_many() {
         let (listener, address) = listener().await;
         let connections = Connections::default();
         let mut guests = Vec::new();

@@ -38,18 +38,19 @@ use crate::keeper::{HookOrder, Keeper, KeeperError, LOOK_AGAIN};
 /// The `PATH` of a hook's command.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// The number of bytes that are kept from the end of each output stream of a hook's command.
+/// How many bytes of a hook command's output are kept, for stdout and stderr separately. The kept
+/// bytes are the last ones.
 const TAIL: usize = 2000;
 
-/// An error message shows this many of the last lines of a command's output.
+/// The number of lines from the end of a command's output that are shown in an error message.
 const LINES: usize = 10;
 
 /// The time to wait for more output after a command has ended. The wait needs a limit because a
 /// process that the command left behind can keep the output open.
 const LAST_WORDS: Duration = Duration::from_secs(1);
 
-/// The hooks that `UpgradePlan` documents may use, and the setting that decides which process runs
-/// the hooks' commands.
+/// The coordinator's hook settings: which hooks `UpgradePlan` documents may use, and which process
+/// runs the hooks' commands.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Hooks {
     pub(super) targets: HookTargets,
@@ -88,13 +89,13 @@ struct HookTarget {
     url: Option<String>,
     /// The file with the bearer token for the URL. It is read for every request.
     bearer_token_file: Option<PathBuf>,
-    /// The file with the CAs that may sign the certificate of the URL's server. Without this file,
-    /// the coordinator trusts the machine's CAs.
+    /// The file with the CAs that the coordinator trusts when it connects to `url`. If this is not
+    /// set, the coordinator uses the system's trust store.
     ca_file: Option<PathBuf>,
 }
 
-/// The reason why a hook has failed. The text never shows a token, and shows only the host of a
-/// URL.
+/// The reason why a hook has failed. The error message never shows a token. It shows no part of a
+/// URL except the host.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HookError {
     #[error(
@@ -132,7 +133,8 @@ fn said(output: &str) -> String {
 }
 
 impl HookTargets {
-    /// Refuses invalid hooks, and hooks in a file that other users can change.
+    /// Refuses invalid hooks. `file` is the file that defines the hooks. If other users can change
+    /// this file, all hooks are refused.
     pub(super) fn checked(self, file: &Path) -> Result<Self, String> {
         if !self.0.is_empty()
             && let Some(why) = files::distrust(file).map_err(|error| error.to_string())?
@@ -193,7 +195,8 @@ impl HookTarget {
             (Some(argv), None) => {
                 if self.bearer_token_file.is_some() || self.ca_file.is_some() {
                     return Err(
-                        "sets command, but bearer-token-file and ca-file work only with url: remove these two settings"
+                        "sets `command`, but `bearer-token-file` and `ca-file` work only with `url`: \
+                         remove `bearer-token-file` and `ca-file`"
                             .to_owned(),
                     );
                 }
@@ -221,8 +224,8 @@ impl HookTarget {
     }
 }
 
-/// Returns what the plan does to the hook's node, such as removing it from the cluster. `None` if
-/// the hook is not called for a node of the plan.
+/// Returns what the plan does to the node for which the hook is called. For example, the plan may
+/// remove the node from the cluster. `None` if the call concerns no node of the plan.
 fn part(order: &HookOrder) -> Option<Part> {
     let node = order.call.moment.node()?;
     order.plan.nodes.iter().find(|planned| planned.name == *node).map(PlannedNode::part)
@@ -249,7 +252,8 @@ fn variables(order: &HookOrder) -> Vec<(&'static str, String)> {
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "only here the coordinator runs commands, all from its own configuration"
+    reason = "this function runs hooks, and their commands come only from the coordinator's own \
+        configuration"
 )]
 async fn run(invocation: &Invocation) -> Result<(), HookError> {
     let Invocation { argv, variables, limit, id, is_repeated } = invocation;
@@ -370,7 +374,7 @@ pub(super) async fn call(keeper: Arc<Keeper>, hooks: Hooks) {
             }
         }
         // Wait until the keeper reports a change, but no longer than `LOOK_AGAIN`. The limit is
-        // needed because the retry of a failed hook becomes due without any change.
+        // needed because the keeper reports nothing when it is time to retry a failed hook.
         let _ = timeout(LOOK_AGAIN, changes.changed()).await;
     }
 }
@@ -393,8 +397,8 @@ async fn call_one(keeper: &Arc<Keeper>, hooks: &Hooks, order: HookOrder) -> Resu
 }
 
 /// `liftlock run-hook`: runs the hook command that the coordinator sends. If the coordinator closes
-/// the connection, the command is killed, but its child processes are not. They are killed when the
-/// coordinator repeats the hook call.
+/// the connection, only the command itself is killed. Its child processes are killed when the
+/// coordinator calls the hook again.
 pub(crate) async fn run_hook() -> io::Result<()> {
     hook_socket::serve(hook_socket::of_standard_input()?, run).await
 }

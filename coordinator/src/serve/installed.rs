@@ -10,8 +10,8 @@ use super::settings::{ServeOptions, Settings};
 pub(crate) struct Installed {
     /// The URL at which agents reach the coordinator.
     pub(crate) url: String,
-    /// The folder with the operator certificate that `root` uses on this machine. The coordinator
-    /// creates this folder when it starts.
+    /// The folder with the operator certificate for the user `root` on the coordinator's machine.
+    /// The coordinator creates this folder at startup.
     pub(crate) operator: PathBuf,
 }
 
@@ -33,7 +33,7 @@ mod tests {
     use crate::identity::files;
 
     #[test]
-    fn coordinator_url_and_folder_of_operator_credentials_are_derived_from_the_configuration() {
+    fn coordinator_url_and_operator_folder_are_derived_from_the_configuration() {
         let folder = tempfile::tempdir().unwrap();
         let config = folder.path().join("coordinator.toml");
         let text = "listen = \"0.0.0.0:8443\"\nnames = [\"lift.example\"]\nstate-dir = \"/srv/liftlock\"\n";

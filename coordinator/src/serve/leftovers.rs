@@ -3,7 +3,8 @@
 //! runs outside a unit, its commands continue.
 //!
 //! Each hook call has an id. The hook's command and its children have this id in their environment,
-//! so the coordinator needs no list of processes. Such a list could be incomplete after a crash.
+//! and the coordinator finds them by this id. It keeps no list of processes, because such a list
+//! could be incomplete after a crash.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -17,18 +18,18 @@ use crate::identity::files::{self, FileError};
 /// The environment variable that contains the id of a hook call.
 pub(super) const CALL: &str = "LIFTLOCK_CALL";
 
-/// The maximum number of bytes that are read from a process's environment. The operating system
-/// limits environments to a smaller size.
+/// The maximum number of bytes that are read from a process's environment. This is more than the
+/// operating system allows for an environment.
 const MAX_ENVIRONMENT: u64 = 8 * 1024 * 1024;
 
-/// The time that a killed process may take to end.
+/// How long to wait for a killed process to end.
 const PATIENCE: Timespec = Timespec { tv_sec: 5, tv_nsec: 0 };
 
-/// The maximum number of searches for processes to kill. One search is not enough, because new
-/// processes may start while others are killed.
+/// The maximum number of times that the coordinator looks for leftover processes and kills them.
+/// Once is not enough, because new processes may start while others are killed.
 const ROUNDS: usize = 10;
 
-/// The reason why processes of an earlier call of a hook may still be running.
+/// An error in finding or killing the processes that an earlier call of a hook has left running.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LeftoverError {
     #[error("cannot check whether processes of an earlier call of this hook still run: {0}")]
@@ -50,7 +51,7 @@ pub(super) fn end(call: &str) -> Result<(), LeftoverError> {
             return Ok(());
         }
         for (pid, process) in left {
-            tracing::warn!(call, "killing process {pid}, which an earlier call of a hook has left running");
+            tracing::warn!(call, "killing process {pid}, which is left over from an earlier call of a hook");
             kill(&process).map_err(|why| LeftoverError::Runs { pid, why })?;
         }
     }

@@ -20,7 +20,8 @@ use crate::view::Named as _;
 use crate::view::rollout::RolloutView;
 use crate::view::time::seconds;
 
-/// The coordinator's own certificates, in its state directory.
+/// The coordinator's own certificates. Each entry is a name and a path relative to the state
+/// directory.
 const CERTIFICATES: [(&str, &str); 3] =
     [("ca", "ca/ca.pem"), ("server", "server/cert.pem"), ("operator", "operator/cert.pem")];
 
@@ -52,12 +53,12 @@ fn metrics(keeper: &Keeper, notifier: &Notifier, state_dir: &Path) -> Metrics {
     of_rollout(&mut metrics, rollout.as_ref(), health.last_end_ms);
     metrics.durations(
         "liftlock_lease_duration_seconds",
-        "How long upgrades and rollbacks of nodes took since the coordinator started",
+        "How long node upgrades and rollbacks took. Covers the time since the coordinator started",
         &keeper.measured().leases,
     );
     metrics.durations(
         "liftlock_step_duration_seconds",
-        "How long completed steps took since the coordinator started",
+        "How long completed steps took. Covers the time since the coordinator started",
         &keeper.measured().steps,
     );
     let ends = CERTIFICATES
@@ -71,7 +72,7 @@ fn metrics(keeper: &Keeper, notifier: &Notifier, state_dir: &Path) -> Metrics {
     let waiting = notifier.waiting().map(|(name, count)| (with("destination", name), number(count)));
     metrics.gauge(
         "liftlock_notifications_waiting",
-        "Notifications that their destination has not accepted yet",
+        "The number of notifications that a destination has not accepted yet",
         waiting,
     );
     metrics

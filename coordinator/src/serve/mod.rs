@@ -60,8 +60,8 @@ pub(crate) use settings::host_name;
 pub use settings::{DEFAULT_CONFIG, ServeOptions, StateArgs, state_dir_of};
 use settings::{PlansSource, Settings, local_url};
 
-/// The time between two keepalive pings on an idle connection, and also the time limit for the
-/// answer to a ping. So the coordinator notices after at most 20 s that a node has lost power.
+/// The time between two keepalive pings on an idle connection. The time limit for the answer to a
+/// ping has the same value. So if a node loses power, the coordinator notices within 20 s.
 const KEEPALIVE: Duration = Duration::from_secs(10);
 
 /// The time limit for a client's TLS handshake.
@@ -90,7 +90,7 @@ pub enum ServeError {
         /// values are allowed.
         why: String,
     },
-    /// There is a checksum for the catalogue, but no catalogue.
+    /// The setting `catalogue-sha256` is set, but `catalogue` is not.
     #[error(
         "catalogue-sha256 is set, but catalogue is not set: set catalogue to an https URL, or remove \
          catalogue-sha256"
@@ -98,8 +98,8 @@ pub enum ServeError {
     NoCatalogue,
     /// Both a folder and a cluster are set as the source of `UpgradePlan`s.
     #[error(
-        "both plans (the folder {}) and plans-kubeconfig (the file {}) are set, but UpgradePlans can come from only \
-         one place: remove one of the settings",
+        "the settings `plans` (the folder {}) and `plans-kubeconfig` (the file {}) are both set, but \
+         UpgradePlans can come from only one place: remove one of the settings",
         folder.display(),
         kubeconfig.display()
     )]
@@ -135,7 +135,8 @@ pub enum ServeError {
     /// gRPC reflection cannot be set up, because the descriptors of the services are invalid.
     #[error("cannot set up gRPC reflection because of an internal error: {0}; please report this")]
     Reflection(#[from] tonic_reflection::server::Error),
-    /// A background task of the coordinator has panicked. Without this task a rollout could stop.
+    /// A background task of the coordinator has panicked. The coordinator stops, because a rollout
+    /// might make no progress without this task.
     #[error(
         "an internal task of the coordinator failed ({0}), so the coordinator stops. systemd will restart the \
          coordinator, and the rollout will continue. Please report this message and the log lines before it"
@@ -257,7 +258,7 @@ impl Coordinator {
         background.abort_all();
         let _ = stopping.send(());
         self.keeper.stop();
-        // Connections that are still open after the grace period are closed.
+        // Wait for the open connections to end, but no longer than the grace period.
         tokio::time::timeout(GRACE, server).await.unwrap_or(Ok(()))?;
         Ok(())
     }
@@ -268,8 +269,9 @@ impl Coordinator {
 async fn optional(what: &'static str, task: impl Future<Output = ()>) {
     if AssertUnwindSafe(task).catch_unwind().await.is_err() {
         tracing::error!(
-            "{what} stopped because of an internal error, but upgrades continue: please report this error with the log lines \
-             before it; `systemctl restart liftlock` starts {what} again"
+            "{what} stopped because of an internal error, but upgrades continue. To start {what} again, \
+             run `systemctl restart liftlock`. Please report this error, and include the preceding log \
+             lines"
         );
     }
 }
@@ -295,8 +297,8 @@ fn open_state(settings: &Settings, bound: SocketAddr) -> Result<(Keeper, ServerT
     let store = SledStore::open(&state_dir.join("store"))?;
     install_ca(state_dir)?;
     let ca = state_dir.join("ca");
-    // If the store has records, the CA must already exist, because the coordinator creates the CA
-    // before it stores its first record. In that case, never create a new CA.
+    // Never create a new CA if the store has records. The CA must then exist already, because the
+    // coordinator creates the CA before it stores its first record.
     if !store.load()?.is_empty() {
         Authority::require(&ca)?;
     }
@@ -330,8 +332,8 @@ fn this_machine() -> Option<Whereabouts> {
     mark(&id).map(Whereabouts::Marked)
 }
 
-/// All gRPC services, with a layer that limits how many calls a client can make without a valid
-/// certificate.
+/// All gRPC services, wrapped in a layer. The layer limits how many calls a client can make without
+/// a valid certificate.
 type Services = Router<Stack<InterceptorLayer<Greeter>, Identity>>;
 
 fn services(

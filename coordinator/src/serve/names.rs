@@ -1,4 +1,5 @@
-//! Reads the names of the coordinator's machine: DNS names and IP addresses, as users write them.
+//! Parses the DNS names and IP addresses that the user has configured for the coordinator's
+//! machine.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -6,7 +7,8 @@ use liftlock_proto::lists::list;
 use liftlock_proto::name::NodeName;
 use serde::{Deserialize, Deserializer};
 
-/// The setting `names` of the configuration file.
+/// The setting `names` in the configuration file: the DNS names and IP addresses at which agents
+/// reach the coordinator.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Names(pub(crate) Vec<String>);
 
@@ -25,7 +27,7 @@ pub(crate) fn own_name(text: &str) -> Result<String, String> {
     if let Ok(address) = name.parse::<IpAddr>() {
         return if address.is_unspecified() {
             Err(format!(
-                "{name} cannot be used, because it means every address of a machine: give the address at which the \
+                "{name} cannot be used, because it is a wildcard address: give the address at which the \
                  agents reach this machine"
             ))
         } else {
@@ -66,7 +68,7 @@ mod tests {
     use crate::testing::assert_fails;
 
     #[test]
-    fn machine_name_is_a_dns_name_or_an_ip_address() {
+    fn coordinator_name_must_be_a_dns_name_or_an_ip_address() {
         for (typed, name) in [
             (" Liftlock.Example\n", "liftlock.example"),
             ("Lift.Example.", "lift.example"),
@@ -87,7 +89,7 @@ mod tests {
             assert_fails(own_name(typed), &[typed, "four numbers from 0 to 255"]);
         }
         for typed in ["0.0.0.0", "::", "[::]"] {
-            assert_fails(own_name(typed), &["means every address"]);
+            assert_fails(own_name(typed), &["wildcard address"]);
         }
     }
 }

@@ -35,7 +35,7 @@ use crate::identity::files;
 use crate::keeper::Keeper;
 use crate::page::{Address, Site, router};
 
-/// The time for which a connection may wait for the next request.
+/// How long the server waits for the next request on a connection.
 const IDLE: Duration = Duration::from_secs(30);
 
 /// The pause between two attempts to open the port of the web page.
@@ -69,14 +69,15 @@ pub(super) enum PageError {
     )]
     Listen { address: SocketAddr, source: io::Error },
     #[error(
-        "cannot use the certificate of the page: {0}; correct the file, or set another page-certificate and run \
-         `systemctl restart liftlock`"
+        "cannot use the web page's certificate: {0}; correct the file, or set page-certificate to another \
+         file and run `systemctl restart liftlock`"
     )]
     Certificate(String),
 }
 
-/// The configured web page, whose port may not be open yet. The coordinator starts even if another
-/// process uses this port, because upgrades must not depend on the page.
+/// The web page that the configuration enables. The coordinator may not be listening on the page's
+/// port yet. It starts even if another process uses this port, because upgrades must not depend on
+/// the page.
 pub(super) struct Page {
     settings: PageSettings,
     own: CertificateFiles,
@@ -87,7 +88,7 @@ pub(super) struct Page {
 struct OpenedPage {
     listener: TcpListener,
     address: Address,
-    /// The files with the page's certificate. `None` if the connections are not encrypted.
+    /// The certificate and key files of the web page. `None` if the connections are not encrypted.
     files: Option<CertificateFiles>,
 }
 
@@ -184,7 +185,7 @@ impl Page {
         Self { settings, own, opened: opened.ok() }
     }
 
-    /// Creates the state of the web page, in which nobody is signed in yet.
+    /// Creates the initial state of the web page. Nobody is signed in yet.
     pub(super) fn site(&self, keeper: &Arc<Keeper>) -> Arc<Site> {
         let site = Site::new(Arc::clone(keeper), Box::new(SystemClock));
         if let Some(opened) = &self.opened {
@@ -269,8 +270,8 @@ async fn welcome(
     }
 }
 
-/// Answers a browser's requests on one connection. The connection counts towards the limit for
-/// unknown clients until a signed-in user sends a request on it.
+/// Answers a browser's requests on one connection. Until a signed-in user sends a request on this
+/// connection, it counts towards the connection limit for unknown clients.
 async fn answer(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     address: SocketAddr,
@@ -301,7 +302,7 @@ mod tests {
     use crate::testing::keeper;
 
     #[tokio::test(start_paused = true)]
-    async fn web_page_starts_as_soon_as_its_port_is_free() {
+    async fn web_page_is_served_as_soon_as_its_port_becomes_free() {
         let folder = tempfile::tempdir().unwrap();
         let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let listen = taken.local_addr().unwrap();

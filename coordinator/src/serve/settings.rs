@@ -36,22 +36,24 @@ pub struct ServeOptions {
     /// Address and port to listen on; port 0 selects a free port [default: 0.0.0.0:7443]
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = listen_address)]
     pub listen: Option<SocketAddr>,
-    /// Folder for the coordinator's database, its CA, and the client certificate that `liftlock`
-    /// uses when root runs it on this machine [default: /var/lib/liftlock-coordinator]
+    /// Folder for the coordinator's database, its CA and a client certificate. `liftlock` uses this
+    /// certificate when root runs the command on the coordinator's machine [default:
+    /// /var/lib/liftlock-coordinator]
     #[arg(long, value_name = "DIR")]
     pub state_dir: Option<PathBuf>,
-    /// DNS name or IP address at which agents and operators reach this machine. Repeatable; new
-    /// agents use the first one [default: this machine's host name]
+    /// DNS name or IP address at which agents and operators reach the coordinator. You can repeat
+    /// this option; new agents use the first name [default: the host name of the coordinator's
+    /// machine]
     #[arg(long = "name", value_name = "NAME")]
     pub names: Vec<String>,
-    /// Folder with one `UpgradePlan` document, such as a Git checkout or a mounted `ConfigMap`.
-    /// When the document is new or has changed, the coordinator starts the upgrade that it
-    /// describes [default: none]
+    /// Folder, such as a Git checkout or a mounted `ConfigMap`, that contains one `UpgradePlan`
+    /// document. When the document is new or has changed, the coordinator starts the upgrade that
+    /// the document describes [default: none]
     #[arg(long, value_name = "DIR")]
     pub plans: Option<PathBuf>,
     /// Kubeconfig with which the coordinator reads the `UpgradePlan` objects in the cluster. When
-    /// an object is new or has changed, the coordinator starts the upgrade that it describes.
-    /// docs/objects.md shows how to create the kubeconfig [default: none]
+    /// an object is new or has changed, the coordinator starts the upgrade that the object
+    /// describes. docs/objects.md shows how to create the kubeconfig [default: none]
     #[arg(long, value_name = "FILE", conflicts_with = "plans")]
     pub plans_kubeconfig: Option<PathBuf>,
     /// File or https URL of the catalogue, which lists approved versions, known bad versions and
@@ -69,7 +71,7 @@ pub struct ServeOptions {
     /// machine's machine-id, if any]
     #[arg(long, value_name = "NODE")]
     pub on_node: Option<NodeName>,
-    /// Socket of the service that runs the commands of hooks as a separate user. The unit
+    /// Socket of a service that runs hook commands under a separate user account. The unit
     /// liftlock.service sets this option. [default: none; hooks run as the coordinator's user and
     /// can read the key of the CA]
     #[arg(long, value_name = "SOCKET")]
@@ -154,7 +156,7 @@ fn destinations<'de, D: Deserializer<'de>>(sections: D) -> Result<Vec<notify::Ta
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum PlansSource {
     Folder(PathBuf),
-    /// The `UpgradePlan` objects in the cluster of this kubeconfig.
+    /// The `UpgradePlan` objects in a cluster. The value is the path of the cluster's kubeconfig.
     Cluster(PathBuf),
 }
 
@@ -169,9 +171,9 @@ pub(super) struct Settings {
     /// The source of `UpgradePlan`s; `None` if no source is configured.
     pub(super) plans: Option<PlansSource>,
     pub(super) catalogue: Option<CatalogueSource>,
-    /// The coordinator's own node, if it is configured.
+    /// The node on which the coordinator runs, if the configuration names this node.
     pub(super) on_node: Option<NodeName>,
-    /// The Prometheus whose alerts block rollouts.
+    /// The Prometheus server whose alerts delay rollouts.
     pub(super) alerts: Option<Prometheus>,
     /// The hooks that `UpgradePlan` documents may use.
     pub(super) hooks: Hooks,
@@ -195,8 +197,9 @@ impl Settings {
             names.extend(host_name());
         }
         let state_dir = state_dir(options.state_dir.or(file.state_dir));
-        // If a flag sets the catalogue, ignore the checksum in the configuration file. That
-        // checksum belongs to the catalogue that the file names.
+        // If `--catalogue` is given on the command line, ignore the catalogue checksum in the
+        // configuration file. That checksum is valid only for the catalogue in the configuration
+        // file.
         let (catalogue, sha256) = match options.catalogue {
             Some(catalogue) => (Some(catalogue), options.catalogue_sha256),
             None => (file.catalogue, options.catalogue_sha256.or(file.catalogue_sha256)),
@@ -255,8 +258,8 @@ impl Settings {
         names
     }
 
-    /// Returns the URL at which agents reach the coordinator. The host is the first of the names in
-    /// the server's certificate, and the port is that of `bound`.
+    /// Returns the URL at which agents reach the coordinator. The URL has the first host name from
+    /// the server's certificate, and the port of the listening address `bound`.
     pub(super) fn url(&self, bound: SocketAddr) -> String {
         let name = self.names(bound).into_iter().next().unwrap_or_default();
         let host = if name.parse::<Ipv6Addr>().is_ok() { format!("[{name}]") } else { name };
@@ -328,7 +331,8 @@ fn catalogue_source(
     }
 }
 
-/// The host's name, which is the coordinator's name unless another one is configured.
+/// Returns the hostname of the coordinator's machine. By default, the coordinator uses this
+/// hostname as its name.
 pub(crate) fn host_name() -> Option<String> {
     nix::unistd::gethostname().ok()?.into_string().ok()
 }
@@ -407,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn plans_come_from_a_folder_or_a_cluster_but_not_both() {
+    fn coordinator_cannot_read_plans_from_both_a_folder_and_a_cluster() {
         let file = "plans = \"/srv/plans\"\nplans-kubeconfig = \"/srv/kubeconfig\"\n";
         assert_fails(settings(file, ServeOptions::default()), &["/srv/plans", "/srv/kubeconfig"]);
         let file = "plans-kubeconfig = \"/srv/kubeconfig\"\n";
@@ -442,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn catalogue_sha256_is_refused_if_no_catalogue_is_configured() {
+    fn catalogue_sha256_setting_is_refused_if_no_catalogue_is_configured() {
         let file = format!("catalogue-sha256 = \"{}\"\n", Checksum::of(b""));
         let error = settings(&file, ServeOptions::default()).unwrap_err().to_string();
         assert!(error.starts_with("catalogue-sha256 is set, but catalogue is not set"), "{error}");

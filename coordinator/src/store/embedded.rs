@@ -1,25 +1,26 @@
 //! The default store: sled in a folder of its own, with commits that survive a power cut.
 //!
-//! sled's `flush` writes its log and ends in `sync_file_range`, which neither flushes the disk's
-//! cache nor makes the file's length durable. So each commit ends with an `fdatasync` of sled's
-//! single data file, `db`. These measures make sure that this one sync is enough:
-//! - The store writes long values and large batches in [`pieces`]. So sled never moves a page into
-//!   a file of its own under `blobs/`, and reuses a freed segment only after a later `fdatasync`.
+//! sled's `flush` writes sled's log and then calls `sync_file_range`. That call neither flushes the
+//! disk's cache nor makes the file's length durable. So each commit ends with an `fdatasync` of
+//! sled's single data file, `db`. The following measures make sure that this one sync is enough:
+//! - The store writes long values and large batches in [`pieces`]. As a result, sled never moves a
+//!   page into a separate file under `blobs/`, and it reuses a freed segment only after a later
+//!   `fdatasync`.
 //! - sled's own flush thread is off, so nothing is written outside a commit.
 //! - The store syncs the file before sled opens it. A killed process may have left data only in the
 //!   page cache, and sled's recovery relies on this data.
 //!
 //! The store also works around these weaknesses of sled:
-//! - sled mistakes a damaged record for the end of its log, and does not report the lost commits. So
-//!   the number of commits is kept both in sled and in the [`Witness`]. If sled's number is lower,
-//!   commits were lost.
-//! - When the store is closed, it waits for sled's writer thread. This thread releases the file
-//!   shortly after its last write.
-//! - A marker file stays in the folder until the store has been opened for the first time. If this
-//!   first start is interrupted, sled refuses to open the incomplete files. They contain no data
-//!   yet, so the next start removes them.
-//! - Incomplete files of any later interrupted start are removed before sled opens the folder
-//!   ([`leftovers`]).
+//! - sled mistakes a damaged record for the end of its log, and does not report the lost commits.
+//!   So the number of commits is kept both in sled and in the [`Witness`]. If sled's number is
+//!   lower, commits were lost.
+//! - sled's writer thread keeps the file open for a short time after its last write. So when the
+//!   store is closed, it waits for this thread.
+//! - If the first start is interrupted, sled refuses to open the incomplete files. So a marker file
+//!   stays in the folder until the store has been opened for the first time. If the next start
+//!   finds the marker, it removes the incomplete files, which contain no data yet.
+//! - If a later start is interrupted, it can leave incomplete files too. The store removes them
+//!   before sled opens the folder ([`leftovers`]).
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -45,7 +46,7 @@ const COMMITS: &[u8] = b"\xffcommits";
 /// time.
 const UNFINISHED: &str = "unfinished";
 
-/// This file is locked by the process that has opened the store.
+/// The name of the store's lock file. A process locks this file when it opens the store.
 pub(super) const LOCK: &str = "lock";
 
 /// A sled database in a folder.
@@ -67,10 +68,10 @@ struct Sled {
 /// A handle to sled's data file, which sled keeps locked. This value is dropped after the sled
 /// database, and its `drop` waits until sled has released the lock.
 ///
-/// The wait is necessary because sled can still hold the lock after the database was dropped: one
-/// of sled's threads first reports that a write has finished, and only then releases the file.
-/// Without the wait, this process might fail to open the store again. No other process can take
-/// sled's lock during the wait, because [`LOCK`] is still locked.
+/// sled can still hold the lock after the database was dropped, because one of sled's threads
+/// reports the end of a write before it releases the file. Without the wait, this process might
+/// fail to open the store again. No other process can take sled's lock during the wait, because
+/// this process still holds the lock on [`LOCK`].
 struct Data(File);
 
 impl Drop for Data {
@@ -294,7 +295,7 @@ fn open_sled(folder: &Path) -> Result<sled::Db, StoreError> {
 fn words(payload: &(dyn Any + Send)) -> String {
     let text = payload.downcast_ref::<String>().map(String::as_str);
     text.or_else(|| payload.downcast_ref::<&str>().copied())
-        .unwrap_or("the database sled failed and gave no reason")
+        .unwrap_or("sled (the database library) failed and gave no reason")
         .to_owned()
 }
 
@@ -382,7 +383,8 @@ mod tests {
         });
     }
 
-    /// During this test, other stores keep sled's threads busy.
+    /// The test opens and closes several stores in parallel, so that sled's background threads are
+    /// busy.
     #[test]
     fn store_can_be_opened_again_right_after_closing() {
         std::thread::scope(|scope| {
@@ -406,7 +408,7 @@ mod tests {
 
     // Invariant: CRASH-6
     #[test]
-    fn opening_the_store_fails_every_time_if_committed_changes_were_lost() {
+    fn store_that_lost_committed_changes_is_refused_on_every_attempt_to_open_it() {
         let folder = filled(100);
         let path = folder.path().join("db");
         let clean = fs::File::open(&path).unwrap().metadata().unwrap().len();
@@ -463,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn store_with_a_damaged_snapshot_is_refused() {
+    fn store_does_not_open_if_its_sled_snapshot_is_damaged() {
         let folder = filled(30);
         drop(SledStore::open(folder.path()).unwrap());
         let name = names_in(folder.path()).into_iter().find(|name| name.starts_with("snap.")).unwrap();
@@ -497,8 +499,8 @@ mod tests {
     fn commit_survives_a_crash_before_the_commit_count_is_updated() {
         let folder = filled(3);
         Witness::open(&folder.path().join("witness")).unwrap().write(2).unwrap();
-        // The witness file keeps the last two commit counts, so it still contains the count 3.
-        // Overwrite that count with zeros, as if it had never been written.
+        // The witness file keeps the last two commit counts that were written, here 3 and 2.
+        // Overwrite the 3 with zeros, as if it had never been written.
         let file = OpenOptions::new().write(true).open(folder.path().join("witness")).unwrap();
         file.write_all_at(&[0; 16], 4096).unwrap();
         assert_eq!(SledStore::open(folder.path()).unwrap().load().unwrap()["fence"], b"3");
@@ -523,7 +525,7 @@ mod tests {
     /// The test uses large batches, because real batches can be large too, for example if thousands
     /// of nodes must be rolled back.
     #[test]
-    fn interrupted_batch_is_written_completely_or_not_at_all() {
+    fn interrupted_commit_stores_either_all_of_its_changes_or_none() {
         let large = |round: u32| {
             let mut batch = Batch::default();
             for number in 0..4000 {

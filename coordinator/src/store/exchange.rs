@@ -22,9 +22,9 @@ pub struct Exchange {
 }
 
 impl Exchange {
-    /// Starts to replace a store. Locks the folder `present`, which holds the existing store, and
-    /// creates this folder first if it is missing. Then creates the folder `other` for the new
-    /// store. `other` must not exist yet.
+    /// Starts to replace a store. `present` is the folder of the existing store, and `other` is the
+    /// folder for the new store. Creates `present` if it is missing, and locks it. Then creates
+    /// `other`, which must not exist yet.
     pub fn begin(present: &Path, other: PathBuf) -> Result<Self, StoreError> {
         let create = |path: &Path, recursive| {
             let made = DirBuilder::new().recursive(recursive).mode(0o700).create(path);
@@ -68,7 +68,7 @@ impl Exchange {
 impl Drop for Exchange {
     #[expect(
         clippy::disallowed_methods,
-        reason = "this value has created the folder, and nothing is mounted there"
+        reason = "this `Exchange` created the folder, and nothing is mounted in the folder"
     )]
     fn drop(&mut self) {
         if !self.finished {
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn store_keeps_its_content_if_replacing_it_is_interrupted() {
+    fn interrupted_replacement_of_the_store_keeps_the_old_content() {
         let folder = tempfile::tempdir().unwrap();
         let (store, other) = (folder.path().join("store"), folder.path().join("other"));
         put(&store, "old");
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn no_extra_folder_is_left_if_there_was_no_old_store_to_replace() {
+    fn installing_a_new_store_leaves_no_extra_folder_if_there_was_no_old_store() {
         let folder = tempfile::tempdir().unwrap();
         let store = folder.path().join("store");
         let exchange = Exchange::begin(&store, folder.path().join("other")).unwrap();

@@ -20,7 +20,7 @@ struct Inner {
 }
 
 impl MemoryStore {
-    /// From now on every commit fails as on a full disk.
+    /// Simulates a full disk: every later commit fails.
     pub(crate) fn fill_up(&self) {
         self.fill_up_after(0);
     }

@@ -1,7 +1,8 @@
-//! The coordinator's durable data, behind a trait.
+//! A trait for storing the coordinator's durable data.
 //!
-//! A store is a map from text keys to JSON values. It is loaded once at the start. Afterwards it is
-//! only written, one [`Batch`] after the other. [`records`] describes the keys and their values.
+//! A store is a map from text keys to JSON values. The coordinator loads the store once at startup.
+//! After that it only writes to the store, one [`Batch`] at a time. [`records`] describes the keys
+//! and their values.
 //!
 //! Invariant: [`Store::commit`] returns only after the whole batch is durable, so that a power cut
 //! cannot lose it.
@@ -72,14 +73,14 @@ impl Batch {
 pub enum StoreError {
     /// Another process has opened the store.
     #[error(
-        "the coordinator's database {} is open in another process: only one coordinator may use a state \
-         folder; stop the other one, or start this one with another --state-dir", path.display()
+        "the coordinator's database {} is open in another process. Only one coordinator may use a state \
+         folder: stop the other coordinator, or start this coordinator with a different --state-dir", path.display()
     )]
     Locked {
         /// The store's folder.
         path: PathBuf,
     },
-    /// The system failed to read or write.
+    /// A file operation failed with an I/O error.
     #[error("the coordinator's database {} cannot be {what}: {source}; {}", path.display(), hint(source))]
     Io {
         /// The file or folder that the system failed to read or write.
@@ -92,10 +93,10 @@ pub enum StoreError {
     },
     /// The data on the disk is not what was written.
     #[error(
-        "the coordinator's database {} is damaged ({why}): restore a backup with `liftlock restore FILE --replace`. If \
-         you have no backup, move this folder away and start the coordinator with an empty database. The agents connect \
-         again, but the current upgrade and the history are lost. In both cases, check which certificates you had \
-         revoked, and revoke them again", path.display()
+        "the coordinator's database {} is damaged ({why}): restore a backup with `liftlock restore FILE \
+         --replace`. If you have no backup, move the database's folder away and start the coordinator \
+         with an empty database. The agents then reconnect, but the current upgrade and the history are \
+         lost. With or without a backup, check which certificates you had revoked, and revoke them again", path.display()
     )]
     Corrupt {
         /// The store's folder.

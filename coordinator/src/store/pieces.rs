@@ -1,15 +1,16 @@
 //! Splits records and batches into pieces that sled writes atomically.
 //!
-//! A value longer than [`MAX_PIECE`] is stored in several pieces. The key of each further piece
-//! consists of the record's key, a zero byte and a number. No record's key has a zero byte, so the
-//! pieces of a value are adjacent when the keys are sorted. When a record is removed or becomes
-//! shorter, its surplus pieces become empty, but their keys stay. Otherwise sled could merge two of
-//! its pages into one that is too large.
+//! A value longer than [`MAX_PIECE`] is stored in several pieces. The key of each piece after the
+//! first consists of the record's key, a zero byte and a number. No record's key has a zero byte,
+//! so the pieces of a value are adjacent when the keys are sorted. When a record is removed or
+//! becomes shorter, its surplus pieces become empty, but their keys stay. If the keys were removed,
+//! sled could merge two of its pages into an oversized page.
 //!
 //! A batch can be too large for one write. The store then works in three stages. First it writes
-//! the batch in portions, under temporary keys. Next it writes a note that the batch is complete.
-//! Finally it applies the batch by copying the values to their real keys. After a crash before the
-//! note, the batch has no effect. After a later crash, the next start applies the whole batch.
+//! the batch in portions, under temporary keys. Next it writes a commit marker. Finally it applies
+//! the batch by copying the values to their real keys. If a crash happens before the marker is
+//! written, the batch has no effect. If a crash happens later, the store applies the whole batch at
+//! its next start.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -24,11 +25,12 @@ pub(super) const MAX_PIECE: usize = 4 * 1024;
 /// The maximum size of one write in bytes, well below sled's segment size of 512 KiB.
 pub(super) const MAX_WRITES: usize = 192 * 1024;
 
-/// Separates a record's key from the number of a piece.
+/// A large record is stored in several pieces. In the key of a piece, this character separates the
+/// record's key from the piece's number.
 const MARK: char = '\0';
 
-/// The key of a counter. The counter says how many writes of a large batch are stored under
-/// temporary keys and must still be copied to their real keys.
+/// The key of a counter. A large batch is first written under temporary keys. The counter says how
+/// many of these writes must still be copied to their real keys.
 pub(super) const TO_TAKE_UP: &[u8] = b"\xffto-take-up";
 
 /// The prefix of the temporary keys under which a large batch is stored first. The first byte of
@@ -38,11 +40,12 @@ const ASIDE: &[u8] = b"\xffset-aside/";
 /// A key in sled and its new value.
 pub(super) type Write = (Vec<u8>, Vec<u8>);
 
-/// Splits the records of a batch into pieces, and returns one write for each piece. If a record has
-/// become shorter, the result also has a write with an empty value for each surplus piece.
+/// Splits the records of a batch into pieces, and returns one write for each piece. If a record now
+/// needs fewer pieces than before, the result also has one write for each surplus piece. That write
+/// sets the piece to an empty value.
 ///
 /// `left_over` finds the surplus pieces. It takes a record's key and a piece number, and returns
-/// the keys of the non-empty pieces from that number on.
+/// the keys of the non-empty pieces with that number or a higher one.
 pub(super) fn of<E>(
     batch: &Batch,
     left_over: impl Fn(&str, usize) -> Result<Vec<Vec<u8>>, E>,
@@ -63,8 +66,8 @@ pub(super) fn piece_key(key: &str, number: usize) -> Vec<u8> {
     if number == 0 { key.into() } else { format!("{key}{MARK}{number:05}").into() }
 }
 
-/// A record is stored in pieces. Returns the key range that covers piece `number` and all later
-/// pieces. `number` must not be 0.
+/// Returns the range of keys for piece `number` and all later pieces of the record `key`. `number`
+/// must not be 0.
 pub(super) fn keys_from(key: &str, number: usize) -> Range<Vec<u8>> {
     piece_key(key, number)..format!("{key}\u{1}").into()
 }
@@ -85,7 +88,7 @@ pub(super) fn join(records: &mut BTreeMap<String, Vec<u8>>, key: String, piece: 
 }
 
 /// Splits `writes` into portions that are written one after the other. If there are several
-/// portions, all writes are first stored under temporary keys. If the coordinator crashes, it
+/// portions, all writes are first stored under temporary keys. After a crash, the coordinator
 /// [applies](TO_TAKE_UP) these writes at its next start, but only if all of them were stored. So
 /// the store ends up with all of the writes or with none.
 pub(super) fn steps(writes: Vec<Write>) -> Vec<Vec<Write>> {
@@ -131,14 +134,15 @@ fn set_aside(number: u64, (key, value): &Write) -> Write {
     (aside_key(number), [&length, key.as_slice(), value].concat())
 }
 
-/// Returns the temporary key for one write of a large batch. `number` is the number of the write.
-/// The store keeps the write under this key until the batch is complete.
+/// Returns the temporary key for one entry of a large batch. `number` is the number of the entry.
+/// The store keeps the entry under this key until the batch is complete.
 pub(super) fn aside_key(number: u64) -> Vec<u8> {
     [ASIDE, format!("{number:08}").as_bytes()].concat()
 }
 
-/// Decodes one write of a large batch. `value` is what was stored under the write's temporary key.
-/// Returns `None` if `value` is invalid.
+/// Decodes one key-value pair of a large batch. Until the batch is complete, the store keeps each
+/// pair under a temporary key. `value` is the data under that temporary key. Returns `None` if
+/// `value` is invalid.
 pub(super) fn taken_up(value: &[u8]) -> Option<Write> {
     let (length, rest) = value.split_first_chunk()?;
     let (key, value) = rest.split_at_checked(usize::try_from(u32::from_be_bytes(*length)).ok()?)?;

@@ -32,21 +32,21 @@ pub(super) struct Kept {
 }
 
 impl Default for Kept {
-    /// Limits that are high enough for the last four upgrades of a cluster with 5,000 nodes, the
-    /// largest that Kubernetes supports.
+    /// The default limits are high enough to keep the last four upgrades of a cluster with 5,000
+    /// nodes. Kubernetes supports no larger clusters.
     fn default() -> Self {
         Self { nodes: 20_000, records: 500_000 }
     }
 }
 
-/// The fencing tokens of leases that were granted and whose history records were removed. They are
-/// stored as ranges (first token, last token), in ascending order.
+/// The fencing tokens of leases that were granted but are no longer recorded in the history. The
+/// tokens are stored as ranges (first token, last token), in ascending order.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(super) struct Granted(Vec<(u64, u64)>);
 
 impl Granted {
-    /// Returns whether `lease` is one of the granted leases whose history records were removed.
+    /// Returns whether `lease` was granted and its records have since been pruned from the history.
     pub(super) fn contains(&self, lease: FencingToken) -> bool {
         self.0.iter().any(|(first, last)| (*first..=*last).contains(&lease.0))
     }
@@ -96,9 +96,9 @@ impl Saved {
         Ok(())
     }
 
-    /// Returns the number of the oldest rollout to keep. The store keeps as many of the newest
-    /// rollouts as fit into a total of `nodes` nodes. It always keeps the newest rollout and the
-    /// other rollouts of the same path, even if they exceed this limit.
+    /// Returns the number of the oldest rollout to keep. The store keeps the newest rollouts, as
+    /// long as their node counts add up to at most `nodes`. The newest rollout and the other
+    /// rollouts of its path are always kept, even if they exceed this limit.
     fn first_kept_rollout(&self, nodes: usize) -> u64 {
         let Some((newest, rollout)) = self.newest() else { return 0 };
         let path = newest.saturating_sub(u64::from(rollout.path.stop.saturating_sub(1)));

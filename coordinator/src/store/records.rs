@@ -1,14 +1,16 @@
 //! The records in the store: their keys and their contents.
 //!
-//! A rollout has several keys, so that the report of a step writes one small value instead of the
-//! whole plan:
-//! - `rollout/N`: the head, which contains everything that has no key of its own.
-//! - `rollout/N/plan/I`: one node of the plan. It never changes.
+//! A rollout is split over several keys. So when an agent reports a step, the coordinator writes
+//! one small value instead of the whole plan. The keys are:
+//! - `rollout/N`: the head record. It contains all data of the rollout that is not under another
+//!   key.
+//! - `rollout/N/plan/I`: one node of the plan. This record never changes.
 //! - `rollout/N/node/I`: the state of that node.
 //! - `rollout/N/hook/M`: the progress of the hooks for the moment M, such as `before-plan`.
-//! - `rollout/N/onward/S/I`: one node of the later stop with the number S. It never changes.
+//! - `rollout/N/onward/S/I`: one node in the plan of a later stop. S is the stop's number. This
+//!   record never changes.
 //!
-//! N counts the rollouts from 1. A rollout exists as soon as its head exists.
+//! N is the rollout's number, counted from 1. A rollout exists as soon as its head record exists.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -55,7 +57,8 @@ const APPROVED_KEY: &str = "approved";
 /// All records of the store.
 #[derive(Debug, Clone, Default)]
 pub struct Saved {
-    /// The highest fencing token that was ever granted or that an agent reported.
+    /// The highest known fencing token. This covers the tokens that the coordinator has granted and
+    /// the tokens that agents have reported.
     pub fence: FencingToken,
     /// The rollouts by number, counted from 1. The oldest are removed when there are too many.
     pub rollouts: BTreeMap<u64, Rollout>,
@@ -68,8 +71,7 @@ pub struct Saved {
     /// The sequence numbers of the history records that are warnings. This is a set because pruning
     /// removes thousands of records at once, and must find each number fast.
     warnings: BTreeSet<u64>,
-    /// The fencing tokens of leases that were granted, but whose records have since been removed
-    /// from the history.
+    /// The fencing tokens of earlier leases whose records were removed from the history.
     pub(super) granted: Granted,
     /// Limits how many old records are kept when a new rollout starts. Only tests change these
     /// limits.
@@ -78,22 +80,21 @@ pub struct Saved {
     pub tokens: BTreeMap<String, TokenRecord>,
     /// Nodes whose agents have a certificate.
     pub enrolled: BTreeMap<NodeName, Enrolled>,
-    /// The revocations, by agent or user. Each one covers all certificates that this agent or user
-    /// had at a certain time.
+    /// The revocations, by agent or user. A revocation covers all certificates that the agent or
+    /// user had at the time of the revocation.
     pub revocations: BTreeMap<Subject, Revocation>,
-    /// The last `UpgradePlan` document that the coordinator has handled, among those in the folder
-    /// that `liftlock serve --plans` watches. The document either started a rollout or needed no
-    /// upgrade.
+    /// The last `UpgradePlan` document that the coordinator has handled from the watched folder
+    /// (`liftlock serve --plans`). The document either started a rollout or needed no upgrade.
     pub acted_on: Option<ActedOn>,
     /// The `UpgradePlan` objects that the coordinator has handled, by uid. Each of them has started
     /// a rollout or needed no upgrade.
     pub objects: BTreeMap<String, ActedOnObject>,
-    /// The newest proposal (the plans and other values that operators were asked to sign), with its
-    /// signatures.
+    /// The newest proposal and its signatures. A proposal consists of the plans and other values
+    /// that operators were asked to sign.
     pub approved: Option<Approved>,
 }
 
-/// Records that the coordinator has handled a document from the folder that `liftlock serve
+/// A document that the coordinator has handled. It comes from the folder that `liftlock serve
 /// --plans` watches. The document either started a rollout or needed no upgrade.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -102,13 +103,13 @@ pub struct ActedOn {
     pub document: String,
 }
 
-/// An `UpgradePlan` object that the coordinator has handled: either the object has started a
-/// rollout, or it needed no upgrade.
+/// An `UpgradePlan` object that the coordinator has handled. The coordinator has either started a
+/// rollout for the object, or found that no upgrade was needed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ActedOnObject {
-    /// SHA-256 of the object's content at the time when the coordinator acted on it, in lower-case
-    /// hexadecimal.
+    /// The SHA-256 of the object's content, in lower-case hexadecimal. It is computed when the
+    /// coordinator handles the object.
     pub document: String,
     /// The number of the rollout that was started for the `UpgradePlan` object. If the upgrade has
     /// several stops, this is the rollout of the first stop. `None` if no upgrade was needed.
@@ -131,7 +132,7 @@ pub struct Enrolled {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<NodeRole>,
     /// The agent's newest short-lived certificate. `None` if the agent has never received one.
-    /// Older agents receive only certificates that are valid for 30 days.
+    /// Older versions of the agent receive 30-day certificates instead of short-lived ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<Issued>,
 }
@@ -192,8 +193,8 @@ struct NodeRecord {
     /// The reason why the rollout has skipped the node; `None` if the node was not skipped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     quarantined: Option<String>,
-    /// The node's files that kubeadm overwrites during an upgrade, in their state at the start of
-    /// the rollout.
+    /// The node's files that kubeadm overwrites during an upgrade, as they were when the rollout
+    /// started.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     files: RewrittenFiles,
 }
@@ -290,8 +291,8 @@ impl Saved {
         Ok(saved)
     }
 
-    /// Rewrites records of an earlier format. The format's number is written last, so that an
-    /// interrupted migration is repeated.
+    /// Rewrites records of an earlier format in the current format. The format number is written
+    /// last, so an interrupted migration runs again.
     fn migrate(&self, store: &dyn Store) -> Result<(), StoreError> {
         for (number, rollout) in self.rollouts.iter().filter(|(_, rollout)| !rollout.quarantined.is_empty()) {
             let mut batch = Batch::default();
@@ -316,11 +317,11 @@ pub struct Change {
     pub fence: Option<FencingToken>,
     /// The new states of rollouts, by number.
     pub rollouts: BTreeMap<u64, Rollout>,
-    /// New history records in their order.
+    /// The records to append to the history, in order.
     pub history: Vec<HistoryRecord>,
     /// The new states of join tokens, by id.
     pub tokens: BTreeMap<String, TokenRecord>,
-    /// The new state of a node whose agent has a certificate.
+    /// The new enrolment record of a node, with the node's name.
     pub enrolled: Option<(NodeName, Enrolled)>,
     /// New revocations. Each revokes all earlier certificates of one agent or user.
     pub revocations: Vec<Revocation>,
@@ -329,7 +330,7 @@ pub struct Change {
     /// A new value for [`Saved::approved`]: new plans for operators to sign, or the same plans with
     /// changed signatures.
     pub approved: Option<Approved>,
-    /// An `UpgradePlan` document that the commit marks as handled, so that the document starts no
+    /// An `UpgradePlan` document to mark as handled in this commit. A handled document starts no
     /// further rollout.
     pub acted_on: Option<ActedOn>,
     /// An `UpgradePlan` object that the commit marks as handled, so that the object starts no
@@ -361,7 +362,7 @@ impl Saved {
         self.rollouts.last_key_value().map(|(number, rollout)| (*number, rollout))
     }
 
-    /// The history records about a lease, oldest first.
+    /// Returns the history records that belong to a lease, oldest first.
     pub fn history_of(&self, lease: FencingToken) -> impl DoubleEndedIterator<Item = &HistoryRecord> {
         let numbers = self.of_leases.get(&lease).into_iter().flatten();
         numbers.filter_map(|number| self.history.get(number))
@@ -472,8 +473,8 @@ fn put_rollout(
     if before.map(Head::of).as_ref() != Some(&head) {
         batch.put(head_key(number), &head)?;
     }
-    // If both states share the same `known_files`, no node's files have changed. This shortcut
-    // avoids comparing the files of thousands of nodes.
+    // If `before` and `after` share one `Arc` for `known_files`, the files of all nodes are
+    // unchanged. This shortcut avoids comparing the files of thousands of nodes.
     let before_files = before.map(|before| &before.known_files);
     let same_files = before_files.is_some_and(|files| Arc::ptr_eq(files, &after.known_files));
     for (index, planned) in after.plan.nodes.iter().enumerate() {
@@ -652,8 +653,8 @@ impl Entries {
     }
 }
 
-/// Returns the key prefix for the planned nodes of a stop that comes later in the path. `position`
-/// is the index of this stop among the later stops, starting at 0.
+/// Returns the key prefix under which the planned nodes of a later stop are stored. `position`
+/// identifies the stop: 0 is the stop that follows the current one.
 fn onward_key(head: &str, position: usize) -> String {
     format!("{head}/onward/{position:02}")
 }
@@ -794,7 +795,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn committed_changes_are_loaded_again() {
+    fn committed_changes_can_be_loaded_from_the_store() {
         let store = Arc::new(MemoryStore::default());
         let mut saved = Saved::load(&store).unwrap();
         saved.commit(&store, everything()).unwrap();
@@ -836,7 +837,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn node_record_lists_the_files_that_kubeadm_overwrites() {
+    fn store_keeps_the_list_of_files_that_kubeadm_overwrites_on_each_node() {
         let file = RewrittenFile { sha256: "0".repeat(64), lost: ["maxPods=250".to_owned()].into() };
         let files = RewrittenFiles::from([("/var/lib/kubelet/config.yaml".to_owned(), file)]);
         let started = rollout(3);
@@ -864,7 +865,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn store_with_an_unknown_format_or_record_is_refused() {
+    fn store_does_not_load_if_it_has_an_unknown_format_version_or_an_unknown_record() {
         let with = |key: &str, value: &serde_json::Value| {
             let store = Arc::new(MemoryStore::default());
             Saved::load(&store).unwrap();
@@ -918,9 +919,10 @@ pub(super) mod tests {
     }
 
     // Invariant: SIZE-1, SIZE-3
-    /// All nodes change at once if, for example, an operator rolls back the whole rollout.
+    /// One commit can change the state of every node, for example when an operator rolls back the
+    /// whole rollout.
     #[test]
-    fn one_commit_can_change_5000_nodes() {
+    fn one_store_transaction_can_update_the_state_of_5000_nodes() {
         let mut rollout = rollout(5000);
         let mut disk = Disk::with(&rollout);
         let lease = Lease { token: FencingToken(7), granted_at_ms: 1_700_000_000_000 };

@@ -1,8 +1,9 @@
-//! The witness: a file beside sled's data file that counts the acknowledged commits.
+//! The witness file holds the number of acknowledged commits. It is in the same folder as sled's
+//! data file, and is written after each commit.
 //!
 //! If sled finds a damaged record, it treats the record as the end of its log and silently drops
-//! everything after it. The witness is written after each commit. So if a store has fewer commits
-//! than the witness counts, the store has lost commits. Such a store is refused at every start.
+//! everything after it. The witness file reveals this loss, because its number is then higher than
+//! the number of commits in the store. The coordinator refuses such a store at every start.
 
 use std::fs::File;
 use std::io;
@@ -73,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn previous_commit_count_is_read_if_the_newest_one_is_damaged() {
+    fn store_falls_back_to_the_previous_commit_counter_if_the_newest_counter_is_damaged() {
         let folder = tempfile::tempdir().unwrap();
         let witness = Witness::open(&folder.path().join("witness")).unwrap();
         assert_eq!(witness.read().unwrap(), None);

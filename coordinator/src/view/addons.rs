@@ -29,7 +29,7 @@ pub struct AddonsView {
     pub changes: Vec<AddonChangeView>,
 }
 
-/// What the add-ons would do to one object in the cluster.
+/// How one object in the cluster would change if the add-ons were applied.
 #[derive(Debug, Serialize)]
 pub struct AddonChangeView {
     /// The kind of change: `created`, `changed`, `unchanged`, `pruned`, `left`, `refused` or
@@ -65,8 +65,8 @@ impl From<v1::AddonChange> for AddonChangeView {
 }
 
 impl AddonsView {
-    /// Renders the changes of the add-ons. The first line counts the objects for each kind of
-    /// change. Below it, each object that changes has its own line.
+    /// Renders the changes to the add-ons. The first line says how many objects are created,
+    /// changed, pruned and so on. Below it, each object that changes has its own line.
     pub fn table(&self, paint: Paint) -> String {
         let title = format!("Add-ons of {}, which {} will apply:", self.to_version, self.node);
         let title = paint.paint(Tone::Strong, &title);

@@ -92,7 +92,7 @@ impl View for AgentsView {
 mod tests {
     use super::*;
 
-    /// Also checks the line below the table that says why agents are skipped.
+    /// The test also checks the line below the table. That line says why some agents are skipped.
     #[test]
     fn agent_table_shows_the_upgrade_state_of_each_agent() {
         let skipped = || AgentState::Skipped("it is too old".to_owned());

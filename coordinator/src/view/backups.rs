@@ -12,7 +12,7 @@ use crate::view::table::{Cell, Table};
 use crate::view::time::{clock, moment};
 use crate::view::{View, counted, said};
 
-/// The backups of a node, and the folders that kubeadm has left behind in the same directory.
+/// The backups of a node, and the folders that kubeadm has left behind in the backup directory.
 #[derive(Debug, Serialize)]
 pub struct BackupsView {
     /// The node's name.
@@ -50,7 +50,7 @@ pub struct BackupView {
     pub flaw: Option<String>,
 }
 
-/// A folder that kubeadm has left behind in the directory that also holds the backups.
+/// A folder that kubeadm has left behind. It is in the same directory as the backups.
 #[derive(Debug, Serialize)]
 pub struct LeftoverView {
     /// The folder's name.
@@ -125,7 +125,7 @@ pub fn size(bytes: u64) -> String {
 }
 
 impl BackupsView {
-    /// Converts an agent's list of backups for the output.
+    /// Creates the view of one node's backups from the answer of its agent.
     pub fn new(node: &NodeName, message: v1::Backups) -> Self {
         let leftovers: Vec<LeftoverView> = message
             .leftovers
@@ -254,7 +254,7 @@ impl View for VerdictsView {
 }
 
 impl PrunedView {
-    /// Converts an agent's result of `backups prune` for the output.
+    /// Creates the output of `backups prune` for one node from the answer of its agent.
     pub fn new(node: &NodeName, message: v1::PrunedBackups) -> Self {
         let pruned: Vec<PrunedBackupView> = message
             .pruned

@@ -134,8 +134,8 @@ fn reached(rollout: &RolloutView) -> bool {
 }
 
 /// Describes the rollout's new phase. If the rollout has halted because a node failed, the text
-/// omits the reason, because the output already shows it in that node's line. If the rollout halts
-/// after all nodes have been upgraded, the text includes the reason.
+/// omits the reason, because the line for that node already shows the reason. If the rollout has
+/// halted after all nodes were upgraded, the text includes the reason.
 fn phase(now: &RolloutView) -> Change {
     let state = format!("the rollout is {}", now.phase.name().replace('-', " "));
     let text = match (now.phase, &now.reason) {

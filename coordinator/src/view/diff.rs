@@ -1,5 +1,5 @@
-//! Shows how an `UpgradePlan` document differs from the current rollout or, if there is no rollout,
-//! from the nodes.
+//! Compares an `UpgradePlan` document with the current rollout, and shows the differences. If there
+//! is no rollout, compares the document with the nodes.
 
 use liftlock_proto::version::KubernetesVersion;
 use serde::Serialize;
@@ -15,7 +15,7 @@ use crate::view::upgrade_plan::UpgradePlanView;
 /// The result of `liftlock diff`.
 #[derive(Debug, Serialize)]
 pub struct DiffView {
-    /// The id of the current rollout's plan. The document is compared with this rollout. Null if
+    /// The plan id of the current rollout. The document is compared with this rollout. Null if
     /// there is no rollout; the document is then compared with the nodes.
     pub rollout: Option<String>,
     /// The differences, sorted by field, then by node; empty if nothing differs.
@@ -54,7 +54,7 @@ impl DiffView {
     }
 
     /// Compares the document's target version with the versions that the cluster's nodes run. The
-    /// document's policy is not compared, because only a rollout has a policy.
+    /// document's policy is not compared, because nodes have no policy; only a rollout has one.
     pub fn beside_nodes(target: KubernetesVersion, nodes: &[NodeView]) -> Self {
         let target = target.to_string();
         let difference = |node: &NodeView, component, version: &Option<String>| {

@@ -19,7 +19,8 @@ pub struct DoctorView {
 /// The result of one check of `liftlock doctor`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct CheckView {
-    /// What was checked: `here`, `coordinator`, or `node` with the node's name.
+    /// What was checked: `here` (the machine that runs `liftlock doctor`), `coordinator` or `node`.
+    /// For `node`, the node's name is included.
     #[serde(flatten)]
     pub place: Place,
     /// The check's name, such as `disk`.
@@ -33,7 +34,7 @@ pub struct CheckView {
     pub fix: Option<String>,
 }
 
-/// What a check is about.
+/// The part of the system that a check examines.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "place", content = "node", rename_all = "kebab-case")]
 pub enum Place {
@@ -79,7 +80,8 @@ impl fmt::Display for Place {
 }
 
 impl Place {
-    /// Converts the result of a check to its output form. `self` says where the check was made.
+    /// Converts the result of a check to a [`CheckView`] for output. `self` says where the check
+    /// was made.
     pub fn checked(self, check: Check) -> CheckView {
         let state = match check.result() {
             CheckResult::Passed => State::Fine,
@@ -93,7 +95,8 @@ impl Place {
 }
 
 impl CheckView {
-    /// The finding and what to do. If the finding has several lines, they are joined into one.
+    /// The check's finding, followed by the suggested fix if there is one. Line breaks in the
+    /// finding are replaced with spaces.
     fn text(&self) -> String {
         let finding = self.finding.replace('\n', " ");
         match &self.fix {
@@ -118,7 +121,7 @@ impl DoctorView {
             None if count(State::Warning) == 0 => {
                 format!("All {} passed.\n", counted(self.checks.len(), "check"))
             }
-            None => format!("No check failed, {warnings}.\n"),
+            None => format!("No check failed, but the checks gave {warnings}.\n"),
             Some(first) => format!(
                 "{} failed, {warnings}. {} {}: {}\n",
                 counted(count(State::Failed), "check"),
@@ -179,7 +182,11 @@ mod tests {
         let fine = || (Place::Here, Check::passed("identity", "the identity is valid"));
         assert!(view(vec![fine(), fine()]).table(Paint::OFF).ends_with("\n\nAll 2 checks passed.\n"));
         let near = (Place::Here, Check::warning("identity", "the identity expires soon", ""));
-        assert!(view(vec![fine(), near]).table(Paint::OFF).ends_with("\n\nNo check failed, 1 warning.\n"));
+        assert!(
+            view(vec![fine(), near])
+                .table(Paint::OFF)
+                .ends_with("\n\nNo check failed, but the checks gave 1 warning.\n")
+        );
     }
 
     #[test]

@@ -32,8 +32,8 @@ impl From<v1::PlannedEdit> for EditView {
     }
 }
 
-/// Shortens a setting so that it fits on one line of the table. The JSON output has the whole
-/// value.
+/// Shortens the value of a setting so that it fits on one line of the table. The JSON output has
+/// the whole value.
 fn short(text: &str) -> String {
     let text = printable::line(text);
     match text.char_indices().nth(SHOWN) {
@@ -66,7 +66,8 @@ pub fn table(edits: &[EditView], joins: &[&str], paint: Paint) -> String {
         let _ = writeln!(text, "  {} in {} on {}: {fate}", short(&edit.now()), edit.file, named(nodes));
     }
     if !joins.is_empty() && edits.iter().any(|EditView { edit, .. }| edit.is_in_a_file()) {
-        let missing = "kubeadm writes their files from kubeadm-config and kubelet-config, without the settings of other nodes";
+        let missing = "kubeadm writes their files from kubeadm-config and kubelet-config, so they do not \
+            get the edits made on other nodes";
         let _ =
             writeln!(text, "  Machines that join ({}): {missing}", paint.paint(Tone::Notice, &named(joins)));
     }

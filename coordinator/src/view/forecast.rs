@@ -17,8 +17,8 @@ use crate::view::time::{seconds, span};
 const BLOCKED: &str = "blocked";
 const REFUSED: &str = "refused";
 
-/// The maximum number of findings of the kind `downtime` that the table lists. The same limit
-/// applies to the kind `no-room`.
+/// The maximum number of findings that the table lists for each of the kinds `downtime` and
+/// `no-room`.
 const SHOWN: usize = 10;
 
 /// The forecast for all rollouts of a path.
@@ -31,14 +31,14 @@ pub struct ForecastView {
     /// How many findings the coordinator has left out of its answer. It leaves out only findings of
     /// the kinds `downtime` and `no-room`.
     pub left_out: u32,
-    /// The number of pods that have scheduling rules which the forecast ignores, such as
-    /// affinities.
+    /// The number of pods with affinities or other scheduling rules that the forecast ignores.
     pub bound_otherwise: u32,
     /// How long earlier leases took in this cluster, by role.
     pub leases: Vec<RoleDurationView>,
-    /// The expected total duration of all leases of the path, in seconds. The estimate is based on
-    /// earlier leases of nodes with the same role. Null if there is no earlier lease for one of the
-    /// roles.
+    /// The expected duration of the whole path, in seconds, including soak times. Each lease is
+    /// estimated from earlier leases with the same node role and the same kind of work. Leases that
+    /// run at the same time count once. Null if a lease cannot be estimated because no such earlier
+    /// lease exists.
     pub duration_s: Option<f64>,
     /// A text that says whether the upgrades of the nodes fit into the maintenance windows; omitted
     /// if there are no windows.
@@ -95,8 +95,8 @@ pub struct RoleDurationView {
     pub lease_s: f64,
     /// The number of leases from which the median was computed.
     pub leases: u32,
-    /// The kind of work that the measured leases were for, such as `join`; omitted if the nodes
-    /// were upgraded in place. docs/json.md explains each kind.
+    /// The kind of work done under the measured leases, such as `join`; omitted if the nodes were
+    /// upgraded in place. docs/json.md explains each kind.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub part: Option<String>,
 }
@@ -169,7 +169,7 @@ impl RoleDurationView {
         match self.part.as_deref() {
             None => format!("a {role}"),
             Some("join") => format!("a {role} that joins"),
-            Some("empty") => format!("a {role} that is drained"),
+            Some("empty") => format!("draining a {role}"),
             Some("leave") => format!("a {role} that leaves"),
             Some(_) => format!("a {role} that removes other nodes"),
         }
@@ -210,7 +210,7 @@ impl ForecastView {
         if self.left_out > 0 {
             let _ = writeln!(
                 text,
-                "  Not listed: {} about workloads that go down or pods that fit on no other node",
+                "  Not listed: {} (workloads that go down, or pods that fit on no other node)",
                 counted(self.left_out, "more finding")
             );
         }

@@ -27,8 +27,8 @@ pub struct GateView {
     /// The condition that the gate checks.
     pub about: String,
     /// Says when an operator can override this gate with `--accept`: `always`, `never` or
-    /// `unknown`. With `unknown`, the operator can override the gate only if its check could not
-    /// determine a result.
+    /// `unknown`. The value `unknown` means that the gate can be overridden only if its check could
+    /// not determine a result.
     pub consent: &'static str,
     /// Whether the gate is checked again before the upgrade of each node.
     pub between_nodes: bool,
@@ -63,8 +63,8 @@ impl GatesView {
         self.gates.iter().all(|gate| gate.rank() != Rank::Closed)
     }
 
-    /// Returns whether there is nothing to upgrade, because every node already runs the target
-    /// version.
+    /// Returns true if every node already runs the target version, so that there is nothing to
+    /// upgrade.
     pub fn nothing_to_do(&self) -> bool {
         self.gates.iter().any(|gate| gate.name == NOTHING_TO_DO.name && !gate.findings.is_empty())
     }
@@ -101,8 +101,8 @@ impl View for GatesView {
     fn table(&self, paint: Paint) -> String {
         let mut gates: Vec<&GateView> = self.gates.iter().collect();
         gates.sort_by_key(|gate| gate.rank());
-        // Leave out closed gates that have no findings. Such a gate was not checked, because
-        // another gate is closed.
+        // A gate without findings can count as closed although it was never checked, because
+        // another gate was closed. Leave such gates out of this list.
         let closed = gates.iter().filter(|gate| gate.rank() == Rank::Closed && !gate.findings.is_empty());
         let closed: Vec<&str> = closed.map(|gate| gate.name.as_str()).collect();
         let closed = if closed.is_empty() { "none".to_owned() } else { closed.join(", ") };

@@ -19,7 +19,7 @@ pub struct HistoryView(pub Vec<HistoryEventView>);
 /// One event in the history of upgrades.
 #[derive(Debug, Serialize)]
 pub struct HistoryEventView {
-    /// The event's number, counted from 1. It is never used twice.
+    /// The event's number, counted from 1. No number is used twice.
     pub sequence: u64,
     /// The time at which the event happened.
     pub time: Option<Timestamp>,

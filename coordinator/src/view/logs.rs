@@ -35,8 +35,8 @@ pub struct CommandView {
     /// The number of this attempt: 1 if the step ran the command for the first time, 2 for the
     /// second time, and so on.
     pub attempt: u32,
-    /// The fencing token of the lease under which the command ran. Null if the command ran before
-    /// the lease, to prepare the node.
+    /// The fencing token of the lease under which the command ran. Null for a command that prepared
+    /// the node before the lease began.
     pub fencing_token: Option<u64>,
     /// The command with its arguments.
     pub command: String,
@@ -116,8 +116,8 @@ impl CommandView {
     }
 }
 
-/// Shows the part of the command's output that was fetched. If `output` is `None`, shows a summary
-/// of the command instead.
+/// Shows as much of the command's output as was fetched. If `output` is `None`, shows a summary of
+/// the command instead.
 impl View for CommandView {
     fn table(&self, paint: Paint) -> String {
         match &self.output {
@@ -131,8 +131,8 @@ impl View for CommandView {
 impl View for LogsView {
     fn table(&self, paint: Paint) -> String {
         if self.commands.is_empty() {
-            // Missing output does not prove that no step ran: the agent runs a command even if it
-            // cannot store the output.
+            // Steps may have run even though no output is stored: the agent runs a command even if
+            // it cannot store the output.
             return format!(
                 "No output is stored on {0}. `liftlock history {0}` shows whether steps have run there.\n",
                 self.node
@@ -191,8 +191,8 @@ mod tests {
         );
     }
 
-    /// A node may have run steps without storing their output, for example if its disk was full. So
-    /// the message suggests `liftlock history`.
+    /// Even if no output is stored, steps may have run on the node, for example while its disk was
+    /// full. `liftlock history` shows whether they did.
     #[test]
     fn logs_command_suggests_liftlock_history_if_no_output_is_stored() {
         assert_eq!(

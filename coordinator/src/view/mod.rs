@@ -37,7 +37,8 @@ use serde::{Serialize, Serializer};
 pub(crate) use crate::core::counted;
 use crate::view::paint::Paint;
 
-/// The output of a subcommand. Programs rely on its JSON and YAML fields; the table may change.
+/// The output of a subcommand. The fields of the JSON and YAML formats must stay stable, because
+/// other programs rely on them. The table format may change between releases.
 pub trait View: Serialize {
     /// The output for people. Each line ends with a newline.
     fn table(&self, paint: Paint) -> String;
@@ -61,8 +62,9 @@ pub trait Named: Copy {
     }
 }
 
-/// Converts the name of an enum value, such as `ROLLOUT_PHASE_BETWEEN_STOPS`, for JSON and tables.
-/// `prefix` is the part that all values of the enum share. An unspecified value becomes `unknown`.
+/// Converts the name of an enum value to the form that JSON and tables use. For example,
+/// `ROLLOUT_PHASE_BETWEEN_STOPS` becomes `between-stops`. `prefix` is the part that all values of
+/// the enum share. An unspecified value becomes `unknown`.
 fn value_name(value: &str, prefix: &str) -> String {
     match value.strip_prefix(prefix).unwrap_or(value) {
         "UNSPECIFIED" => "unknown".to_owned(),

@@ -28,7 +28,8 @@ pub struct RolloutNodeDetails {
 }
 
 impl RolloutNodeDetails {
-    /// Finds the node in its rollout. The history must contain only events of this node.
+    /// Creates the details of the node `name`, or returns `None` if the node is not in `rollout`.
+    /// `history` must contain only events of this node.
     pub fn new(rollout: RolloutView, name: &str, history: HistoryView) -> Option<Self> {
         let mut node = rollout.nodes.iter().find(|node| node.name == name)?.clone();
         let HistoryView(mut events) = history.since(rollout.started_at);
@@ -90,8 +91,8 @@ impl RolloutView {
         if node.failure.is_some() || !is_rolled_back {
             return node.failure.clone();
         }
-        // A rollback runs under its own lease. Skip that lease. Only the outcome of the previous
-        // lease shows whether the node's upgrade failed.
+        // Ignore the lease that rolled the node back. Only the lease before that one shows whether
+        // the node's upgrade failed.
         let rollback = node.fencing_token.filter(|_| node.phase != NodePhase::ToRollBack);
         let last_end = events.iter().rfind(|event| {
             event.node.as_ref() == Some(&node.name)

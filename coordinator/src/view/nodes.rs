@@ -66,7 +66,7 @@ pub struct NodeView {
     /// The reason why the current rollout is stuck at this node; `None` if it is not stuck here.
     #[serde(skip)]
     pub stuck: Option<String>,
-    /// Whether the node's agent or a control plane has reported the role.
+    /// Whether the node's role is known. The node's agent or a control plane reports the role.
     #[serde(skip)]
     role_is_known: bool,
     /// Whether a control plane has reported the Nodes of the cluster.

@@ -7,14 +7,14 @@ use crate::view::paint::{Paint, Tone};
 use crate::view::table::{Cell, Table};
 use crate::view::{View, said};
 
-/// The destinations of notifications in the coordinator's configuration.
+/// The notification destinations that the coordinator's configuration lists.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
 pub struct NotifyView {
     /// Whether a test message was sent to each destination.
     #[serde(skip)]
     pub tested: bool,
-    /// The destinations, in the order of the configuration.
+    /// The destinations, in the order in which the configuration lists them.
     pub destinations: Vec<DestinationView>,
 }
 

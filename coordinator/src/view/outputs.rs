@@ -1,12 +1,16 @@
-//! Reads the output of commands from a node's agent. An agent sends a long output in several answers.
+//! Fetches the output of commands from a node's agent. The agent splits a long output into several
+//! answers.
 
 use liftlock_proto::v1::{OutputText, ReadOutput};
 
 use crate::view::logs::{CommandView, LogsView};
 
-/// Fetches the output of commands from the node's agent and stores it in `view`. Skips each command
-/// whose `output` is `None`. The callback `ask` sends a question to the agent. Fetches only the end
-/// of each output, up to about `last` bytes. If `last` is 0, fetches the whole output.
+/// Fetches the output of each command in `view` from the node's agent, and appends it to the
+/// command's field `output`. A command whose `output` is `None` is skipped. The callback `ask`
+/// sends a question to the agent.
+///
+/// If `last` is 0, the function fetches the whole output. Otherwise it fetches about `last` bytes
+/// from the end of each output.
 ///
 /// # Errors
 ///

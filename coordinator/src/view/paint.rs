@@ -81,7 +81,8 @@ impl Paint {
         self.columns
     }
 
-    /// Prevents line breaks in a text, such as a command to copy.
+    /// Keeps a text on one line when the output is wrapped. Use this, for example, for a command
+    /// that the user will copy.
     pub fn whole(self, text: &str) -> String {
         if self.columns.is_some() { text.replace(' ', NO_BREAK) } else { text.to_owned() }
     }

@@ -41,7 +41,8 @@ pub struct PlanAnswerView {
     pub conduct: Conduct,
     /// The effect of the drains; null if there is no plan.
     pub forecast: Option<ForecastView>,
-    /// What the add-ons would change, for each stop with add-ons.
+    /// The changes that applying the add-ons would make. There is one entry for each stop that has
+    /// add-ons.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub addons: Vec<AddonsView>,
     /// What happens to operators' settings in files that kubeadm rewrites.
@@ -87,9 +88,8 @@ pub struct PlanView {
     /// upgraded one at a time, in the order of their names.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pools: Vec<PoolView>,
-    /// The step after which the cluster cannot be rolled back. Null if there is no such step. That
-    /// happens in two cases: a rollback stays possible throughout the plan, or it was already
-    /// impossible before the plan started.
+    /// The step after which the cluster cannot be rolled back. Null if a rollback stays possible
+    /// throughout the plan. Also null if a rollback was already impossible before the plan started.
     pub point_of_no_return: Option<PointOfNoReturnView>,
     #[serde(skip)]
     way_back: PointOfNoReturn,
@@ -108,7 +108,7 @@ pub struct PolicyView {
     pub drain_timeout_s: u32,
     /// Whether a drain deletes pods that no controller would recreate.
     pub delete_unmanaged_pods: bool,
-    /// Whether a drain deletes pods with emptyDir volumes, whose data is lost.
+    /// Whether a drain deletes pods that have emptyDir volumes. The data in these volumes is lost.
     pub delete_empty_dir_data: bool,
     /// kubeadm preflight checks whose errors are ignored.
     pub ignore_preflight_errors: Vec<String>,
@@ -118,8 +118,8 @@ pub struct PolicyView {
     pub on_failure: OnFailure,
     /// Whether the whole system of each host is replaced.
     pub redeploy: bool,
-    /// Whether workers are upgraded only at the last stop of a path. Workers whose kubelet would
-    /// become too old are upgraded earlier.
+    /// Whether workers are upgraded only at the last stop of a path. Even if this is true, a worker
+    /// is upgraded earlier if its kubelet would otherwise become too old.
     pub workers_skip_stops: bool,
     /// The number of workers that may fail without stopping the upgrade of the other nodes; omitted
     /// if 0.
@@ -319,8 +319,8 @@ impl View for PlanAnswerView {
 }
 
 impl PlanAnswerView {
-    /// Converts the coordinator's answer. `conduct` is the field of the same name in the request.
-    /// Fails if the answer contains an invalid plan.
+    /// Converts the coordinator's answer into a view. `conduct` comes from the request, not from
+    /// the answer. Fails if the answer contains an invalid plan.
     pub fn new(answer: v1::MakePlanResponse, conduct: Option<v1::Conduct>) -> Result<Self, MessageError> {
         let conduct = Conduct::try_from(conduct.unwrap_or_default())?;
         let refusals: Vec<RefusalView> = answer.refusals.into_iter().map(Into::into).collect();
@@ -497,13 +497,15 @@ impl PlanView {
         if self.policy.redeploy {
             let _ = writeln!(
                 text,
-                "On each node, the command in its agent.toml replaces the whole operating system (--redeploy)"
+                "On each node, the command from the node's agent.toml replaces the whole operating system \
+                 (--redeploy)"
             );
         }
         if !self.policy.control_planes.is_empty() && self.membership.is_none() {
             let _ = writeln!(
                 text,
-                "New machines replace control planes later. The control planes are then {} (--control-planes)",
+                "New machines replace control planes later. After that, the control planes will be {} \
+                 (--control-planes)",
                 self.policy.control_planes.join(", ")
             );
         }
@@ -574,9 +576,9 @@ impl PlanView {
         match (&self.way_back, &self.point_of_no_return) {
             (way_back, Some(end)) => {
                 let line = format!("Point of no return: {} on {}.", end.step, end.node);
-                // If the cause of the point of no return is `Cause::ApiMinor`, individual nodes can
-                // still be rolled back after that point, until the last node is upgraded. With any
-                // other cause, they cannot.
+                // After the point of no return, usually no node can be rolled back. The exception
+                // is `Cause::ApiMinor`: with this cause, individual nodes can still be rolled back
+                // until the last node is upgraded.
                 let until = match way_back {
                     PointOfNoReturn::At { cause: Cause::ApiMinor, .. } => {
                         " After the last node is upgraded, nothing can be rolled back."
@@ -592,13 +594,15 @@ impl PlanView {
                 self.to_version
             ),
             _ if self.membership.is_some() => {
-                "This plan can be rolled back with `liftlock rollback --cluster` until the old nodes leave."
+                "Until the old nodes leave the cluster, this plan can be rolled back with `liftlock \
+                 rollback --cluster`."
                     .to_owned()
             }
             _ => {
                 let changes = if self.etcd.is_some() { "patch release of etcd" } else { "patch release" };
                 format!(
-                    "This plan can be rolled back until the last node is upgraded: only the {changes} changes."
+                    "This plan can be rolled back until the last node is upgraded, because it changes \
+                     only the {changes}."
                 )
             }
         }
@@ -630,8 +634,9 @@ fn no_way_back(cause: Cause, to: KubernetesVersion) -> String {
             "This step starts another minor version of etcd, and the old version cannot read the new data. After this step, finish the \
              upgrade to {minor}. The only way back is to restore the snapshot, which loses all later writes"
         ),
-        Cause::Membership => "Until this step starts, `liftlock rollback --cluster` returns to the old nodes. After that, a machine that has left \
-                              the cluster can return only by joining again. If a node fails, retry it"
+        Cause::Membership => "Until this step starts, `liftlock rollback --cluster` brings back the old \
+            nodes. After the step has started, a machine that has left the cluster can return only by \
+            joining again. If a node fails, retry it"
             .to_owned(),
         Cause::Replaced => "This step replaces the whole system of the node, and no copy of the old system remains. If a node fails, \
                             retry it"
@@ -756,7 +761,8 @@ fn asks(step: &Step) -> Option<String> {
             "copies kubeconfigs, kubelet files and package versions into the backup folder".to_owned()
         }
         Step::SealProtectedPaths {} => {
-            "records the state of every protected path, and copies small files that must not change into the backup folder".to_owned()
+            "records the state of every protected path; if a small file must not change, also copies it \
+             into the backup folder".to_owned()
         }
         Step::VerifyControlPlane { version } => {
             format!("checks that the containers, this node's API server and kubeadm-config are at {version}")
@@ -767,8 +773,10 @@ fn asks(step: &Step) -> Option<String> {
                 (*delete_unmanaged_pods, "deletes pods that no controller would recreate"),
                 (*delete_empty_dir_data, "deletes pods with emptyDir data"),
                 (*allow_only_schedulable_node, "continues even if no other node accepts pods"),
-                (*on_blocked == OnBlocked::Skip, "if budgets still protect pods after that time, rolls the node back and skips it"),
-                (*on_blocked == OnBlocked::Force, "if budgets still protect pods after that time, deletes these pods"),
+                (*on_blocked == OnBlocked::Skip, "if disruption budgets still protect pods after the time \
+                    limit, rolls the node back and skips it"),
+                (*on_blocked == OnBlocked::Force, "if disruption budgets still protect pods after the \
+                    time limit, deletes these pods"),
             ];
             for (_, what) in also.into_iter().filter(|(wanted, _)| *wanted) {
                 let _ = write!(text, "; {what}");
@@ -814,8 +822,8 @@ fn asks(step: &Step) -> Option<String> {
             digest.get(..12).unwrap_or(digest)
         ),
         Step::VerifyProtectedPaths {} => {
-            "checks every protected path, restores files that changed although they must stay unchanged, and fails if \
-             it cannot restore them".to_owned()
+            "checks every protected path, restores each changed file that must not change, and fails if \
+             it cannot restore one".to_owned()
         }
     })
 }

@@ -19,8 +19,8 @@ pub struct PoolView {
     pub max_unavailable: Option<u32>,
     /// How many workers are upgraded first, one at a time, as canaries.
     pub canary_nodes: u32,
-    /// The time for which the rollout watches the upgraded canary nodes before it upgrades the
-    /// pool's other workers, in seconds.
+    /// How long the rollout watches the upgraded canary nodes before it upgrades the pool's other
+    /// workers, in seconds.
     pub soak_s: u32,
     /// Whether the rollout pauses after this pool, until `liftlock resume`.
     pub pause_after: bool,
@@ -37,7 +37,7 @@ impl From<PlannedPool> for PoolView {
     }
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde hands over a reference")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes the field by reference")]
 pub(super) fn is_none(number: &u32) -> bool {
     *number == 0
 }
@@ -74,7 +74,7 @@ pub(super) fn write_pools(text: &mut String, plan: &PlanView) {
         0 => {}
         1 => text.push_str("If one worker fails, the others are still upgraded\n"),
         budget => {
-            let _ = writeln!(text, "If up to {budget} workers fail, the others are still upgraded");
+            let _ = writeln!(text, "If {budget} or fewer workers fail, the others are still upgraded");
         }
     }
 }

@@ -107,8 +107,8 @@ impl Preview {
         format!("{}\n{}{until}\n", paint.paint(Tone::Strong, &heading), numbered(&next))
     }
 
-    /// Returns a text that says up to which point the cluster can be rolled back, or that a
-    /// rollback is no longer possible.
+    /// Returns a text about the point of no return. The text says how far the upgrade can go and
+    /// still be rolled back, or that a rollback is no longer possible.
     fn way_back(&self, paint: Paint) -> String {
         let stays = self
             .begun()
@@ -119,8 +119,8 @@ impl Preview {
         }
         match point_of_no_return(&self.plan) {
             PointOfNoReturn::At { node, step, cause: Cause::ApiMinor } if self.is_past(&node, step) => {
-                "Until the last node is upgraded, `liftlock rollback --cluster` still works, but kubeadm does not \
-                 support it."
+                "`liftlock rollback --cluster` still works until the last node is upgraded, but kubeadm \
+                 does not support such a rollback."
                     .to_owned()
             }
             _ => PlanView::from(self.plan.clone()).way_back_text(paint),
@@ -151,9 +151,9 @@ impl Preview {
     fn rollback(&self, paint: Paint) -> String {
         let mut waiting = self.in_phase(|phase| phase == NodePhase::ToRollBack);
         waiting.reverse();
-        // One control plane, marked with `Part::End`, deletes the Node objects of other machines.
-        // It can delete them only after those machines have left the cluster, so it is rolled back
-        // last.
+        // The control plane that is marked with `Part::End` is rolled back last. It deletes the
+        // Node objects of other machines, and can do so only after those machines have left the
+        // cluster.
         waiting.sort_by_key(|node| node.part() == Part::End);
         let back = [self.in_phase(|phase| phase == NodePhase::Leased), waiting].concat();
         let (from, to) = (self.plan.to_version, self.plan.from_version);
@@ -183,8 +183,8 @@ impl Preview {
     }
 
     /// Whether the rollback undoes every change of the rollout. If so, the rollout ends when the
-    /// rollback is complete. Returns false if only workers that could not be drained are rolled
-    /// back.
+    /// rollback is complete. Returns false if the rollback covers only the workers whose drain
+    /// failed.
     fn leaves_no_change(&self) -> bool {
         use NodePhase::{Gone, Leased, Quarantined, RolledBack, ToRollBack};
         let is_undone = |node: &RolloutNodeView| {
@@ -224,7 +224,7 @@ impl Preview {
         why_not_the_cluster(&self.plan)
     }
 
-    /// The nodes in these phases, in the order of the plan.
+    /// The nodes whose phase satisfies `wanted`, in the order of the plan.
     fn in_phase(&self, wanted: impl Fn(NodePhase) -> bool) -> Vec<&PlannedNode> {
         let nodes = self.plan.nodes.iter().zip(&self.rollout.nodes);
         let wanted = |(_, node): &(&PlannedNode, &RolloutNodeView)| wanted(node.phase);
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn lease_holder_comes_first_in_the_preview_of_a_resumed_rollback() {
+    fn preview_of_a_resumed_rollback_starts_with_the_node_that_holds_a_lease() {
         use NodePhase::{Leased, Prepared, Raised, ToRollBack};
         let one = preview(RolloutPhase::RollingBack, [Raised, Leased, Prepared]).continuation(Paint::OFF);
         assert!(one.starts_with("Rolls back 1 node, v1.31.2 → v1.30.4\n   1  w1, worker\n"), "{one}");
@@ -315,17 +315,22 @@ mod tests {
 
     /// The preview of `resume` shows the next nodes and the point of no return.
     #[test]
-    fn preview_of_resume_shows_which_nodes_are_upgraded_next() {
+    fn preview_of_the_resume_command_shows_which_nodes_are_upgraded_next() {
         use NodePhase::{Failed, Prepared, Raised};
         let begins = preview(RolloutPhase::Running, [Prepared; 3]).continuation(Paint::OFF);
         assert!(begins.contains("\n   3  w2, worker\nPoint of no return: "), "{begins}");
         let mut running = preview(RolloutPhase::Running, [Raised, Prepared, Prepared]);
-        let text = "Continues with 2 nodes, v1.30.4 → v1.31.2\n   1  w1, worker\n   2  w2, worker\nUntil the last \
-                    node is upgraded, `liftlock rollback --cluster` still works, but kubeadm does not support it.\n";
+        let text = "Continues with 2 nodes, v1.30.4 → v1.31.2\n   1  w1, worker\n   2  w2, worker\n\
+                    `liftlock rollback --cluster` still works until the last node is upgraded, but kubeadm does \
+                    not support such a rollback.\n";
         assert_eq!(running.continuation(Paint::OFF), text);
-        running.rollout.warnings = vec!["w1 will be upgraded and lose settings: maxPods=250".to_owned()];
+        running.rollout.warnings =
+            vec!["w1 will be upgraded, and these settings will be lost: maxPods=250".to_owned()];
         let warned = running.continuation(Paint::OFF);
-        assert_eq!(warned, format!("Warning: w1 will be upgraded and lose settings: maxPods=250\n{text}"));
+        assert_eq!(
+            warned,
+            format!("Warning: w1 will be upgraded, and these settings will be lost: maxPods=250\n{text}")
+        );
         let mut etcd = preview(RolloutPhase::Running, [Raised, Prepared, Prepared]);
         let versions = (KubernetesVersion::new(1, 33, 4), KubernetesVersion::new(1, 34, 1));
         (etcd.plan.from_version, etcd.plan.to_version) = versions;

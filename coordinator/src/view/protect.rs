@@ -1,5 +1,5 @@
-//! The protected paths of a node, and their changes since the agent last recorded (sealed) their
-//! state.
+//! Shows a node's protected paths, and their changes since the agent last recorded their state.
+//! Recording this state is called sealing.
 
 use std::fmt::Write as _;
 
@@ -34,7 +34,7 @@ pub struct ProtectedPathView {
     /// The class of the path, which decides what may change: `sealed`, `managed`, `live` or
     /// `except`.
     pub class: String,
-    /// The place that declares this path as protected, such as a file name with a line number.
+    /// Where this path is declared as protected, such as a file name with a line number.
     pub source: String,
     /// Whether the path exists now.
     pub exists: bool,
@@ -47,12 +47,14 @@ pub struct ProtectedPathView {
     pub copied: bool,
 }
 
-/// Identifies the state of the protected paths that was recorded when a lease started.
+/// Identifies a seal. A seal is the state of the protected paths, as recorded at the start of a
+/// lease.
 #[derive(Debug, Serialize)]
 pub struct SealView {
     /// The name of the backup that contains the recorded state.
     pub backup: String,
-    /// The id of the plan during which the agent recorded this state.
+    /// The id of the plan that was running when the agent recorded the state of the protected
+    /// paths.
     pub plan: String,
     /// The time at which the agent started to take the backup.
     pub taken_at: Option<Timestamp>,
@@ -63,8 +65,8 @@ pub struct SealView {
 pub struct ProtectionVerdictView {
     /// The node's name.
     pub node: String,
-    /// The seal: the recorded state of the protected paths. The agent compared the current state of
-    /// the paths with the seal.
+    /// The seal with which the agent compared the protected paths. A seal is the recorded state of
+    /// these paths.
     pub seal: Option<SealView>,
     /// The number of compared paths.
     pub paths: u32,
@@ -79,7 +81,7 @@ pub struct ProtectionVerdictView {
 pub struct FindingView {
     /// The absolute path.
     pub path: String,
-    /// Describes each change of the path.
+    /// The ways in which the file or folder at this path has changed.
     pub differences: Vec<String>,
     /// Whether the agent would restore the path if a lease ended now.
     pub curable: bool,
@@ -113,8 +115,9 @@ impl From<v1::ProtectedPath> for ProtectedPathView {
 }
 
 impl ProtectedPathView {
-    /// Makes the table cell that describes what the agent has recorded about the content of this
-    /// path. `sealed` is false if the agent has not yet recorded the state of any protected path.
+    /// Returns a table cell that describes what the agent has recorded about this path's content.
+    /// The argument `sealed` is true if the agent has already recorded the state of the protected
+    /// paths.
     fn state(&self, sealed: bool) -> Cell {
         match (self.files, self.bytes) {
             _ if !self.exists => Cell::new(Tone::Faint, "missing"),

@@ -16,13 +16,13 @@ pub struct RestorationView {
     pub way: &'static str,
     /// The node whose etcd member is replaced; null if all members are restored.
     pub member: Option<String>,
-    /// The snapshot from which etcd is restored; null if one member is replaced.
+    /// The snapshot from which etcd is restored. Null if the restore only replaces one member.
     pub snapshot: Option<SnapshotView>,
     /// A sentence that says which data the restore loses.
     pub loss: Option<String>,
     /// The number of lost revisions; null if it is unknown.
     pub lost_revisions: Option<u64>,
-    /// The stages, in order. Each must be finished before the next.
+    /// The stages of the restore, in order. Each stage must be finished before the next one starts.
     pub stages: Vec<StageView>,
 }
 
@@ -58,16 +58,16 @@ pub struct StageView {
 pub struct InstructionView {
     /// The command with its arguments.
     pub run: Option<Vec<String>>,
-    /// Says how long the operator must repeat the command. `succeeds` means until the command
-    /// succeeds. `prints-nothing` means until it succeeds without output. Null if the command runs
-    /// only once.
+    /// When the operator can stop repeating the command. With `succeeds`, the operator repeats the
+    /// command until it succeeds. With `prints-nothing`, the operator repeats it until it succeeds
+    /// without output. Null if the command runs only once.
     pub until: Option<&'static str>,
     /// The description of a manual task; null if the instruction is a command.
     pub r#do: Option<String>,
 }
 
 impl RestorationView {
-    /// The output for a restore of all etcd members from one snapshot.
+    /// Creates the output that explains how to restore all etcd members from one snapshot.
     pub fn restore(
         backup: &str,
         snapshot: &Snapshot,

@@ -1,4 +1,4 @@
-//! Shows a rollout: the progress of each node, and how long its lease took.
+//! Shows a rollout: each node's progress, and how long each node held its lease.
 
 use std::fmt::Write as _;
 
@@ -27,7 +27,7 @@ pub struct RolloutView {
     /// What the rollout is doing, such as `running` or `halted`.
     #[serde(serialize_with = "by_name")]
     pub phase: RolloutPhase,
-    /// Why the rollout has halted or is waiting; null otherwise.
+    /// Why the rollout has halted or is waiting; null if it is neither halted nor waiting.
     pub reason: Option<String>,
     /// The time at which the waiting rollout will continue by itself; omitted if this time is
     /// unknown.
@@ -39,7 +39,7 @@ pub struct RolloutView {
     pub ended_at: Option<Timestamp>,
     /// The operator who applied the plan.
     pub started_by: String,
-    /// The nodes, in the order of their leases.
+    /// The nodes, in the order in which they get their leases.
     pub nodes: Vec<RolloutNodeView>,
     /// The number of the current stop, counted from 1.
     pub stop: u32,
@@ -59,8 +59,8 @@ pub struct RolloutView {
     /// The name of the document that was applied; omitted if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub document: Option<String>,
-    /// Why Liftlock could not update its taint, which marks the nodes that are not upgraded yet.
-    /// Omitted if the taint is up to date.
+    /// Liftlock taints the nodes that are not upgraded yet. This field says why the taint could not
+    /// be updated. Omitted if the taint is up to date.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub taint: Option<String>,
     /// Describes what `liftlock abort` left unfinished, and gives the commands to clean up. Omitted
@@ -79,8 +79,8 @@ pub struct RolloutView {
     /// report it.
     #[serde(skip)]
     pub waits_for: Option<Cause>,
-    /// The expected time at which all nodes will have reached the current stop; `None` if this time
-    /// is unknown or the rollout waits.
+    /// When all nodes are expected to have the version of the current stop. `None` if this time is
+    /// unknown, or if the rollout is waiting.
     #[serde(skip)]
     pub expected_end: Option<Timestamp>,
     /// The operator commands, such as `liftlock resume`, that the coordinator would accept now.
@@ -139,10 +139,10 @@ pub struct RolloutNodeView {
     /// The time at which the agent disconnected; `None` while it is connected.
     #[serde(skip)]
     pub absent_since: Option<Timestamp>,
-    /// Whether the agent is not connected because its certificate was revoked.
+    /// Whether the agent is disconnected because its certificate was revoked.
     #[serde(skip)]
     pub revoked: bool,
-    /// Whether the node's present or last lease is for a rollback.
+    /// Whether the node's current or last lease is for a rollback.
     #[serde(skip)]
     pub rolls_back: bool,
 }
@@ -153,7 +153,7 @@ pub struct LeaseTime {
     /// The duration of the lease in seconds, from the moment when the agent receives the lease to
     /// the end of the last step.
     pub lease_s: Option<f64>,
-    /// The part of the lease during which commands such as kubeadm ran, in seconds.
+    /// How long commands such as kubeadm ran during the lease, in seconds.
     pub child_s: Option<f64>,
     /// The part of the lease during which steps waited for Kubernetes, in seconds.
     pub wait_s: Option<f64>,
@@ -214,8 +214,8 @@ impl From<v1::Rollout> for RolloutView {
     }
 }
 
-/// Guesses which operator commands the coordinator would accept now. This is needed for older
-/// coordinators, which do not report the accepted commands.
+/// Guesses which operator commands the coordinator would accept now. The guess is needed because
+/// older coordinators do not report which commands they would accept.
 fn likely_orders(phase: RolloutPhase, nodes: &[RolloutNodeView]) -> v1::AcceptedOrders {
     use RolloutPhase::{BetweenStops, Halted, Paused, Preparing, Running};
     let changed = |node: &&RolloutNodeView| node.phase == NodePhase::Failed && node.fencing_token.is_some();
@@ -312,9 +312,9 @@ impl RolloutView {
         self.raised() == self.total()
     }
 
-    /// Returns whether the rollout will do nothing more by itself. This is true if it has ended, or
-    /// if it has halted and no node holds a lease. It is false between two stops of a path, because
-    /// the next stop starts automatically.
+    /// Returns whether the rollout will do nothing more by itself. Returns true if the rollout has
+    /// ended, or if it has halted and no node holds a lease. Returns false between two stops of a
+    /// path, because the next stop starts automatically.
     pub fn is_at_rest(&self) -> bool {
         match self.phase {
             // Even in a halted rollout, a worker that holds a lease continues until its work is
@@ -326,8 +326,8 @@ impl RolloutView {
         }
     }
 
-    /// Returns whether this node holds a lease or still waits for one. Always returns false if the
-    /// rollout will do nothing more by itself ([`Self::is_at_rest`]).
+    /// Returns whether this node holds a lease or still waits for one. Returns false for every node
+    /// if the rollout has ended, or has halted with no lease still held ([`Self::is_at_rest`]).
     pub(crate) fn is_unfinished(&self, node: &str) -> bool {
         use NodePhase::{Leased, Pending, Prepared, ToRetry, ToRollBack};
         let node = self.nodes.iter().find(|one| one.name == node);
@@ -337,7 +337,7 @@ impl RolloutView {
     }
 
     /// Returns the reason why the rollout waits. Returns `None` if the rollout does not wait, or if
-    /// it needs an operator to continue.
+    /// it cannot continue until an operator acts.
     pub fn waits(&self) -> Option<&str> {
         self.reason.as_deref().filter(|_| self.phase == RolloutPhase::Running)
     }
@@ -385,13 +385,13 @@ impl RolloutView {
         Some(format!("{what} {}{left}", clock(Some(end))))
     }
 
-    /// Returns whether `liftlock retry` is useful for this node. This is true if the node has
-    /// failed or was rolled back. It is also true if the node waits because its upgrade would lose
-    /// settings that an operator has changed.
+    /// Returns whether `liftlock retry` is useful for this node. That is the case if the node has
+    /// failed or was rolled back. It is also the case if the rollout waits at this node because the
+    /// upgrade would overwrite settings that an operator has changed.
     pub fn can_retry(&self, node: &RolloutNodeView) -> bool {
         use NodePhase::{Failed, Quarantined, RolledBack};
-        // If another node has failed to roll back, the rollback of the cluster does not count as
-        // ended.
+        // A rollback of the cluster counts as ended only if no node is in the phase `Failed`,
+        // because that phase can mean that the node's rollback failed.
         let has_rollback_ended = || !self.nodes.iter().any(|other| other.phase == Failed);
         let has_failed = self.phase != RolloutPhase::RollingBack
             && (matches!(node.phase, Failed | Quarantined)
@@ -404,8 +404,8 @@ impl RolloutView {
     /// Returns advice on what an operator can do now. The advice names only commands that the
     /// coordinator would accept. It is empty if the operator does not need to act.
     pub fn advice(&self) -> String {
-        // While the coordinator cannot write to its store, it refuses every command.
-        // `Self::standstill` gives the advice for this case.
+        // Return no advice while the coordinator cannot write to its store, because the coordinator
+        // then refuses every command. `Self::standstill` explains what to do in this case.
         if self.waits_for == Some(Cause::Store) {
             return String::new();
         }
@@ -423,8 +423,8 @@ impl RolloutView {
                     self.to_version
                 )
             }
-            // The message says "At least" because more nodes may run the new version: those whose
-            // upgrade or rollback is incomplete.
+            // The message says "At least" because nodes with an incomplete upgrade or rollback may
+            // also run the new version.
             RolloutPhase::Aborted if self.raised() > 0 => format!(
                 "At least {} of {} nodes run {}. `liftlock plan {}` shows how to upgrade the others.",
                 self.raised(),
@@ -440,7 +440,8 @@ impl RolloutView {
         }
     }
 
-    /// Returns advice that lists the commands which continue or end a halted rollout.
+    /// Returns advice for the operator of a halted rollout. The advice lists the commands that
+    /// continue or end the rollout.
     fn advice_on_halt(&self) -> String {
         let retry = |phase: NodePhase| {
             let nodes = self.nodes.iter().filter(|node| node.phase == phase);
@@ -577,7 +578,7 @@ impl RolloutView {
         table
     }
 
-    /// A table of the nodes with every column.
+    /// The wide table of the nodes. It includes all columns.
     fn wide_table(&self, now: Timestamp) -> Table {
         let mut table = Table::new(&[
             "NODE", "ROLE", "PHASE", "LEASE", "STEP", "TIME", "COMMANDS", "WAITS", "SNAPSHOT", "OVERHEAD",
@@ -627,7 +628,7 @@ impl RolloutView {
             let then: Vec<&str> = then.collect();
             let _ = writeln!(text, "Next stops: {}", then.join(" → "));
         }
-        // If a failed node has halted the rollout, omit the rollout's reason here. The node's
+        // If the rollout has halted because a node failed, do not print the reason here. The node's
         // failure is printed below the table.
         let below = self.phase == RolloutPhase::Halted && !self.is_raised();
         let is_first = |reason: &str| standstill.as_ref().is_some_and(|first| first.why.starts_with(reason));

@@ -17,12 +17,12 @@ use crate::view::time::{clock, elapsed};
 /// less time.
 const ABSENT: SignedDuration = SignedDuration::from_mins(5);
 
-/// The time for which pods may block a drain before the rollout counts as stuck. Most disruption
-/// budgets block a drain only briefly, until the replacements of the evicted pods are ready.
+/// How long pods may block a drain before the rollout counts as stuck. Usually a disruption budget
+/// delays a drain only briefly, until the replacements of the evicted pods are ready.
 const BLOCKED: SignedDuration = SignedDuration::from_mins(2);
 
-/// The time for which a step may run before the rollout counts as stuck. The agent's own time
-/// limits are shorter for nearly all commands.
+/// How long a step may run before the rollout counts as stuck. For nearly all commands, the agent's
+/// own time limit is shorter.
 const STEP: SignedDuration = SignedDuration::from_mins(30);
 
 /// Why a rollout makes no progress.
@@ -78,8 +78,8 @@ impl RolloutView {
         }
     }
 
-    /// Describes why a rollout is stuck when the coordinator cannot write to its store. The
-    /// coordinator then refuses every change of the rollout.
+    /// Explains that the rollout is stuck because the coordinator cannot write to its store. In
+    /// this state, the coordinator refuses every change to the rollout.
     fn without_store(&self) -> Standstill {
         Standstill {
             stuck: true,
@@ -127,8 +127,9 @@ impl RolloutView {
         }
         let mut nodes = self.nodes.iter();
         match self.phase {
-            // All connected nodes prepare at the same time. So during the preparation, the rollout
-            // counts as waiting for a node only if that node is disconnected.
+            // While nodes are being prepared, only a disconnected node counts as the node that the
+            // rollout waits for. Connected nodes are all prepared at the same time, so none of them
+            // is next in line.
             RolloutPhase::Preparing => nodes.find(|node| node.phase == NodePhase::Pending && !node.connected),
             RolloutPhase::Running => nodes.find(|node| {
                 matches!(node.phase, NodePhase::Pending | NodePhase::Prepared | NodePhase::ToRetry)
@@ -306,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn status_names_a_systemd_unit_that_still_runs_although_its_lease_was_revoked() {
+    fn status_names_a_systemd_unit_that_keeps_running_after_the_lease_is_revoked() {
         let waits = |minutes| {
             let last_output = left_running("liftlock-kubeadm.service");
             line(v1::RolloutPhase::Running, "", v1::RolloutNode { last_output, ..at("", minutes) })
@@ -333,7 +334,7 @@ mod tests {
     /// The view shows a rollback as "on hold" only if the coordinator has set the field
     /// `waits_for`.
     #[test]
-    fn automatic_rollback_is_shown_as_on_hold_only_if_the_coordinator_reports_a_cause() {
+    fn rollback_is_shown_as_on_hold_only_if_the_coordinator_reports_a_reason_for_waiting() {
         let rollout = |waits_for: &str| v1::Rollout {
             phase: v1::RolloutPhase::RollingBack.into(),
             reason: "w2: step drain: a budget allows none".to_owned(),
@@ -350,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn waiting_time_is_counted_from_when_the_agent_disconnected() {
+    fn status_counts_the_wait_for_an_agent_from_the_time_of_its_disconnection() {
         let rollout = v1::Rollout {
             phase: v1::RolloutPhase::Running.into(),
             reason: "w1 is next, but no agent is connected there".to_owned(),

@@ -8,12 +8,12 @@ use crate::view::wrap::in_column;
 /// The number of spaces between two columns.
 const GAP: usize = 2;
 
-/// The minimum width of a column that contains sentences. If the terminal is too narrow for this
-/// width, the table leaves out other columns.
+/// The minimum width of a column that contains sentences. If the terminal is too narrow to give
+/// such a column this width, the table leaves out other columns.
 const READABLE: usize = 24;
 
-/// A table of texts for people. Each column is as wide as its widest cell, if the terminal is wide
-/// enough.
+/// A table that is printed for people to read. If the terminal is wide enough, each column is as
+/// wide as its widest cell.
 #[derive(Debug, Clone)]
 pub struct Table {
     heading: Vec<Cell>,

@@ -154,7 +154,7 @@ fn plan_table_lists_nodes_with_their_commands() {
 }
 
 #[test]
-fn plan_table_shows_how_options_of_the_upgrade_change_its_steps() {
+fn plan_table_shows_how_policy_options_change_the_upgrade_steps() {
     let policy = Policy {
         drain_timeout_seconds: 90,
         delete_unmanaged_pods: true,
@@ -168,7 +168,7 @@ fn plan_table_shows_how_options_of_the_upgrade_change_its_steps() {
 }
 
 #[test]
-fn plan_with_redeploy_shows_the_command_that_replaces_the_system() {
+fn redeploy_plan_shows_the_command_that_replaces_the_operating_system() {
     let mut plan = plan_between("v1.20.2", "v1.20.9", Policy { redeploy: true, ..Policy::default() });
     for node in &mut plan.nodes {
         let command = ["/usr/local/sbin/replace-system".to_owned(), "--image=node".to_owned()];
@@ -212,7 +212,7 @@ fn status_of_a_waiting_rollout_shows_why_it_waits() {
 /// A failed taint update does not put the rollout on hold. The progress log reports the failure
 /// only once.
 #[test]
-fn status_reports_a_failed_taint_update() {
+fn status_reports_that_a_taint_could_not_be_updated() {
     let taint = "liftlock.dev/not-raised could not be brought up to date by cp1".to_owned();
     let before = RolloutView::from(running());
     let now = RolloutView::from(v1::Rollout { taint: taint.clone(), ..running() });
@@ -304,13 +304,13 @@ fn path() -> PlanAnswerView {
 }
 
 #[test]
-fn output_for_a_path_shows_the_summary_of_all_stops_and_then_the_commands() {
+fn plan_output_for_a_multi_minor_upgrade_shows_the_summary_before_the_commands() {
     assert_snapshot!(PlanAnswerView { with_commands: true, ..path() }.table(Paint::OFF));
     assert_snapshot!(path().table(Paint::OFF));
 }
 
 #[test]
-fn plan_shows_which_settings_are_kept() {
+fn plan_shows_which_custom_node_settings_the_upgrade_keeps() {
     let edit = |file: &str, setting: &str, value: &str, fate, instead: &str| Edit {
         file: file.to_owned(),
         setting: setting.to_owned(),
@@ -513,7 +513,7 @@ fn halted_rollout_shows_the_failure_and_what_the_operator_can_do() {
 }
 
 #[test]
-fn advice_contains_only_commands_that_the_coordinator_accepts() {
+fn rollout_status_suggests_only_commands_that_are_currently_allowed() {
     let back = v1::RolloutNode { phase: v1::NodePhase::RolledBack.into(), ..leased() };
     let advice = |phase, rollback_of_all| {
         let accepted_orders = Some(v1::AcceptedOrders { rollback_of_all, ..v1::AcceptedOrders::default() });
@@ -705,13 +705,13 @@ fn liftlock_get_prints_a_valid_upgradeplan_document() {
     }
 }
 
-/// The texts that describe what has changed in a rollout since `before`.
+/// Returns a text for each change in a rollout between the views `before` and `now`.
 fn texts(before: Option<&RolloutView>, now: &RolloutView) -> Vec<String> {
     changes(before, now).into_iter().map(|change| change.text).collect()
 }
 
 #[test]
-fn log_lists_each_change_once() {
+fn progress_log_lists_each_change_of_the_rollout_once() {
     let states: Vec<RolloutView> = [
         rollout(v1::RolloutPhase::Preparing, node("cp2", v1::Role::ControlPlane, v1::NodePhase::Pending)),
         rollout(v1::RolloutPhase::Running, node("cp2", v1::Role::ControlPlane, v1::NodePhase::Prepared)),
@@ -790,7 +790,7 @@ fn node_table_shows_versions_and_agents() {
 }
 
 #[test]
-fn state_of_nodes_is_unknown_until_a_control_plane_reports_it() {
+fn node_table_shows_unknown_until_a_control_plane_reports_the_state_of_the_nodes() {
     let mut nodes = nodes();
     for node in &mut nodes.nodes {
         (node.cluster_node, node.facts) = (None, None);

@@ -23,15 +23,15 @@ pub struct TokensView(pub Vec<TokenView>);
 pub struct TokenView {
     /// The token's id, for `liftlock token revoke`.
     pub id: String,
-    /// The role of whoever uses the token: `node`, `operator` or `viewer`.
+    /// The role for which the token was created: `node`, `operator` or `viewer`.
     pub subject: String,
     /// The node's or the operator's name.
     pub name: String,
     /// The time at which the token expires.
     pub expires_at: Option<Timestamp>,
-    /// Whether the token was exchanged for a certificate, or was revoked.
+    /// True if the token was exchanged for a certificate. Also true if the token was revoked.
     pub used: bool,
-    /// Whether the token was revoked. Missing if it was not.
+    /// True if the token was revoked. Otherwise the field is omitted.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub revoked: bool,
     /// For a node's token, the node's role. For an operator's token, the operator's rights,

@@ -14,8 +14,8 @@ use crate::view::{View, said, value_name};
 /// count.
 const NAMED: usize = 3;
 
-/// Every Kubernetes version that a node runs or can install, or that the operator's catalogue
-/// lists.
+/// A list of Kubernetes versions. It includes each version that a node runs, that a node can
+/// install, or that is in the operator's catalogue.
 #[derive(Debug, Serialize)]
 pub struct VersionsView {
     /// The file that lists the approved versions. Null if there is none: then every available

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use textwrap::core::display_width;
 use textwrap::{Options, WordSeparator, WordSplitter};
 
-/// A no-break space. [`wrapped`] never breaks a line at it, and replaces it with an ordinary space.
+/// A no-break space. [`wrapped`] prints it as an ordinary space, but never breaks a line there.
 pub(super) const NO_BREAK: &str = "\u{a0}";
 
 /// Wraps all lines that are wider than the terminal. Continuations are indented by two more spaces.
@@ -56,7 +56,7 @@ mod tests {
     use crate::view::paint::{Paint, Tone};
 
     #[test]
-    fn only_long_lines_are_wrapped_at_word_boundaries() {
+    fn long_lines_are_wrapped_between_words_and_short_lines_are_unchanged() {
         let text = "w1 has no agent: install\n  kube-system: pods are not ready\n\nshort  line \n";
         let expected =
             "w1 has no agent:\n  install\n  kube-system: pods\n    are not ready\n\nshort  line \n";
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn command_stays_on_one_line_even_if_it_is_too_long() {
+    fn text_wrapping_never_splits_a_command_across_lines() {
         let text = "see `kubectl get nodes -o wide` there; it's `odd";
         assert_eq!(wrapped(text, 24), "see\n  `kubectl get nodes -o wide`\n  there; it's `odd");
         let command = Paint::OFF.within(Some(10)).whole("  $ apt-get install kubeadm");

@@ -39,7 +39,7 @@ pub struct Share {
     pub steps: Vec<Step>,
     /// The steps of a rollback. `None` if a rollback only undoes `steps`.
     pub rollback_steps: Option<Vec<Step>>,
-    /// Whether the plan says that every failure rolls back the whole cluster.
+    /// Whether the plan requires a rollback of the whole cluster after any failure.
     pub rolls_back_on_failure: bool,
     /// The hashes of the cluster's CA certificates: `sha256:…`.
     pub cluster_ca: Vec<String>,
@@ -56,7 +56,7 @@ pub struct Share {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Position {
-    /// When the path was first signed, in milliseconds since the Unix epoch.
+    /// When the upgrade path was first signed, in milliseconds since the Unix epoch.
     pub proposed_at_ms: u64,
     /// The index of the plan in its upgrade path, counted from 0.
     pub stop: usize,
@@ -71,10 +71,10 @@ pub enum Work {
     /// Undo the steps of an upgrade that has failed or was interrupted. This is allowed even after
     /// the signatures have expired, so that no node stays half upgraded.
     UndoUnfinished,
-    /// Roll back after a failure, because the plan's policy requires it.
+    /// A rollback that the plan's policy requires after a failure.
     RollBackOnFailure,
-    /// Roll back because an operator has ordered it. Such a rollback needs an additional signature,
-    /// so that the coordinator cannot start it without an operator.
+    /// Roll back because an operator has ordered it. Such a rollback needs an additional signature.
+    /// This prevents the coordinator from starting the rollback on its own.
     RollBackOnOrder,
 }
 
@@ -101,13 +101,13 @@ pub struct Signers {
     pub required: usize,
 }
 
-/// The error if a node lacks the valid signatures that its work requires.
+/// The error returned if a plan or rollback lacks the valid signatures that the node requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Unsigned {
     /// Too few operators have signed the upgrade.
     #[error(
-        "the plan needs valid signatures from {required} of the keys in the node's agent.toml, but has \
-         {valid}{}: run `liftlock approve --sign KEY`",
+        "the plan needs valid signatures from {required} of the keys in the node's agent.toml, but the \
+         number of valid signatures is {valid}{}: run `liftlock approve --sign KEY`",
         if *expired { ", because a signature has expired" } else { "" }
     )]
     Upgrade {
@@ -124,8 +124,8 @@ pub enum Unsigned {
 }
 
 impl Signers {
-    /// Checks whether these signatures allow the work at `now_ms`, in milliseconds since the Unix
-    /// epoch. Signatures of unknown keys do not count, and each key counts once.
+    /// Checks whether `signatures` allow `work` at the time `now_ms` (in milliseconds since the
+    /// Unix epoch). Signatures of unknown keys do not count, and each key counts once.
     pub fn check(&self, work: Work, signatures: &[Signed], now_ms: u64) -> Result<(), Unsigned> {
         let count = |purpose: Purpose, at_ms: u64| {
             let valid = signatures.iter().filter(|one| one.purpose == purpose && at_ms < one.expires_at_ms);
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn signed_rollback_also_needs_the_upgrade_signatures_which_may_have_expired() {
+    fn rollback_signature_also_needs_the_upgrade_signatures_but_those_may_be_expired() {
         let upgrade = [signed("alice", Purpose::Raise, 10), signed("bob", Purpose::Raise, 10)];
         let rollback = [signed("carol", Purpose::RollBack, 100)];
         let both = [upgrade.as_slice(), &rollback].concat();

@@ -1,5 +1,5 @@
-//! Operators' signatures, in the format of `ssh-keygen -Y sign`. So operators can use SSH keys that
-//! they have already, also in ssh-agent or on a hardware token.
+//! Operators' signatures, in the format of `ssh-keygen -Y sign`. This format lets operators use
+//! their existing SSH keys, including keys in ssh-agent or on a hardware token.
 
 use std::fmt::Write as _;
 
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signature_is_invalid_for_a_different_merkle_root_or_purpose_or_expiry_or_namespace() {
+    fn signature_is_invalid_if_any_signed_field_or_the_namespace_is_changed() {
         let (key, root) = (PrivateKey::from(Ed25519Keypair::from_seed(&[7; 32])), [1; 32]);
         let sign = |namespace| {
             let text = statement(&root, Purpose::Raise, 5);

@@ -1,5 +1,5 @@
-//! A Merkle tree of SHA-256 hashes. Its root depends on every leaf, and a few hashes prove that one
-//! leaf belongs to the root.
+//! A Merkle tree of SHA-256 hashes. The root hash depends on every leaf. A few hashes are enough to
+//! prove that a leaf is part of the tree with that root.
 
 use sha2::{Digest, Sha256};
 

@@ -53,7 +53,7 @@ pub fn apt_upgrade(package: &str, version: &str) -> Argv {
     [install, options, with_version(&[package], "=", version)].concat()
 }
 
-/// `apt-mark hold`: puts packages on hold again, because an installation has removed the hold.
+/// `apt-mark hold`: puts packages back on hold after an installation has removed their hold.
 pub fn apt_hold(packages: &[&str]) -> Argv {
     [argv(&["apt-mark", "hold"]), argv(packages)].concat()
 }
@@ -96,7 +96,7 @@ pub fn dpkg_deb_extract(package: &str, folder: &str) -> Argv {
     argv(&["dpkg-deb", "--extract", package, folder])
 }
 
-/// `apt-cache madison`: prints every version of the packages that the repositories offer.
+/// `apt-cache madison`: prints every version of `packages` that is available in the repositories.
 pub fn apt_madison(packages: &[&str]) -> Argv {
     [argv(&["apt-cache", "madison"]), argv(packages)].concat()
 }
@@ -146,8 +146,8 @@ pub fn apt_with_sources(mut argv: Argv, sources: &AptSources<'_>) -> Argv {
     argv
 }
 
-/// `apt-get update` for a single file of the machine's package sources. The package lists of all
-/// other sources stay unchanged.
+/// `apt-get update` for only the package sources that are defined in `file`. The package lists of
+/// all other sources stay unchanged.
 pub fn apt_update_from(file: &str) -> Argv {
     let mut argv = Apt.refresh();
     argv.extend([

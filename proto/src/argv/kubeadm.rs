@@ -15,9 +15,9 @@ pub fn kubeadm_upgrade_apply(version: KubernetesVersion, ignored: &[String]) -> 
 /// within 15 s, or within 60 s from 1.36 on.
 ///
 /// Liftlock ignores this check when it repeats an upgrade or rolls back. In these cases the API
-/// server may just have been unavailable. After such an outage, a kubelet can take up to 60 s to
-/// notice the Job's pod, so the check could fail. The repair of a half-upgraded control plane must
-/// not depend on this check.
+/// server may have been unavailable shortly before. After such an outage, a kubelet can take up to
+/// 60 s to notice the Job's pod, so the check could fail. The repair of a half-upgraded control
+/// plane must not depend on this check.
 const JOB: &str = "CreateJob";
 
 /// Repeats or reverts an upgrade: `kubeadm upgrade apply v1.36.2 --force --yes
@@ -42,9 +42,9 @@ pub const PHASES: u16 = 32;
 const NEWER_COREDNS: [&str; 2] = ["CoreDNSUnsupportedPlugins", "CoreDNSMigration"];
 
 /// The command that rolls back to an earlier version. It must run with the kubeadm of that version.
-/// kubeadm cannot downgrade `CoreDNS`, so the command skips `CoreDNS` if this kubeadm version can
-/// skip phases: `kubeadm upgrade apply v1.35.3 --force --yes --ignore-preflight-errors=…
-/// --skip-phases=addon/coredns`.
+/// kubeadm cannot downgrade `CoreDNS`, so the command skips `CoreDNS` if that kubeadm supports
+/// `--skip-phases`. Example: `kubeadm upgrade apply v1.35.3 --force --yes
+/// --ignore-preflight-errors=… --skip-phases=addon/coredns`.
 pub fn kubeadm_upgrade_apply_back(version: KubernetesVersion, ignored: &[String]) -> Argv {
     if version.minor < PHASES {
         return kubeadm_upgrade_apply_force(version, ignored);
@@ -56,8 +56,8 @@ pub fn kubeadm_upgrade_apply_back(version: KubernetesVersion, ignored: &[String]
 
 /// The kubeadm command that Liftlock uses after a restore of etcd. It updates kubeadm-config,
 /// kubelet-config and kube-proxy to the version that the nodes run. From Kubernetes 1.32 on, the
-/// command changes neither the node's files nor `CoreDNS`, which therefore keep the operator's
-/// settings. The command ignores errors of the preflight checks that `ignored` names.
+/// command leaves the node's files and `CoreDNS` unchanged, so the operator's settings in them are
+/// kept. `ignored` lists the preflight checks whose errors the command ignores.
 pub fn kubeadm_upgrade_objects(version: KubernetesVersion, ignored: &[String]) -> Argv {
     let mut argv = kubeadm_upgrade_apply_force(version, ignored);
     if version.minor >= PHASES {
@@ -180,8 +180,8 @@ pub fn kubeadm_version() -> Argv {
     argv(&["kubeadm", "version", "--output=short"])
 }
 
-/// Returns the newest version of kubeadm's configuration API that kubeadm `version` reads without a
-/// warning. Kubernetes 1.22 added v1beta3, and 1.31 added v1beta4
+/// Returns the newest version of kubeadm's configuration API that the given kubeadm release reads
+/// without a warning. Kubernetes 1.22 added v1beta3, and 1.31 added v1beta4
 /// (<https://kubernetes.io/docs/reference/config-api/>).
 pub fn kubeadm_api_version(version: KubernetesVersion) -> &'static str {
     match version.minor {

@@ -64,13 +64,13 @@ pub fn kubelet_version() -> Argv {
 /// The packages of a node's Kubernetes programs.
 pub const KUBERNETES_PACKAGES: [&str; 3] = ["kubeadm", "kubelet", "kubectl"];
 
-/// The commands that the agent runs with a package manager during an upgrade. The plan shows the
-/// same commands.
+/// The package manager's commands that the agent runs during an upgrade. The plan shows the same
+/// commands.
 pub trait PackageCommands: Send + Sync {
     /// Updates the package lists of the repositories.
     fn refresh(&self) -> Argv;
-    /// Downloads packages of a version without installing them. A package manager without a
-    /// download folder of its own stores them in `folder`.
+    /// Downloads `packages` at the given version without installing them. If the package manager
+    /// has no download folder of its own, it stores the packages in `folder`.
     fn fetch(&self, packages: &[&str], version: KubernetesVersion, folder: &str) -> Argv;
     /// Installs `packages` at the given Kubernetes version. Any package revision of this version is
     /// accepted.
@@ -101,7 +101,7 @@ fn package_command(step: &Step, by: &dyn PackageCommands) -> Option<Argv> {
 
 /// All commands with which a step changes a node, in order. A step that only calls an API or
 /// handles files has no commands. If necessary, the agent also runs [`dpkg_configure`] before an
-/// installation, and [`apt_hold`] after it for packages that were held.
+/// installation. After the installation, it runs [`apt_hold`] for the packages that were on hold.
 pub fn commands(step: &Step, source: &PackageSource) -> Vec<Argv> {
     let from_repositories = source.directory.is_none();
     let by = package_commands(source.manager).filter(|_| from_repositories);
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn agent_upgrade_does_not_override_held_or_excluded_packages() {
+    fn upgrading_the_agent_package_respects_apt_holds_and_dnf_excludes() {
         let by_apt = apt_upgrade("liftlock-agent", "0.2.0-1");
         assert_eq!(by_apt.last().map(String::as_str), Some("liftlock-agent=0.2.0-1"));
         assert!(!by_apt.iter().any(|word| word.contains("held")), "{by_apt:?}");
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn dpkg_query_format_escapes_tabs_and_newlines() {
+    fn dpkg_query_format_string_uses_escape_sequences_for_tabs_and_newlines() {
         let query = dpkg_query("kube*");
         assert_eq!(query[2], "--showformat=${Package}\\t${Version}\\t${db:Status-Abbrev}\\n");
     }

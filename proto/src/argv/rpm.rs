@@ -24,8 +24,9 @@ pub trait RpmCommands: PackageCommands {
     /// Installs package files that were downloaded from a repository. Their dependencies come from
     /// the repositories.
     fn downloaded_files(&self, files: &[String]) -> Argv;
-    /// Changes a command so that it respects the operator's list of excluded packages. Without this
-    /// change, the commands ignore the list, so that they can install the Kubernetes packages.
+    /// Changes a command so that it respects the operator's list of excluded packages. By default,
+    /// commands ignore this list, because it could prevent the installation of the Kubernetes
+    /// packages.
     fn with_excludes(&self, argv: Argv) -> Argv {
         argv
     }

@@ -1,4 +1,4 @@
-//! The commands of systemctl and journalctl.
+//! The command lines that run systemctl and journalctl.
 
 use super::{Argv, argv};
 

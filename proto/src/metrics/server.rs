@@ -1,5 +1,5 @@
-//! Answers requests for metrics over HTTP. The server has its own limits, so that it cannot use up
-//! the connections that agents and operators need.
+//! Serves metrics over HTTP. The metrics server has its own limits, so that its clients cannot use
+//! up the connections that agents and operators need.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -51,8 +51,8 @@ async fn listen(address: SocketAddr) -> TcpListener {
             Ok(listener) => return listener,
             Err(error) if !logged => {
                 tracing::error!(
-                    "metrics cannot be served at {address}: {error}; the program continues without them and tries again \
-                     every {} s: free this port, or set metrics-listen to another address",
+                    "cannot serve metrics at {address}: {error}. The program continues without metrics, \
+                     and tries again every {} s. Free this port, or set metrics-listen to another address",
                     RETRY.as_secs()
                 );
                 logged = true;

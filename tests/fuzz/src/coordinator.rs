@@ -72,7 +72,8 @@ struct Coordinator {
     agents: BTreeMap<NodeName, (SessionId, watch::Sender<Last>)>,
 }
 
-/// The last facts and the last answer of an agent. The agent repeats them whenever it is asked.
+/// The most recent facts and answer of an agent. The agent sends them again whenever the
+/// coordinator asks.
 #[derive(Clone, Default)]
 struct Last {
     facts: Box<v1::NodeFacts>,
@@ -94,8 +95,8 @@ impl Coordinator {
                 }
             };
         }
-        // The coordinator refuses most of these calls. Ignore the result, so that the remaining
-        // messages are processed too.
+        // The coordinator refuses most operator calls that the fuzzer generates. Ignore the result,
+        // so that the remaining messages are processed too.
         _ = call! {
             3 list_gates 4 apply 5 get_proposal 6 approve 7 get 8 watch 9 edit 10 pause 11 resume 12 abort
             13 retry 14 rollback 15 preview 16 list_nodes 17 list_versions 18 create_token 19 create_tokens
@@ -112,8 +113,8 @@ impl Coordinator {
     }
 
     fn enroll(&self, request: &v1::EnrollRequest) -> Option<()> {
-        // Parse the certificate request here, so that the fuzzer reaches the parser. The keeper
-        // would parse it only if the request had the secret of a join token.
+        // Parse the certificate request here, so that the fuzzer reaches the parser. For a
+        // request with a join token, the keeper would parse it only if the token were valid.
         _ = CheckedRequest::parse(&request.csr_der);
         self.keeper.enroll(request).ok().map(drop)
     }
@@ -170,8 +171,8 @@ fn next<M: Message + Default>(bytes: &mut &[u8]) -> Option<M> {
     M::decode_length_delimited(bytes).ok()
 }
 
-/// Makes a TLS connection with an operator's certificate to a port of this process. A real
-/// handshake is the only way to create a [`Connection`] that has a certificate.
+/// Opens a TLS connection to a port of this process, and authenticates with an operator's
+/// certificate. A real handshake is the only way to create a [`Connection`] that has a certificate.
 async fn connect_operator(authority: &Authority, folder: &std::path::Path) -> Option<Connection> {
     let chain = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).ok().map(|only| vec![only]);
     let key = |pem: &str| PrivateKeyDer::from_pem_slice(pem.as_bytes()).ok();

@@ -88,9 +88,9 @@ fn reply(kind: Kind) -> Option<String> {
         Kind::Commands(commands) => text(&LogsView::new(&node, commands, true)),
         Kind::Checkup(checkup) => checks(checkup.checks),
         Kind::Etcd(etcd) => restore(node, etcd),
-        // Only format these answers with `Debug`. The answers about workloads, add-ons and
-        // invitations are covered by the fuzz target `to_coordinator`. The other answers in this
-        // list contain only plain values.
+        // For these answers, `Debug` formatting is enough. The fuzz target `to_coordinator` covers
+        // the answers about workloads, add-ons and invitations. The other answers in this list
+        // contain only plain values.
         other @ (Kind::Workloads(_)
         | Kind::Addons(_)
         | Kind::Invitation(_)

@@ -113,8 +113,8 @@ impl Chromium {
     pub async fn until(&self, expression: &str) -> Result<()> {
         let end = tokio::time::Instant::now() + LIMIT;
         loop {
-            // An error here is not final: the expression cannot be evaluated while the browser
-            // loads another page.
+            // Keep trying after an error. Errors are expected while the browser loads another page,
+            // because the expression cannot be evaluated during that time.
             let value = self.value(expression).await;
             if matches!(value, Ok(Value::Bool(true))) {
                 return Ok(());

@@ -18,8 +18,8 @@ use crate::demo::playground::Releases;
 use crate::standin::node::Tempo;
 
 /// Upgrades a simulated cluster of 3 control planes and 3 workers with the real coordinator and
-/// agents, and kills one agent in the middle. It needs neither root nor a network, and leaves
-/// nothing behind.
+/// agents. Kills one agent during the upgrade. The demo needs neither root nor a network, and
+/// leaves nothing behind.
 #[derive(Debug, Parser)]
 #[command(name = "cargo demo", mut_args(with_hold))]
 pub struct Options {
@@ -30,8 +30,8 @@ pub struct Options {
     /// Make the upgrade this many times slower, so that it is easier to follow.
     #[arg(long, value_name = "FACTOR", default_value_t = 1.0)]
     pace: f64,
-    /// Do not upgrade. Start 3 control planes and 2 workers for the `liftlock` commands that you type
-    /// in another terminal, and wait for Ctrl-C.
+    /// Do not upgrade. Start 3 control planes and 2 workers, and wait for Ctrl-C. Meanwhile you can
+    /// run `liftlock` commands in another terminal.
     #[arg(long, conflicts_with = "json")]
     hold: bool,
     #[command(flatten)]
@@ -55,8 +55,8 @@ pub async fn main() -> ExitCode {
         narrator.line("Building the programs, if they are not built yet");
         return hold(&narrator, options.releases, tempo).await;
     }
-    // However the demo ends, the fleet is dropped. This stops all its processes and removes its
-    // folders.
+    // The fleet is dropped no matter how the demo ends. Dropping the fleet stops all its processes
+    // and removes its folders.
     let ended = tokio::select! {
         ended = story::tell(&narrator, tempo) => ended,
         () = interrupted() => return was_interrupted(&narrator),
@@ -79,7 +79,8 @@ pub async fn main() -> ExitCode {
     }
 }
 
-/// Starts a cluster for the commands that the user types, and waits for Ctrl-C.
+/// Starts a simulated cluster on which the user can try commands. Keeps the cluster running until
+/// the user presses Ctrl-C.
 async fn hold(narrator: &Narrator, releases: Releases, tempo: Tempo) -> ExitCode {
     playground::hold(narrator, releases, tempo).await.unwrap_or_else(|error| {
         eprintln(&format_args!("error: {error:#}"));

@@ -27,7 +27,7 @@ impl Narrator {
     }
 
     fn write(&self, text: &str) {
-        // If the reader has closed the pipe, the demo continues.
+        // Ignore write errors, so that the demo continues even if its output pipe is closed.
         _ = if self.to_stderr {
             std::io::stderr().write_all(text.as_bytes())
         } else {
@@ -61,7 +61,7 @@ impl Narrator {
         self.line(&format!("{}{}", " ".repeat(INDENT), self.paint("32", text)));
     }
 
-    /// Starts a line for a node. Its steps follow.
+    /// Starts an output line with the name of a node. The node's steps are printed after the name.
     pub(super) fn node(&self, name: &str) {
         self.write(&self.paint("1", &format!("  {name:<width$}", width = INDENT - 2)));
         self.column.set(INDENT);

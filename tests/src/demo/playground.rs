@@ -31,17 +31,18 @@ const RESTART: Duration = Duration::from_secs(1);
 /// The node on which the user of the demo can cause a failure.
 const FAILS: &str = "w1";
 
-/// A loopback address that no stand-in node uses. If a port is taken on this address, that shows
-/// that another program listens on this port on all addresses (the wildcard address).
+/// A loopback address that no simulated node uses. It serves to detect a program that listens on a
+/// port at the wildcard address: binding to the same port at this address then fails.
 const SPARE: Ipv4Addr = Ipv4Addr::new(127, 64, 0, 1);
 
-/// The Kubernetes releases of the cluster.
+/// The Kubernetes version that the cluster runs, and the version to upgrade to.
 #[derive(Debug, Clone, Copy, Args)]
 pub(super) struct Releases {
     /// The version that the cluster runs.
     #[arg(long = "version", value_name = "VERSION", default_value_t = story::FROM)]
     from: KubernetesVersion,
-    /// The version to upgrade to. It may be several minors away.
+    /// The version to upgrade to. It may be several minor versions newer than the cluster's
+    /// version.
     #[arg(long, value_name = "VERSION", default_value_t = story::TO)]
     to: KubernetesVersion,
 }
@@ -62,8 +63,8 @@ impl Releases {
         Ok(())
     }
 
-    /// The target, and one release of each minor version between the current version and the
-    /// target.
+    /// Returns one release of each minor version that lies between the current version and the
+    /// target version. The target version follows as the last entry.
     fn offered(self) -> Vec<KubernetesVersion> {
         let stops = (self.from.minor + 1..self.to.minor).map(|minor| KubernetesVersion::new(1, minor, 0));
         stops.chain([self.to]).collect()
@@ -135,7 +136,8 @@ fn environment(programs: &str, identity: &str, coordinator: &str) -> String {
     )
 }
 
-/// Prints how to use the cluster. `fault` is the file that makes a node fail, quoted for a shell.
+/// Prints instructions for using the cluster. `fault` is the shell-quoted path of a file. The user
+/// can create this file to make a node's upgrade fail.
 fn explain(narrator: &Narrator, releases: Releases, environment: &str, fault: &str) {
     let Releases { from, to } = releases;
     narrator.heading("The cluster is ready. Copy this line into another terminal:");
@@ -176,7 +178,8 @@ mod tests {
         assert_eq!(offered, ["v1.34.0", "v1.35.0", "v1.36.2"]);
     }
 
-    /// A target is invalid if its minor version is unknown, or if it is not newer than the cluster.
+    /// A target version is invalid if Liftlock does not know its minor version, or if it is not
+    /// newer than the cluster's version.
     #[test]
     fn demo_refuses_an_invalid_target_version() {
         releases("v1.33.4", "v1.33.5").check().unwrap();

@@ -41,7 +41,8 @@ pub(super) struct Recovered {
     pub(super) node: String,
     /// The step that was running when the agent was killed.
     pub(super) killed_at: String,
-    /// Whether the lease continued with the same token, and kubeadm was not started a second time.
+    /// True if the lease continued with the same fencing token and kubeadm did not start a second
+    /// time.
     pub(super) resumed: bool,
 }
 

@@ -141,9 +141,9 @@ async fn follow(narrator: &Narrator, fleet: &mut Fleet, fault: &Fault) -> Result
                     _ => last = Some(rollout),
                 }
             }
-            // At each tick, check whether a program has reached the injected fault. This check is
-            // in the body of the branch, not in its `if` guard, because `select!` would evaluate
-            // the guard again only after a message from the coordinator.
+            // At each tick, check whether a program has reached the injected fault. Do not move
+            // this check into the branch's `if` guard: `select!` would then repeat the check only
+            // when the coordinator sends a message.
             _ = looks.tick(), if told.killed.is_none() => {
                 if !fault.was_reached() {
                     continue;
@@ -188,8 +188,8 @@ fn tell_nodes(narrator: &Narrator, told: &mut Told, rollout: &Rollout) -> Result
     Ok(())
 }
 
-/// Kills the agent while its kubeadm replaces the manifest of kube-apiserver: at this moment the
-/// node has no such manifest.
+/// Kills the agent while kubeadm is replacing the manifest of kube-apiserver. At this moment,
+/// kubeadm has removed the old manifest and has not written the new one yet.
 fn kill(narrator: &Narrator, fleet: &mut Fleet, node: &RolloutNode) -> Result<()> {
     let machine = fleet.cluster.machine(&node.name)?;
     ensure!(

@@ -207,8 +207,8 @@ impl Victim {
         }
     }
 
-    /// Orders the agent to run the steps of `forged` as preparation steps, which need no lease.
-    /// Waits for the agent's report, and returns the reason if a step has failed.
+    /// Orders the agent to run `forged.steps` as preparation steps. Preparation steps need no
+    /// lease. Waits for the agent's report. If a step has failed, returns the reason.
     pub async fn prepare(&mut self, forged: &Forged) -> Result<Result<(), String>> {
         self.orders.send(Order::Prepare(v1::Prepare {
             plan_id: PlanId::of_hash(&forged.plan)?.to_string(),

@@ -37,7 +37,7 @@ const API_TIMEOUT: u32 = 20;
 pub const STORE: &str = "/mnt/persistent/liftlock";
 
 /// The file with the key that encrypts a node's export ([`Terms::export_key`]). The export is the
-/// data that an agent saves before its node's system is replaced. This file survives the
+/// data that an agent saves before its node's system is replaced. The key file survives the
 /// replacement.
 pub const EXPORT_KEY: &str = "/mnt/persistent/export.key";
 
@@ -92,7 +92,8 @@ pub struct Terms {
     /// The number of seconds for which an agent waits for an unavailable Kubernetes API. Set a
     /// short time if the test expects a step to fail with this timeout.
     pub api_timeout: Option<u32>,
-    /// Each agent's configuration has a command that replaces the whole system of its node.
+    /// Whether each agent is configured with a command that replaces its node's whole operating
+    /// system.
     pub redeploy: bool,
     /// Each agent's configuration has the hook `note`, which runs the program [`NOTE`].
     pub hooks: bool,
@@ -100,10 +101,11 @@ pub struct Terms {
     pub offline: bool,
     /// The coordinator watches the folder [`Fleet::plans`], and applies the document in it.
     pub follow_plans: bool,
-    /// The coordinator watches `UpgradePlan` objects and applies them, with the permissions in
-    /// deploy/kubernetes.
+    /// The coordinator watches `UpgradePlan` objects and applies them. It has the permissions that
+    /// the manifests in deploy/kubernetes grant.
     pub follow_objects: bool,
-    /// The coordinator uses the list of approved versions in the file [`Fleet::catalogue`].
+    /// Whether the coordinator uses a list of approved versions. The list is in the file
+    /// [`Fleet::catalogue`].
     pub catalogue: bool,
     /// The coordinator's setting `on-node`: the node on which the coordinator runs.
     pub on_node: Option<&'static str>,
@@ -112,8 +114,9 @@ pub struct Terms {
     /// How many of the operators in [`keys::SIGNERS`] must sign a plan before the agents run it.
     /// With 0, the agents accept unsigned plans.
     pub signatures: usize,
-    /// If [`Self::redeploy`] is set too, each agent encrypts the data that it saves for the new
-    /// system. The key is in the file [`EXPORT_KEY`], which the test must write on each node.
+    /// Whether each agent encrypts the data that it saves for the new system. This has an effect
+    /// only with [`Self::redeploy`]. The test must write the key to the file [`EXPORT_KEY`] on each
+    /// node.
     pub export_key: bool,
     /// The executable to run as the coordinator, for example that of an earlier release. `None`
     /// selects the current version.
@@ -124,8 +127,8 @@ pub struct Terms {
 }
 
 impl Fleet {
-    /// Creates a cluster, starts a coordinator and an agent on each node, and waits until every
-    /// node has reported its facts.
+    /// Creates a cluster, and starts one coordinator. Then starts an agent on each node, and waits
+    /// until every node has reported its facts.
     pub async fn start(shape: &Shape) -> Result<Self> {
         Self::start_on(shape, Terms::default()).await
     }
@@ -389,9 +392,9 @@ impl Fleet {
         Ok(())
     }
 
-    /// The arguments that make `liftlock-agent` import its saved data after the node's system was
-    /// replaced. The arguments give the name and the folders of the stand-in node, and the folder
-    /// with the saved data ([`STORE`]).
+    /// Returns the arguments for `liftlock-agent redeploy import`. This command imports the saved
+    /// data after the node's system has been replaced. The arguments specify the stand-in node's
+    /// name, its folders, and the folder with the saved data ([`STORE`]).
     fn import_command(&self, node: &str) -> Result<Vec<String>> {
         let tree = &self.cluster.machine(node)?.tree;
         let key = self.terms.export_key.then(|| format!("--key-file={EXPORT_KEY}"));
@@ -406,7 +409,8 @@ impl Fleet {
         Ok(arguments.into_iter().chain(key).collect())
     }
 
-    /// Starts the import of a node's data and does not wait for its end.
+    /// Starts importing the data that a node saved before its system was replaced. Does not wait
+    /// for the import to end.
     pub fn start_import(&self, node: &str) -> Result<Process> {
         let command = self.import_command(node)?;
         Process::start(self.binaries, &self.binaries.agent, &command, &[], &self.log(node))
@@ -499,7 +503,7 @@ impl Fleet {
         self.agents.values().chain(halves).chain(&self.coordinator).map(Process::id).chain(units).collect()
     }
 
-    /// Runs the agent's program and waits for its end.
+    /// Runs `liftlock-agent` with these arguments and waits until it exits.
     pub async fn agent_program(&self, arguments: &[&str]) -> Result<Output> {
         process::run(&self.binaries.agent, arguments, &[]).await
     }
@@ -509,7 +513,7 @@ impl Fleet {
         self.cli_as(&self.operator_identity(), arguments).await
     }
 
-    /// Runs `liftlock` with the identity in this folder.
+    /// Runs `liftlock` with the identity that is stored in the folder `identity`.
     pub async fn cli_as(&self, identity: &Utf8Path, arguments: &[&str]) -> Result<Output> {
         self.cli_reading(identity, arguments, "").await
     }

@@ -24,9 +24,9 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts a program, and appends its output to a log. The stand-in binary acts as a launcher:
-    /// it asks the kernel to kill the process when its parent dies, and then calls `exec` to run
-    /// the program.
+    /// Starts a program, and appends its output to a log. The program is launched through the
+    /// binary that implements the fake programs. This launcher asks the kernel to kill the new
+    /// process when the parent process dies. Then it calls `exec` to run the program.
     pub fn start(
         binaries: &Binaries,
         program: &Utf8Path,

@@ -19,8 +19,8 @@ use crate::standin::manifest::registry;
 use crate::standin::packages::Dpkg;
 use crate::standin::release::{Release, STATIC_PODS};
 
-/// Checks that every control-plane container, kubelet and package is at `version`. Also checks the
-/// version in the `ConfigMap` kubeadm-config.
+/// Checks that all kubelets, all Kubernetes packages and all containers of the control plane have
+/// `version`. Also checks the version in the `ConfigMap` kubeadm-config.
 pub fn everything_runs(fleet: &Fleet, version: KubernetesVersion) -> Result<String> {
     let cluster = &fleet.cluster;
     let release = Release(version);
@@ -119,8 +119,8 @@ pub fn backups_are_whole(fleet: &Fleet) -> Result<String> {
     let (mut files, mut snapshots) = (0, 0);
     for machine in fleet.cluster.machines() {
         let node = &machine.facts.name;
-        // Ignore backups that a rollback has marked as `closed`. An upgrade after the rollback does
-        // not reuse them, but makes a new backup.
+        // Ignore backups that contain the file `closed`. A rollback creates this file, so that the
+        // next upgrade makes a new backup instead of reusing the old one.
         let mut backups = backups_of(fleet, node)?;
         backups.retain(|backup| !backup.join("closed").exists());
         let [backup] = backups.as_slice() else {
@@ -134,8 +134,8 @@ pub fn backups_are_whole(fleet: &Fleet) -> Result<String> {
     ))
 }
 
-/// Checks that only root can read a backup, that its files match its index, and that its snapshot
-/// matches its SHA-256. Returns the number of files.
+/// Checks a backup: only root can read it, its files match its index, and its etcd snapshot has a
+/// correct SHA-256. Returns the number of files.
 pub fn backup_is_whole(backup: &Utf8Path, has_snapshot: bool) -> Result<usize> {
     let files = private_files(backup)?;
     let index = backup.join("index.json");

@@ -104,8 +104,8 @@ pub enum Mixture {
     /// Unsynced file contents survive, but unsynced changes of file names do not.
     BytesOnly,
     /// A random part of the unsynced data survives. Each unsynced block of a file is kept or lost
-    /// at random. Changes to file names are kept up to a random point in time. The value is the
-    /// seed for these choices.
+    /// at random. Changes to file names survive only if they were made before a random point in
+    /// time. The number is the seed for these random choices.
     Some(u64),
 }
 
@@ -114,14 +114,15 @@ impl Mixture {
         [Self::Nothing, Self::Everything, Self::LastWriteTorn, Self::NamesOnly, Self::BytesOnly];
 }
 
-/// The smallest part of a write that a disk stores or loses, in bytes.
+/// The size of a disk block in bytes. In a power cut, each block of a write is either stored
+/// completely or lost completely.
 const BLOCK: usize = 512;
 
 impl Recording {
     /// Returns the distinct states that a power cut can leave. The cut can come before or after any
-    /// system call. At each of these points, the function tries every non-random [`Mixture`] and
-    /// some random ones. `mixtures` is the number of random ones. If there are more than `limit`
-    /// states, the function returns an evenly spread sample.
+    /// system call. At each of these points, the function tries every non-random [`Mixture`] and as
+    /// many random ones as `mixtures` says. If there are more than `limit` states, the function
+    /// returns an evenly spread sample.
     pub fn states(&self, mixtures: u64, limit: usize) -> Vec<State> {
         let mut states: Vec<State> = Vec::new();
         let mut seen = BTreeSet::new();
@@ -238,7 +239,7 @@ fn write(content: &mut Vec<u8>, offset: u64, bytes: &[u8]) {
     }
 }
 
-/// The files and folders that have survived, with their contents.
+/// The files and folders that survive the power cut, with their contents.
 fn entries(made: &[Call], mixture: Mixture, contents: &BTreeMap<u64, Vec<u8>>, dice: &mut Dice) -> Entries {
     let mut synced_at: BTreeMap<&Path, usize> = BTreeMap::new();
     for (at, call) in made.iter().enumerate() {

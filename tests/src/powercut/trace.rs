@@ -20,8 +20,9 @@ use nix::unistd::Pid;
 
 use super::disk::{Call, Recording};
 
-/// The file in which the traced child process reports which data it has stored durably. The file is
-/// next to `folder`, the folder whose changes are recorded.
+/// Returns the path of the acknowledgement file. The traced child process reports in this file
+/// which data it has stored durably. The file is next to `folder`, the folder whose changes are
+/// recorded.
 pub fn acknowledgements(folder: &Path) -> PathBuf {
     folder.with_extension("acknowledged")
 }
@@ -34,8 +35,8 @@ pub fn wait_to_be_followed() -> Result<()> {
     Ok(())
 }
 
-/// Runs a child that calls [`wait_to_be_followed`], and records the child's changes below `folder`
-/// until the child ends.
+/// Runs a child process, and records its changes below `folder` until it exits. The child must call
+/// [`wait_to_be_followed`].
 pub fn record(command: &mut Command, folder: &Path) -> Result<Recording> {
     let child = command.spawn().context("cannot start the child process")?;
     let process = Pid::from_raw(child.id().cast_signed());
@@ -103,7 +104,7 @@ enum Entered {
         path: PathBuf,
         is_new: bool,
     },
-    /// Writes at an offset, or at the file's position.
+    /// Writes to a file at `offset`. If `offset` is `None`, writes at the file's current position.
     Write {
         descriptor: u64,
         offset: Option<u64>,
@@ -161,8 +162,8 @@ impl Tracer {
         })
     }
 
-    /// Handles the start of legacy system calls such as `open` and `rename`, which newer processor
-    /// architectures do not have.
+    /// Handles a traced thread's entry into a legacy system call, such as `open` or `rename`. Newer
+    /// processor architectures do not have these calls.
     #[cfg(target_arch = "x86_64")]
     fn enter_old(&self, thread: Pid, number: c_long, args: [u64; 6]) -> Result<Option<Entered>> {
         let here = |path: u64| path_at(thread, HERE, path);
@@ -285,8 +286,8 @@ struct OpenFile {
 /// `AT_FDCWD` as the argument of a call.
 const HERE: u64 = libc::AT_FDCWD.cast_unsigned() as u64;
 
-/// Returns the path that a system call such as `openat` refers to. The call passes the descriptor
-/// of a folder and a path relative to this folder.
+/// Returns the full path that a system call such as `openat` refers to. Such a system call takes
+/// two arguments for the path: a folder's descriptor, and a path relative to that folder.
 fn path_at(thread: Pid, folder: u64, path: u64) -> Result<PathBuf> {
     let path = text(thread, path)?;
     if path.is_absolute() {

@@ -46,7 +46,7 @@ impl Dice {
         self.within(0..100) < percent
     }
 
-    /// A random element of `of`; `None` if there is none.
+    /// Returns a random element of the slice, or `None` if the slice is empty.
     pub fn one<'a, T>(&mut self, of: &'a [T]) -> Option<&'a T> {
         let count = u64::try_from(of.len()).unwrap_or(u64::MAX);
         of.get(usize::try_from(self.within(0..count)).unwrap_or_default())

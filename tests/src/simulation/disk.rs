@@ -64,7 +64,7 @@ impl SimulatedDisk {
         Self { machine: Some(machine.clone()), ..self }
     }
 
-    /// Makes the disk full, or makes room on it.
+    /// Simulates a full disk if `full` is true, and a disk with free space otherwise.
     pub(super) fn fill(&self, full: bool) {
         lock(&self.state).full = full;
     }

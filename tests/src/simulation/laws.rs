@@ -17,7 +17,7 @@ use super::violation::{Law, Violation};
 use super::workload::{NEW, Wanted};
 use crate::standin::release::STATIC_PODS;
 
-/// The checks of the invariants, and their state. Clones share the state.
+/// Checks the invariants, and holds the state that these checks need. Clones share the state.
 #[derive(Clone, Default)]
 pub(super) struct Laws(Arc<Mutex<State>>);
 
@@ -41,10 +41,10 @@ pub(super) struct State {
     wanted: Option<Wanted>,
     /// How often each kind of fault has occurred.
     pub(super) struck: BTreeMap<&'static str, u64>,
-    /// The planned faults that are triggered by an agent's action: a change to its node, an append
-    /// to its journal, or a wait.
+    /// The planned faults that an agent's action triggers. Such an action is a change to the node,
+    /// an append to the journal, or a wait.
     pub(super) misfortunes: Vec<Misfortune>,
-    /// The agents and machines that a fault has hit, and that the simulation must stop next.
+    /// The agents and machines that the simulation must stop next, because a fault has hit them.
     pub(super) ended: Vec<(String, End, Duration)>,
 }
 
@@ -54,8 +54,8 @@ struct NodeLaws {
     /// The time at which each lease of the agent expires, as far as the agent knows.
     held_until: BTreeMap<u64, Duration>,
     /// The last plan for which the node was backed up. Later leases of the same plan reuse this
-    /// backup. So a later lease may repair the node before it has completed its own backup step,
-    /// without violating `Law::BackupFirst`.
+    /// backup. So `Law::BackupFirst` allows the agent to repair the node under such a lease, even
+    /// before that lease's backup step is complete.
     backed_up: Option<String>,
     /// True while the node imports the data that was saved before its system was replaced.
     imports: bool,
@@ -204,8 +204,8 @@ impl Laws {
         }
     }
 
-    /// Records whether a node is importing the data that was saved before its system was replaced.
-    /// The import runs before the agent starts on the new system.
+    /// Records whether a node is importing its saved data. The data was saved before the node's
+    /// system was replaced. The import runs on the new system, before the agent starts.
     pub(super) fn imports(&self, node: &str, imports: bool) {
         self.lock().node(node).imports = imports;
     }
@@ -272,8 +272,8 @@ impl Laws {
         });
     }
 
-    /// Counts an append to a node's journal. If a fault interrupts this append, the function
-    /// returns how much of the record reaches the disk.
+    /// Counts one more write to a node's journal. If a fault interrupts this write, returns how
+    /// much of the record reaches the disk.
     pub(super) fn append(&self, node: &str) -> Option<Arrives> {
         let mut state = self.lock();
         let appends = &mut state.node(node).appends;
@@ -290,8 +290,8 @@ impl Laws {
         arrives
     }
 
-    /// Records that this node's agent is waiting, and counts these waits. If a fault is scheduled
-    /// for the wait with this number, the fault stops the agent or its machine.
+    /// Records that this node's agent has paused at another `await`. If the schedule has a fault
+    /// for this `await`, the fault stops the agent or its machine.
     pub(super) fn awaits(&self, node: &str) {
         let mut state = self.lock();
         let awaits = &mut state.node(node).awaits;
@@ -443,8 +443,8 @@ impl State {
         let runs = |member: &str| {
             world.machine(member).is_some_and(|machine| machine.containers.contains_key("etcd"))
         };
-        // Do not check etcd's members after a power cut. The power cut may have stopped a member,
-        // and that does not mean that the node was replaced incorrectly.
+        // Do not check etcd's members after a power cut. A member may be down because of the power
+        // cut, even though the node was replaced correctly.
         if !self.struck.contains_key("power-cut")
             && let Some(seen) = membership_is_broken(members, runs)
         {
@@ -502,7 +502,7 @@ impl NodeLaws {
 
 impl Watch for Laws {
     fn before(&self, world: &World, node: &str, change: &str) -> Option<Fault> {
-        // Do not check a download or a change of Liftlock's taint. These actions disrupt nothing
+        // Do not check image pulls or changes to Liftlock's taint. These actions disrupt nothing
         // and need no lease.
         if change.starts_with("pull ") || change.starts_with("mark ") {
             return None;

@@ -62,8 +62,8 @@ pub(super) struct Ledger {
     lines: Vec<Line>,
     goes_on: bool,
     passed_over: BTreeSet<String>,
-    /// The pools that currently keep the rollout paused: they are finished and have the setting
-    /// `pause_after`. The set is cleared when an operator resumes the rollout.
+    /// The finished pools that have the setting `pause_after`. While this set is not empty, the
+    /// rollout stays paused. The set is cleared when an operator resumes the rollout.
     owed: BTreeSet<usize>,
     /// The time at which the simulation started.
     began: Duration,
@@ -85,7 +85,7 @@ struct Line {
     raised_at: Option<Duration>,
 }
 
-/// The changes that one commit to the store makes to the newest rollout.
+/// How the newest rollout changes in one commit to the store.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Written {
     /// The new states of nodes, each with the node's position in the plan.
@@ -140,7 +140,7 @@ impl Bounds {
         }
     }
 
-    /// Whether both nodes are workers that may have a lease at the same time.
+    /// Whether `node` and `other` are two workers that are allowed to hold leases at the same time.
     pub(super) fn side_by_side(&self, node: &str, other: &str) -> bool {
         let (worker, beside) = (self.workers.get(node), self.workers.get(other));
         node != other && worker.is_some() && worker == beside && self.at_once(node) > 1
@@ -166,7 +166,7 @@ impl Ledger {
         &self.bounds
     }
 
-    /// Records the start of a rollout of these nodes. They are in the order of the plan.
+    /// Records the start of a rollout. `nodes` lists the rollout's nodes in the order of the plan.
     pub(super) fn begin(&mut self, nodes: Vec<String>) {
         let line = |name| Line { name, state: NodeState::Pending, raised_at: None };
         self.lines = nodes.into_iter().map(line).collect();
@@ -316,7 +316,7 @@ impl Ledger {
         self.lines.iter().filter(own)
     }
 
-    /// The canaries of a pool, which are its first workers. Skipped workers do not count.
+    /// The canaries of a pool: the pool's first workers, not counting skipped workers.
     fn canaries(&self, pool: usize) -> impl Iterator<Item = &Line> {
         let canary = self.bounds.pools.get(pool).and_then(|bound| bound.canary);
         let count = canary.map_or(0, |canary| usize::try_from(canary.nodes).unwrap_or(usize::MAX));
@@ -340,8 +340,8 @@ impl Ledger {
     }
 
     /// Returns whether this node has a failure that the failure budget does not cover. The budget
-    /// covers only failed upgrades of workers that are not canaries, and at most `failure_budget`
-    /// of them.
+    /// covers only failed upgrades of workers that are not canaries. It covers at most
+    /// `failure_budget` of these failures.
     fn is_beyond_the_failure_budget(&self, line: &Line) -> bool {
         let bearable = |line: &Line| {
             matches!(line.state, NodeState::Failed { purpose: Purpose::Raise, .. })
@@ -356,8 +356,8 @@ impl Ledger {
         }
     }
 
-    /// The finished pools that have the setting `pause_after`. After each of them, the rollout must
-    /// wait until an operator resumes it.
+    /// Returns the pools that are finished and have the setting `pause_after`. After each such
+    /// pool, the rollout must pause until an operator resumes it.
     fn done(&self) -> BTreeSet<usize> {
         let is_done = |line: &Line| match line.state {
             NodeState::Raised { .. } => true,
@@ -385,8 +385,8 @@ fn is_away(state: &NodeState) -> bool {
     matches!(state, NodeState::Leased { .. } | NodeState::Failed { .. } | NodeState::ToRetry { .. })
 }
 
-/// Returns whether a node's rollback has ended, which means that the node is rolled back or has
-/// failed.
+/// Returns whether a node's rollback has ended. This is true if the node's state is `RolledBack` or
+/// `Failed`.
 fn settled(state: &NodeState) -> bool {
     matches!(state, NodeState::RolledBack { .. } | NodeState::Failed { .. })
 }

@@ -1,5 +1,6 @@
 //! Runs a large number of schedules. A schedule is a simulated rollout with its faults. If a
-//! schedule breaks an invariant, this module removes the faults that are not needed to break it.
+//! schedule violates an invariant, this module shrinks the schedule: it keeps only the faults that
+//! are needed to reproduce the violation.
 
 use std::collections::BTreeMap;
 use std::num::ParseFloatError;
@@ -30,8 +31,8 @@ struct Args {
     /// simulated, and everything that happens in it is printed.
     #[arg(long)]
     schedules: Option<u64>,
-    /// The random seed of the first rollout. The seed determines the faults of a rollout, and
-    /// increases by 1 for each further rollout.
+    /// The random seed of the first rollout. For each further rollout, the seed increases by 1. A
+    /// rollout's seed determines its faults.
     #[arg(long)]
     seed: Option<u64>,
     /// The number of threads [default: the number of processors].
@@ -81,7 +82,8 @@ pub struct Report {
 }
 
 impl Report {
-    /// The average duration, number of events and number of faults per schedule.
+    /// Returns three averages per schedule: the duration, the number of events and the number of
+    /// faults.
     fn of_each(&self) -> Result<(Duration, f64, f64)> {
         let schedules: f64 = self.schedules.max(1).to_string().parse()?;
         let each = |count: u64| Ok::<_, ParseFloatError>(count.to_string().parse::<f64>()? / schedules);
@@ -149,7 +151,8 @@ pub(super) fn run_one(
     })
 }
 
-/// Runs the schedules of these seeds, and stops at the first one that breaks an invariant.
+/// Runs one schedule for each seed, starting at `first_seed`. Stops after `schedules` schedules, or
+/// at the first schedule that breaks an invariant.
 pub fn simulate(
     first_seed: u64,
     schedules: u64,

@@ -59,13 +59,13 @@ impl Outside {
         self.answers_at = None;
     }
 
-    /// The time at which the running hook ends or Prometheus answers, whichever is earlier.
+    /// The time of the next event: the end of the running hook, or the answer from Prometheus.
     pub(super) fn next(&self) -> Option<Duration> {
         self.call.iter().map(|call| call.ends_at).chain(self.answers_at).min()
     }
 
-    /// Starts and ends hooks, and asks Prometheus for alerts. Returns whether there was anything to
-    /// do.
+    /// Starts or ends a simulated hook call, and asks the simulated Prometheus for alerts. Returns
+    /// whether there was anything to do.
     pub(super) fn go_on(&mut self, keeper: &Keeper, now: Duration) -> bool {
         self.hooks(keeper, now) | self.prometheus(keeper, now)
     }

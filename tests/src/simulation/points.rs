@@ -1,7 +1,11 @@
 //! Interrupts a simulated upgrade and a simulated rollback at every point where a crash could
-//! matter. Each run has one interruption. The points are: before every change to a node, at every
-//! append to the node's journal, during each of the node's commands, before and after every commit
-//! to the coordinator's store, and every few seconds.
+//! matter. Each run is interrupted at one of these points:
+//!
+//! - before a change to a node
+//! - at an append to the node's journal
+//! - during a command on the node
+//! - before or after a commit to the coordinator's store
+//! - at a fixed time; these times are a few seconds apart
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,12 +24,12 @@ use super::violation::{Law, Violation};
 /// agent's lease to expire.
 const AWAY: Duration = Duration::from_secs(45);
 
-/// The interval between the outage start times that are tested. Each run tests one start time: in
-/// run n, the outage starts at n × `EVERY`.
+/// How much later the outage starts in each run than in the previous run. In run n, the outage
+/// starts at n × `EVERY`.
 const EVERY: Duration = Duration::from_secs(3);
 
-/// The number of the change that fails on the worker `w1`. Changes are counted from 1. The failed
-/// step is not retried, so the failure causes a rollback of the cluster.
+/// Says which change to the worker `w1` fails. The changes are counted from 1. The failed step is
+/// not retried, so the failure causes a rollback of the cluster.
 const FAILS: u64 = 6;
 
 /// Returns one fault of each kind. The caller uses [`at_point`] to schedule each fault at a point
@@ -49,7 +53,8 @@ fn faults() -> Vec<Misfortune> {
     faults
 }
 
-/// Returns `fault`, changed so that it occurs at the nth of its possible points, counted from 1.
+/// Returns `fault`, rescheduled to occur at its `n`th opportunity, such as the `n`th commit to the
+/// store. `n` starts at 1.
 fn at_point(mut fault: Misfortune, n: u64) -> Misfortune {
     match &mut fault {
         Misfortune::Ends { at: Moment::Change(nth) | Moment::Append(nth, _), .. }

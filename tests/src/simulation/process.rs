@@ -1,5 +1,5 @@
-//! Simulates the process of an agent. It runs the agent's real session, engine and steps as futures
-//! that the simulation polls.
+//! Simulates an agent's process. The agent's real session, engine and steps run as futures, and the
+//! simulation polls these futures.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};

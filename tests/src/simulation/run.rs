@@ -1,5 +1,5 @@
-//! Runs one schedule to its end: the agents, a coordinator, the network between them and an
-//! operator, in one thread and in virtual time.
+//! Runs the simulation of one schedule to its end. The simulation includes the agents, a
+//! coordinator, their network and an operator. All of them run in one thread and in virtual time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ use super::violation::{Law, Violation};
 use super::wire::{Arrived, NodeLine, Wire};
 use super::workload::{FROM, NEW, TO, TOO_LONG, WINDOW, Wanted};
 
-/// How many messages can wait for an agent. The coordinator's service has the same limit.
+/// How many messages can be queued for an agent. The coordinator's gRPC service has the same limit.
 const OUTBOX: usize = 64;
 
 /// The time limit of a simulated rollout. If a rollout takes longer, the simulation reports that it
@@ -47,8 +47,7 @@ const PATIENCE: Duration = Duration::from_hours(6);
 /// arrive, and the kubelets finish their work.
 const AFTERMATH: Duration = Duration::from_secs(90);
 
-/// The time after which the kernel has written cached data to the disk, even if no program has
-/// synced the data.
+/// The kernel writes cached data to the disk within this time, even if no program syncs the data.
 const WRITE_BACK: Duration = Duration::from_secs(35);
 
 /// How long the deliberate bug [`Sabotage::OldFirst`] is active.
@@ -80,7 +79,7 @@ pub struct Ended {
 pub enum Outcome {
     /// Every node runs the target version.
     Raised,
-    /// Every node is as it was before.
+    /// Every node is in the same state as before the rollout.
     RolledBack,
     /// An operator has aborted the rollout.
     Aborted,
@@ -104,7 +103,7 @@ struct Simulation<'a> {
     outside: Outside,
     /// The time at which the stopped coordinator starts again.
     coordinator_back: Option<Duration>,
-    /// The faults with a fixed time, in order.
+    /// The faults that are scheduled for a fixed time, earliest first.
     timed: BTreeMap<(Duration, usize), Misfortune>,
     began: Duration,
     now: Duration,
@@ -316,7 +315,7 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    /// The newest rollout, if the coordinator runs and has one.
+    /// The newest rollout. `None` if there is no rollout, or if the coordinator is not running.
     fn rollout(&self) -> Option<v1::Rollout> {
         self.keeper.as_ref()?.rollout(None).ok()
     }
@@ -593,7 +592,7 @@ impl<'a> Simulation<'a> {
                 }
             }
             // The session has already ended, so there is nothing to do. Either the agent has closed
-            // the stream, or it sent a message because it does not know about the end yet.
+            // the stream, or it has sent a message without knowing that the session has ended.
             (_, None) => {}
             (Some(said), Some(session)) => match keeper.hear(&name, session, said) {
                 Ok(true) => {}
@@ -606,9 +605,11 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    /// Does nothing unless the store has new commits. Records the state of the nodes at the start
-    /// of each stop of a path, except the first stop. Also simulates the deliberate bug
-    /// `Sabotage::TwoLeases`, if that bug is selected.
+    /// If the store has new commits, this function does two things:
+    ///
+    /// - If a stop of a path is starting, records the state of the nodes. The first stop is not
+    ///   recorded here.
+    /// - Simulates the deliberate bug `Sabotage::TwoLeases`, if that bug is selected.
     fn watch_grants(&mut self) {
         let commits = self.store.commits();
         if commits == self.seen_commits || self.keeper.is_none() {
@@ -621,8 +622,9 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    /// Records the state of the nodes at the start of the second or a later stop of a path. A
-    /// rollback at this stop must restore the recorded state.
+    /// Records the state of the nodes whenever a stop of a path starts. The first stop is not
+    /// recorded here. If a stop is rolled back, the nodes must return to the state that was
+    /// recorded for that stop.
     fn look_at_the_stop(&mut self) {
         let Some(stop) = self.store.newest().filter(|number| *number > 1) else { return };
         let begun = !self.store.leases().is_empty();
@@ -686,9 +688,9 @@ impl<'a> Simulation<'a> {
         true
     }
 
-    /// Returns whether an agent's message must be hidden from the coordinator. This is the case for
-    /// messages about the lease that the deliberate bug `Sabotage::OldFirst` has forged. If the
-    /// agent asks to renew that lease, this function answers in place of the coordinator.
+    /// Returns true if an agent's message must be hidden from the coordinator. The deliberate bug
+    /// `Sabotage::OldFirst` forges a lease, and messages about that lease are hidden. If the agent
+    /// asks to renew the forged lease, this function answers in place of the coordinator.
     fn listens_to_no(&self, node: &str, said: Option<&Said>) -> bool {
         if self.old_first() != Some(node) {
             return false;
@@ -958,9 +960,9 @@ impl<'a> Simulation<'a> {
                 self.operator.retries += 1;
                 Verb::Retry(node.name.clone())
             }
-            // An agent refuses a rollback if its node may have been changed but no journal says
-            // what to undo. Its error message recommends an abort, and the simulated operator
-            // follows this advice.
+            // An agent refuses a rollback in this case: its node may have been changed, and no
+            // journal records the changes. The agent's error message recommends an abort, and the
+            // simulated operator follows this advice.
             _ if rollout.reason.contains("`liftlock abort`") => Verb::Abort,
             _ => {
                 let seen = format!("neither a retry nor a rollback ends the rollout: {}", rollout.reason);

@@ -14,7 +14,7 @@ use liftlock_agent::steps;
 use liftlock_proto::argv::{self, Argv};
 use liftlock_proto::step::Step;
 
-/// A simulated fault in Liftlock's code.
+/// A deliberate bug that the simulation puts into Liftlock's code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Sabotage {
     /// The node forgets the fencing tokens that it has seen, and does not report them.

@@ -51,18 +51,18 @@ pub enum Misfortune {
     ChangeFails {
         /// The node's name.
         node: String,
-        /// The fault makes the nth change on this node fail, counted from 1.
+        /// Which change fails: 1 means the first change on this node, 2 the second, and so on.
         nth: u64,
     },
     /// A fault kills one of the agent's running commands.
     ChildDies {
         /// The node's name.
         node: String,
-        /// The command is killed just before the nth change that commands make on this node. The
-        /// count starts at 1.
+        /// The command is killed just before it makes change number `nth` to this node. The count
+        /// starts at 1 and includes the changes of all commands on this node.
         nth: u64,
     },
-    /// Something does not work for some time.
+    /// A component does not work for some time.
     Outage {
         /// The component that does not work during the outage.
         of: Outage,
@@ -88,7 +88,7 @@ pub enum Misfortune {
     },
     /// The coordinator is restored from a copy of its store.
     CoordinatorRestored {
-        /// The number of the commit after which the store was copied.
+        /// The number of a commit. The copy of the store was made after this commit.
         copy: u64,
         /// The time at which the copy is restored, measured from the start of the simulation.
         at: Duration,
@@ -122,7 +122,7 @@ pub enum Misfortune {
     },
 }
 
-/// A component that does not work for some time.
+/// A temporary outage of a component.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outage {
     /// The disk that holds the journal of the named node is full.
@@ -148,7 +148,7 @@ pub enum Moment {
     At(Duration),
 }
 
-/// The part of an appended journal record that reaches the disk before a crash.
+/// How much of a new journal record reaches the disk before a crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Arrives {
     /// No byte of the appended journal record reaches the disk.
@@ -164,7 +164,7 @@ impl Arrives {
     pub(super) const ALL: [Self; 3] = [Self::Nothing, Self::Half, Self::All];
 }
 
-/// The way in which a fault stops a node's agent or its machine.
+/// How a fault stops an agent or the agent's machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
     /// The agent's process ends. The commands that it started make no progress until the agent
@@ -174,8 +174,7 @@ pub enum End {
     AgentOnly,
     /// The machine loses its power.
     Power,
-    /// The machine loses power, and a static pod manifest that was moved shortly before the power
-    /// cut is lost.
+    /// The machine loses power shortly after a static pod manifest was moved. The manifest is lost.
     PowerAndManifest,
     /// The machine loses power, and a static pod manifest that was moved shortly before the power
     /// cut is left empty.
@@ -240,7 +239,8 @@ pub enum Verb {
 
 /// The usual time for the upgrade of one node in a simulated rollout, in milliseconds.
 const NODE_SPAN: u64 = 35_000;
-/// The usual time before the upgrade of the first node, in milliseconds.
+/// The usual time from the start of a simulated rollout until the first node's upgrade begins, in
+/// milliseconds.
 const START_SPAN: u64 = 5_000;
 
 impl Schedule {
@@ -252,7 +252,7 @@ impl Schedule {
         Surroundings::draw(schedule)
     }
 
-    /// Returns a schedule without faults, which upgrades every node by one minor version.
+    /// Returns a schedule that upgrades every node by one minor version and has no faults.
     pub fn plain(control_planes: usize, workers: usize) -> Self {
         Self {
             seed: 1,
@@ -277,8 +277,8 @@ impl Schedule {
         self
     }
 
-    /// Creates a schedule from a seed. Its rollout is a plain upgrade of every node by one minor
-    /// version.
+    /// Generates a schedule from a random seed. The scheduled rollout is a plain upgrade of every
+    /// node by one minor version.
     fn of_a_raise(seed: u64) -> Self {
         let mut dice = Dice::apart(seed, 1);
         let (control_planes, workers) = match dice.within(0..10) {
@@ -293,9 +293,9 @@ impl Schedule {
             1 | 2 => OnFailure::RollBackCluster,
             _ => OnFailure::Halt,
         };
-        // Use a separate random sequence to decide whether workers are upgraded in parallel. This
-        // decision does not affect the main sequence, so a recorded seed whose schedule has only
-        // one worker still produces that schedule.
+        // Use a separate random sequence to decide whether workers are upgraded in parallel. A draw
+        // from the main sequence would shift all later draws, and so change the schedules of the
+        // recorded seeds that have only one worker.
         let side_by_side = workers > 1 && Dice::apart(seed, 5).percent(60);
         let mut schedule = Self {
             seed,
@@ -324,16 +324,18 @@ impl Schedule {
         control_planes.chain(workers).chain(self.wanted.joins().map(str::to_owned)).collect()
     }
 
-    /// Returns whether the rollout must succeed without an operator. This is required if all faults
-    /// are temporary failures of processes, machines or networks, except in three cases:
+    /// Returns whether the rollout is expected to succeed without an operator's help. Success is
+    /// expected if every fault is a temporary failure of a process, a machine or a network. Even
+    /// then, the result is false in these three cases:
     /// - The plan itself needs an operator's decision.
     /// - More than one command is killed.
     /// - The power fails in a rollout that replaces the nodes' operating systems.
     pub fn needs_nobody(&self) -> bool {
         let children =
             self.misfortunes.iter().filter(|one| matches!(one, Misfortune::ChildDies { .. })).count();
-        // If the power fails during the replacement of a system, nobody knows whether the
-        // replacement command has changed anything. So an operator must decide.
+        // If the power fails while a node's operating system is being replaced, nobody knows
+        // whether the replacement command has changed anything. So an operator must decide how to
+        // continue.
         let power = |one: &Misfortune| matches!(one, Misfortune::Ends { what, .. } if what.cuts_power());
         let unclear = self.around.redeploy && self.misfortunes.iter().any(power);
         !self.wanted.asks()
@@ -342,10 +344,10 @@ impl Schedule {
             && self.misfortunes.iter().all(Misfortune::needs_nobody)
     }
 
-    /// Returns whether the simulated operator must eventually succeed in applying a plan. Normally
-    /// the answer is yes, because every simulated failure is temporary. The exception is a
-    /// coordinator that is restored from an old copy of its store. Such a coordinator may have
-    /// forgotten a running rollout, and then cannot make another plan.
+    /// Returns whether the simulation requires that the operator eventually applies a plan
+    /// successfully. Normally it does, because every simulated failure is temporary. Returns false
+    /// if the schedule restores the coordinator from an old copy of its store. Such a coordinator
+    /// may have forgotten a running rollout, and then cannot make another plan.
     pub fn must_be_applied(&self) -> bool {
         !self.misfortunes.iter().any(|one| matches!(one, Misfortune::CoordinatorRestored { .. }))
     }

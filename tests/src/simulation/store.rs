@@ -35,7 +35,7 @@ struct State {
     copies: BTreeMap<u64, Entries>,
     /// The planned faults that are triggered by a commit.
     misfortunes: Vec<Misfortune>,
-    /// The time for which the coordinator stays down. Set only if it has crashed at a commit.
+    /// How long the coordinator stays down. Set only if the coordinator has crashed at a commit.
     dead: Option<std::time::Duration>,
     /// How long the store stays full; `None` if the store has room.
     full: Option<std::time::Duration>,
@@ -61,7 +61,7 @@ impl SimulatedStore {
         lock(&self.state).dead
     }
 
-    /// The time for which the store stays full; `None` if the store has room.
+    /// How long the store stays full; `None` if the store has room.
     pub(super) fn full(&self) -> Option<std::time::Duration> {
         lock(&self.state).full
     }
@@ -103,7 +103,7 @@ impl SimulatedStore {
     }
 }
 
-/// The fields of a rollout's main record that the invariants need.
+/// A rollout's main record, reduced to the fields that the invariant checks need.
 #[derive(Deserialize)]
 struct Head {
     intent: Intent,
@@ -168,8 +168,8 @@ impl State {
 
     fn leases(&self) -> BTreeMap<usize, u64> {
         let states = self.nodes().filter_map(|(index, value)| {
-            // Only the record of a node with a lease starts with this prefix. Checking the prefix
-            // is faster than parsing every record.
+            // A node's record starts with this prefix only if the node holds a lease. Checking the
+            // prefix is faster than parsing every record.
             if !value.starts_with(br#"{"phase":"leased""#) {
                 return None;
             }

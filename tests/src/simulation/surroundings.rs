@@ -54,15 +54,15 @@ pub struct Surroundings {
 pub struct HookTerms {
     /// How long a successful call takes.
     pub takes: Duration,
-    /// The number of calls that fail before a call succeeds. The calls are counted separately for
-    /// each moment at which the hook runs, such as `before-node:w1`.
+    /// The number of calls that fail before a call succeeds. Each hook point, such as
+    /// `before-node:w1`, has its own count.
     pub fails: u32,
-    /// Whether the calls that fail do so by hanging until their time limit.
+    /// Whether a failing call hangs until its time limit is reached.
     pub hangs: bool,
 }
 
-/// A period in which an alert fires or Prometheus does not answer, so no upgrade of a node may
-/// start.
+/// A period in which an alert fires or Prometheus does not answer. No node's upgrade may start
+/// during this period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Alarm {
     /// The start of the period, as the time since the start of the simulation.

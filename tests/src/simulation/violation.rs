@@ -1,4 +1,4 @@
-//! The invariants, and the report of a broken one.
+//! The invariants that the simulation checks, and the report about a violated invariant.
 
 use std::fmt;
 
@@ -14,8 +14,8 @@ pub struct Violation {
 /// The invariants. The comment on each variant describes a violation of that invariant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Law {
-    /// Several nodes have a lease at the same time, and not all of them are workers that may be
-    /// upgraded in parallel.
+    /// Several nodes hold leases at the same time, although one of them must be upgraded alone.
+    /// Only workers can be allowed to upgrade in parallel.
     OneLease,
     /// A worker gets a lease although its pool has too many unavailable workers.
     Budget,
@@ -24,13 +24,13 @@ pub enum Law {
     CanaryFirst,
     /// A worker gets a lease although some control plane is not upgraded yet.
     ControlPlanesFirst,
-    /// The rollout must pause after a pool, but a worker of another pool gets a lease before an
-    /// operator has resumed the rollout.
+    /// A worker gets a lease during a planned pause after an earlier pool, before an operator has
+    /// resumed the rollout.
     PauseKept,
     /// A node gets a lease although the failures exceed the failure budget.
     FailuresBorne,
-    /// A node was skipped because its drain was blocked, and another node gets a lease before the
-    /// skipped node is rolled back.
+    /// The rollout skipped a node because the node's drain was blocked. Another node then got a
+    /// lease before the skipped node was rolled back.
     PutBackFirst,
     /// A node gets a lease outside of the maintenance windows.
     InWindow,
@@ -39,9 +39,10 @@ pub enum Law {
     HookFirst,
     /// A node gets a lease while an alert fires or Prometheus does not answer.
     AlertsHeard,
-    /// `liftlock edit` changes more than the maintenance windows, alerts and hooks of the rollout.
+    /// `liftlock edit` changes a part of the rollout that it must not change. It may change only
+    /// the maintenance windows, alerts and hooks.
     EditsConduct,
-    /// A plan is never applied, although nothing prevents it.
+    /// The rollout of a plan never starts, although nothing prevents it.
     Applied,
     /// A skipped node is not reported as skipped, or was not restored to its earlier state.
     PassedOver,
@@ -50,21 +51,22 @@ pub enum Law {
     Quorum,
     /// A node leaves before its replacement is Ready.
     NewBeforeOld,
-    /// A new lease gets a fencing token that is lower than or equal to the token of a lease that
-    /// has already started. Or two leases have the same token.
+    /// Two leases have the same fencing token, or the token of a new lease is not higher than the
+    /// tokens of all leases that have already started.
     TokensRise,
     /// The coordinator sends a lease that it has never stored.
     LeaseDurable,
-    /// A node is changed under an old lease after any node was changed under a newer lease. This is
-    /// allowed only if the two nodes are workers that may be upgraded in parallel.
+    /// A node is changed under an older lease after some node was already changed under a newer
+    /// lease. Exception: this is no violation if both nodes are workers that may be upgraded in
+    /// parallel.
     StaleLease,
     /// A node is changed under an expired lease.
     LapsedLease,
-    /// A node is changed without a durable record in its journal.
+    /// A node is changed before a record of the change is durable in the node's journal.
     IntentFirst,
     /// A node is changed before its backup exists.
     BackupFirst,
-    /// A backup is removed while the node holds a lease, or while some node is not upgraded yet.
+    /// A backup is removed while its node holds a lease, or before all nodes are upgraded.
     BackupsStay,
     /// kubeadm starts while a static pod manifest is missing.
     ManifestsBack,
@@ -74,7 +76,7 @@ pub enum Law {
     AsksNobody,
     /// A rollout never ends.
     Ends,
-    /// A node's final state differs from the state that the rollout reports.
+    /// A node's final state is not what the rollout reports about the node.
     EndIsTrue,
     /// Liftlock's code panics.
     NoPanic,

@@ -72,8 +72,8 @@ struct Connection {
     tell: mpsc::UnboundedSender<Result<CoordinatorMessage, Status>>,
     renewals: Renewals,
     session: Option<Session>,
-    /// The arrival time of the message that was last sent to the coordinator. Later messages must
-    /// not arrive before this time, so that the stream stays in order.
+    /// The time at which the most recently sent message arrives at the coordinator. Later messages
+    /// must not arrive before this time, so that the stream stays in order.
     last_up: Duration,
     /// The arrival time of the message that was last sent to the agent. Later messages must not
     /// arrive before this time, so that the stream stays in order.
@@ -92,7 +92,7 @@ struct Session {
 enum Delivery {
     /// A message to the coordinator; `None` if the agent has closed the stream.
     Up(Option<Box<Said>>),
-    /// A message to the agent; an error ends the stream.
+    /// A message to the agent, or an error that ends the stream.
     Down(Result<Told, Status>),
 }
 
@@ -202,7 +202,7 @@ impl Wire {
         }
     }
 
-    /// Whether any node is cut off now.
+    /// Whether a network partition currently cuts off any node.
     pub(super) fn is_parted(&self) -> bool {
         let state = lock(&self.state);
         state.partitions.iter().any(|partition| partition.until > state.now)
@@ -294,8 +294,8 @@ impl Wire {
         arrives.into_iter().chain(heals).min()
     }
 
-    /// Returns the next message that has arrived at the coordinator. Any earlier messages to agents
-    /// are delivered first.
+    /// Returns the next message that has arrived at the coordinator. If messages for agents have an
+    /// earlier arrival time than this message, delivers those messages first.
     pub(super) fn arrive(&self) -> Option<Arrived> {
         let mut state = lock(&self.state);
         let now = state.now;
@@ -366,7 +366,7 @@ impl State {
         self.partitions.iter().filter(cuts).map(|partition| partition.until).max()
     }
 
-    /// The delay of a message. Most are short, and some are long.
+    /// Returns a random delay for a message. Most delays are short, and a few are long.
     fn delay(&mut self) -> Duration {
         if self.dice.percent(5) { self.dice.time(100..3_000) } else { self.dice.time(1..20) }
     }
@@ -393,8 +393,8 @@ impl State {
     fn hand_down(&mut self, number: u64, told: Result<Told, Status>) {
         let Some(connection) = self.connections.get(&number) else { return };
         let node = connection.node.clone();
-        // An error in `told` means that the connection is lost. A real agent would detect that
-        // without any message, so the simulation delivers the error even if the network is cut off.
+        // An error tells the agent that its connection is lost. A real agent notices this even if
+        // nothing reaches it. So the simulation delivers errors even while the network is cut off.
         if told.is_ok()
             && let Some(until) = self.cut_off_until(&node, Way::Down)
         {
@@ -406,8 +406,8 @@ impl State {
         let gone = connection.tell.send(message).is_err();
         if ends || gone {
             if connection.session.is_some() || !connection.hung_up {
-                // The coordinator does not notice at once that the stream has ended. It learns this
-                // when `Delivery::Up(None)`, which is sent below, arrives.
+                // The coordinator does not notice at once that the stream has ended. It notices
+                // only when it receives the `Delivery::Up(None)` that is sent below.
                 if let Some(connection) = self.connections.get_mut(&number) {
                     connection.hung_up = true;
                 }

@@ -1,6 +1,6 @@
-//! The kinds of simulated rollouts: a plain upgrade by one minor version, an upgrade that groups
-//! workers into pools and uses many settings, a path with two stops, and the replacement of a node
-//! by another machine.
+//! The four kinds of simulated rollouts. The first is a plain upgrade by one minor version. The
+//! second is an upgrade with worker pools and many settings. The third is a path with two stops.
+//! The fourth replaces a node with another machine.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -78,7 +78,7 @@ pub struct Pools {
     pub failure_budget: u32,
     /// A worker whose drain is blocked.
     pub blocked: Option<Blocked>,
-    /// Whether upgrades of nodes may start only in maintenance windows: see [`inside`].
+    /// Whether a node's upgrade may start only during a maintenance window. See [`inside`].
     pub windows: bool,
 }
 
@@ -91,7 +91,8 @@ pub struct PoolTerms {
     pub max_unavailable: Share,
     /// The pool's canaries.
     pub canary: Option<Canary>,
-    /// Whether the rollout pauses after the pool, until an operator resumes it.
+    /// Whether the rollout pauses when this pool's upgrade is complete. The pause lasts until an
+    /// operator resumes the rollout.
     pub pause_after: bool,
 }
 
@@ -130,9 +131,9 @@ pub(super) fn ends_inside(unix_ms: u64) -> bool {
 }
 
 impl Wanted {
-    /// Takes `raise`, the schedule of a plain upgrade, and chooses at random what its rollout does.
-    /// Adapts the schedule's cluster to that choice. For most seeds, the schedule is returned
-    /// unchanged.
+    /// Chooses at random which kind of rollout to simulate, and returns its schedule. The argument
+    /// `raise` is the schedule of a plain upgrade. The function adapts this schedule, including the
+    /// simulated cluster, to the chosen kind. For most seeds, it returns `raise` unchanged.
     pub(super) fn draw(raise: Schedule) -> Schedule {
         let dice = &mut Dice::apart(raise.seed, 7);
         match dice.within(0..100) {
@@ -224,8 +225,9 @@ fn pools(raise: Schedule, dice: &mut Dice) -> Schedule {
     Schedule { control_planes: 1, workers, wanted, on_failure, cordoned, max_unavailable: 1, ..raise }
 }
 
-/// Moves workers into empty pools, because the coordinator refuses a named pool without workers.
-/// `named` is the number of named pools. The default pool comes after them and may stay empty.
+/// Gives each empty named pool a worker from another pool, because the coordinator refuses a named
+/// pool without workers. `named` is the number of named pools. The default pool comes after the
+/// named pools and may stay empty.
 fn leave_no_pool_empty(standings: &mut [Standing], named: usize) {
     let standing_in = |standings: &[Standing], pool| standings.iter().filter(|one| one.pool == pool).count();
     for pool in 0..named {
@@ -286,7 +288,7 @@ impl Schedule {
         }
     }
 
-    /// Like [`Self::conduct`], but with maintenance windows of this length.
+    /// Like [`Self::conduct`], but with maintenance windows. `window` is the length of each window.
     pub(super) fn conduct_inside(&self, window: Duration) -> Conduct {
         Conduct { hooks: self.around.hooks(), ..inside_of_windows(window) }
     }

@@ -481,7 +481,8 @@ async fn turns(state: Arc<Mutex<State>>, objects: Objects) {
     }
 }
 
-/// Hands each connection to the next running API server. Closes the connection if none runs.
+/// Hands each connection to one of the running API servers, round-robin. Closes the connection if
+/// no API server runs.
 async fn balance(listener: TcpListener, state: Arc<Mutex<State>>) {
     let mut turn = 0_usize;
     loop {
@@ -499,8 +500,8 @@ async fn balance(listener: TcpListener, state: Arc<Mutex<State>>) {
     }
 }
 
-/// Finds a subnet of 127.0.0.0/8 that no other stand-in cluster uses. A cluster reserves its subnet
-/// by listening at address .10.
+/// Finds a subnet of 127.0.0.0/8 that no other simulated cluster uses. A cluster reserves its
+/// subnet by listening on the subnet's address that ends in `.10`.
 fn free_subnet() -> Result<(TcpListener, [u8; 3])> {
     let seed = u64::from(std::process::id())
         ^ u64::try_from(jiff::Timestamp::now().as_nanosecond() & 0xffff_ffff).unwrap_or_default();

@@ -16,9 +16,9 @@ const IMAGES: &str = "/var/lib/containerd/io.containerd.snapshotter.v1.overlayfs
 pub struct Container {
     /// The container's name, such as `kube-apiserver`.
     pub name: String,
-    /// The name of its pod, such as `kube-apiserver-cp1`.
+    /// The name of the container's pod, such as `kube-apiserver-cp1`.
     pub pod: String,
-    /// The namespace of its pod, such as `kube-system`.
+    /// The namespace of the container's pod, such as `kube-system`.
     pub namespace: String,
     /// The pod's uid or, for a static pod, its manifest's hash.
     pub uid: String,

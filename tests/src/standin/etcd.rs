@@ -24,7 +24,7 @@ use crate::standin::objects::Objects;
 
 /// The page size of a bbolt file, in bytes.
 const PAGE: usize = 4096;
-/// The size of a snapshot's chunks, in bytes. The real etcd uses the same size.
+/// The size of the chunks in which a snapshot is sent, in bytes. The real etcd uses the same size.
 const CHUNK: usize = 32 * 1024;
 
 /// A member of etcd.
@@ -164,8 +164,8 @@ impl Ensemble {
             (state.corrupt_database, state.corrupt_snapshots)
         };
         if corrupt_database {
-            // Damage the database page that lists bbolt's buckets. To do so, flip a byte of the
-            // page number that the page stores in its header.
+            // Damage the database page that lists bbolt's buckets: flip a byte of the page number
+            // in its header.
             flip(&mut bytes, 3 * PAGE);
         }
         let mut bytes = bolt::snapshot(bytes);

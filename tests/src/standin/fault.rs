@@ -21,8 +21,8 @@ pub enum Point {
     /// `kubeadm join` has started the kubelet and, on a control plane, a new member of etcd.
     /// kubeadm now waits until the kubelet has created its Node.
     KubeadmJoining,
-    /// kubeadm has moved the component's manifest to the backup, and the new one is not in place
-    /// yet.
+    /// kubeadm has moved the component's old manifest to the backup. The new manifest is not in
+    /// place yet.
     KubeadmBetweenRenames(String),
     /// The component's new manifest is in place, and kubeadm has not seen the new pod yet.
     KubeadmManifestReplaced(String),
@@ -80,8 +80,8 @@ impl Fault {
         Ok(fault)
     }
 
-    /// The path of the file that a user can create to arm a fault by hand. While the file exists
-    /// and is empty, every program of this node fails when it reaches `point`.
+    /// The path of a file that turns on a fault. A user can create this file by hand. While the
+    /// file exists and is empty, every program of this node fails when it reaches `point`.
     pub fn file(node: &NodeTree, point: &Point) -> Result<Utf8PathBuf> {
         fs::create_dir_all(node.faults())?;
         Ok(Self::at(node, point).armed)
@@ -92,7 +92,7 @@ impl Fault {
         self.reached.exists()
     }
 
-    /// Waits until a program reaches the fault.
+    /// Waits until a program reaches the point at which this fault is injected.
     pub async fn reached(&self, limit: Duration) -> Result<()> {
         let end = tokio::time::Instant::now() + limit;
         while !self.was_reached() {

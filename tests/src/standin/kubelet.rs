@@ -52,17 +52,17 @@ pub struct Kubelet {
     broken: Vec<String>,
     held: Arc<AtomicBool>,
     noticed: Option<Noticed>,
-    /// The minor version of the kubelet that has started the running static pods.
+    /// The minor version that the kubelet had when it started the current static pods.
     minor: Option<u16>,
-    /// The scheduled time at which the kubelet stops the containers that the previous kubelet
-    /// started. Set only after the kubelet's minor version has changed.
+    /// The time at which this kubelet will stop the containers of the previous kubelet. This field
+    /// is set only after the kubelet's minor version has changed.
     ///
-    /// The `u32` is the kubelet's start count at the moment of scheduling. A restart of the kubelet
-    /// changes the count, and a new time is then scheduled.
+    /// The `u32` is the number of times that the kubelet had been started when this time was
+    /// chosen. If the kubelet restarts, a new time is chosen.
     looks_at: Option<(u32, Instant)>,
 }
 
-/// The state that a stand-in kubelet watches in addition to the Kubernetes API. If this state is
+/// Everything that a stand-in kubelet watches besides the Kubernetes API. If this state is
 /// unchanged, the kubelet has nothing to do.
 #[derive(Debug, PartialEq, Eq)]
 struct Noticed {
@@ -91,7 +91,7 @@ struct StaticPod {
     since_ns: Option<i64>,
 }
 
-/// A pod start or pod removal that this node's kubelet will carry out later.
+/// A scheduled start or removal of a pod. This node's kubelet will carry it out later.
 #[derive(Debug)]
 struct Pending {
     starts: bool,
@@ -138,7 +138,8 @@ impl Kubelet {
         Arc::clone(&self.held)
     }
 
-    /// The channel for connections from the load balancer, while this node's API server runs.
+    /// The channel that passes connections from the load balancer to this node's API server. `None`
+    /// if the API server is not running.
     pub fn api(&self) -> Option<mpsc::Sender<tokio::net::TcpStream>> {
         self.api.as_ref().map(|backend| backend.connections.clone())
     }
@@ -222,9 +223,11 @@ impl Kubelet {
         Key::new("nodes/proxy", "", &self.facts.name)
     }
 
-    /// Returns the minor version of the kubelet that started the current static pods. After the
-    /// kubelet's minor version changes, the new kubelet treats each static pod as a new pod. It
-    /// first reports its Node's status, and stops the old containers shortly afterwards.
+    /// Returns the minor version of the kubelet that started the current static pods.
+    ///
+    /// After the kubelet's minor version changes, this function still returns the old version for a
+    /// short time. The new kubelet replaces every static pod, but it reports its Node's status
+    /// before it stops the old containers.
     fn minor(&mut self, now: Instant) -> u16 {
         let service = self.systemd.kubelet();
         let own = service.running.as_deref().and_then(version_of_package).map_or(0, |version| version.minor);

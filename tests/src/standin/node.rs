@@ -44,7 +44,7 @@ pub const PROGRAMS: [&str; 13] = [
 /// The command that replaces a node's system.
 pub const REPLACE: &str = "/usr/local/sbin/replace-system";
 
-/// The folder that stays when a node's system is replaced.
+/// The folder whose content survives the replacement of a node's operating system.
 pub const PERSISTENT: &str = "/mnt/persistent";
 
 /// The environment variable that names the root of the node on which a stand-in program acts.
@@ -270,7 +270,8 @@ impl NodeTree {
         Ok(())
     }
 
-    /// Creates the files that every system has before its machine becomes a node.
+    /// Creates the basic files of the operating system, which a machine has before it becomes a
+    /// node.
     pub(crate) fn lay_system(&self, program: &Utf8Path) -> Result<()> {
         for folder in [
             "/etc",
@@ -294,7 +295,8 @@ impl NodeTree {
         write_whole(&self.at(&format!("/usr/lib/standin/{package}")), &format!("{package_version}\n"))
     }
 
-    /// Carries out an action of kubeadm that concerns only this node's files.
+    /// Carries out one of kubeadm's actions. This method handles the actions that affect only this
+    /// node's files.
     pub(crate) fn apply(&self, facts: &NodeFacts, action: &Action) -> Result<()> {
         let at = |path: &Utf8Path| self.at(path.as_str());
         let make_folder = |path| fs::DirBuilder::new().recursive(true).mode(0o700).create(path);

@@ -1,5 +1,5 @@
-//! The objects of a stand-in cluster, as etcd stores them. They have versions, and every change is
-//! kept for watchers.
+//! The objects of a stand-in cluster, as etcd stores them. Each object has a resource version.
+//! Every change is recorded, so that clients can watch the objects.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -71,7 +71,8 @@ struct State {
 /// What [`Objects::decide`] does with an object.
 #[derive(Debug)]
 pub enum Decision {
-    /// The object stays as it is. The client gets this value.
+    /// The stored object does not change. The variant's field is the value that is returned to the
+    /// client.
     Leave(Value),
     /// The object is created or replaced.
     Put(Value),
@@ -143,7 +144,7 @@ impl Objects {
         self.lock().deprecated.push((api.to_owned(), removed_release.to_owned()));
     }
 
-    /// The metrics of an API server, reduced to those that an agent reads.
+    /// The metrics of an API server. The text contains only the metrics that an agent reads.
     pub fn metrics(&self) -> String {
         let state = self.lock();
         let counts = state.deprecated.iter().map(|(api, release)| {
@@ -250,7 +251,8 @@ impl Objects {
         _ = self.decide(key, |known| known.map(|_| Decision::Remove).ok_or(()));
     }
 
-    /// Locks evictions. While one eviction checks the budgets, no other one can start.
+    /// Takes the lock that serializes evictions. While one eviction checks the disruption budgets,
+    /// no other eviction can start.
     pub fn evicting(&self) -> MutexGuard<'_, ()> {
         self.evictions.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -283,7 +285,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn concurrent_changes_of_one_object_are_all_kept() {
+    fn fake_api_server_loses_no_concurrent_update_of_an_object() {
         let objects = Objects::default();
         let key = Key::new("nodes", "", "w1");
         objects.put(&key, json!({"spec": {"count": 0}}));

@@ -15,8 +15,8 @@ use crate::standin::node::{NodeTree, write_whole};
 /// dpkg's status file. Here it has a format that only the stand-in programs read.
 const STATUS: &str = "/var/lib/dpkg/status";
 
-/// The file with apt's list of the available packages, on nodes that have one repository for all
-/// versions.
+/// The file in which apt lists the available packages. A node uses this file if it has one
+/// repository for all Kubernetes versions.
 pub const LISTS: &str = "/var/lib/apt/lists/Packages";
 
 /// A package that dpkg knows.
@@ -71,13 +71,13 @@ impl Dpkg {
         self.0.insert(package.name.clone(), package);
     }
 
-    /// Every package, by name.
+    /// All packages, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = &Package> {
         self.0.values()
     }
 }
 
-/// The packages in a repository, newest first for each name.
+/// The packages in a repository. The versions of each package are ordered from newest to oldest.
 #[derive(Debug, Clone, Default)]
 pub struct Repository {
     /// The name and the version of each package.

@@ -32,8 +32,8 @@ pub struct Identity {
 }
 
 impl Authority {
-    /// Creates an authority with the common name `name`, and writes it to `FILE.crt` and
-    /// `FILE.key`.
+    /// Creates a CA with the common name `name`, and writes it to `<file>.crt` and `<file>.key` in
+    /// `folder`.
     pub fn create(name: &str, folder: &Utf8Path, file: &str) -> Result<Self> {
         let key = KeyPair::generate()?;
         let mut params = CertificateParams::default();
@@ -47,7 +47,7 @@ impl Authority {
         Ok(Self { issuer: Issuer::new(params, key), certificate })
     }
 
-    /// Reads an authority from `FILE.crt` and `FILE.key`.
+    /// Reads a certificate authority from the files `{file}.crt` and `{file}.key` in `folder`.
     pub fn load(folder: &Utf8Path, file: &str) -> Result<Self> {
         let read = |path: &Utf8Path| fs::read_to_string(path).with_context(|| format!("cannot read {path}"));
         let certificate = read(&folder.join(format!("{file}.crt")))?;

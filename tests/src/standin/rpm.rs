@@ -1,4 +1,5 @@
-//! A stand-in node with rpm packages: rpm's database, and a repository for each minor version.
+//! Simulates rpm packages on a stand-in node: rpm's database, and one repository for each
+//! Kubernetes minor version.
 
 use std::fs;
 
@@ -9,14 +10,14 @@ use crate::standin::packages::{Dpkg, Package, read_list, write_list};
 
 const DATABASE: &str = "/var/lib/rpm/packages";
 
-/// dnf's file with the node's repository.
+/// The file that configures the node's package repository for dnf.
 pub const REPO_FILE: &str = "/etc/yum.repos.d/kubernetes.repo";
 
-/// zypper's file with the node's repository.
+/// The file that configures the node's package repository for zypper.
 pub const ZYPPER_REPO_FILE: &str = "/etc/zypp/repos.d/kubernetes.repo";
 
-/// The file that sets the version which the stand-in dnf reports as its own. If the file is
-/// missing, dnf reports 4.14.
+/// The file with the version number that the stand-in dnf reports. If the file is missing, dnf
+/// reports 4.14.
 pub const DNF_VERSION: &str = "/var/lib/dnf/says-version";
 
 /// The installed packages in rpm's database. After an interrupted transaction, a package can be
@@ -53,8 +54,8 @@ pub fn repo_file(minor: u16) -> String {
     )
 }
 
-/// Converts the node to dnf. Moves its installed packages from dpkg's database to rpm's, and
-/// configures the repository of the minor version `minor`.
+/// Makes dnf the node's package manager. Moves the installed packages from dpkg's database to rpm's
+/// database, and configures the repository of the Kubernetes minor version `minor`.
 pub fn install_by_dnf(node: &NodeTree, minor: u16) -> Result<()> {
     install_by(node, minor, "dnf", REPO_FILE)
 }

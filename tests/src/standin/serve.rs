@@ -82,7 +82,7 @@ async fn tls_connection(stream: TcpStream, config: Arc<ServerConfig>, router: Ro
     connection(stream, subject, router).await;
 }
 
-/// Serves a Unix socket without TLS.
+/// Serves HTTP on a Unix socket, without TLS.
 pub fn unix(path: &Utf8Path, router: Router) -> Result<Running> {
     let listener = UnixListener::bind(path).with_context(|| format!("cannot listen on {path}"))?;
     Ok(Running::spawn(async move {

@@ -1,4 +1,5 @@
-//! The nodes' backups: they are listed, verified and pruned, and etcd is restored from a snapshot.
+//! Tests how the backups of nodes are listed, verified and pruned, and how etcd is restored from a
+//! snapshot.
 
 use std::fs;
 
@@ -169,7 +170,7 @@ async fn etcd_restore_is_refused_until_the_data_loss_is_accepted() {
     damage(&snapshot, 5000);
     let damaged = fleet.cli(&accepted).await.unwrap();
     assert_eq!((damaged.code, damaged.stdout.as_str()), (3, ""), "{}", damaged.stderr);
-    damaged.stderr.must_contain(&["the agent does not test its restore"]);
+    damaged.stderr.must_contain(&["the agent does not test whether it can be restored"]);
 }
 
 // Invariant: ETCD-4

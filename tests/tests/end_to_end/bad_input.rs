@@ -25,13 +25,11 @@ use crate::{
 };
 
 #[tokio::test]
-async fn upgrade_to_an_impossible_version_is_refused_with_a_reason() {
+async fn upgrade_to_an_unavailable_or_older_version_is_refused_with_a_reason() {
     let fleet = small_fleet().await;
-    for (version, why) in [
-        ("v1.31.9", "version-not-offered"),
-        ("v1.33.0", "v1.32 is a stop on the way"),
-        ("v1.29.0", "downgrade"),
-    ] {
+    for (version, why) in
+        [("v1.31.9", "version-not-offered"), ("v1.33.0", "must stop at v1.32"), ("v1.29.0", "downgrade")]
+    {
         let refused = fails(&fleet, 3, &["plan", version, "--accept", "api-outage"]).await;
         refused.must_contain(&[why, version]);
         // There is no terminal on which `apply` could ask for confirmation. `apply` must report the
@@ -143,8 +141,8 @@ async fn channel(fleet: &Fleet, identity: &Identity) -> Result<Channel, tonic::t
     identity.endpoint(&fleet.url().parse().unwrap())?.connect().await
 }
 
-/// Opens a session as an agent does, sends these messages, and returns how the coordinator ended
-/// it.
+/// Opens a session as an agent does, and sends `messages`. Returns the gRPC status with which the
+/// coordinator ended the session.
 async fn session(channel: Channel, messages: Vec<AgentMessage>) -> tonic::Status {
     let outbound = tokio_stream::StreamExt::chain(tokio_stream::iter(messages), tokio_stream::pending());
     let mut inbound = match AgentServiceClient::new(channel).session(outbound).await {
@@ -293,8 +291,8 @@ async fn plan_is_refused_if_a_manifest_is_unreadable() {
 #[tokio::test]
 async fn incomplete_etcd_snapshot_never_gets_its_final_file_name() {
     let mut fleet = small_fleet().await;
-    // No file of the agent may grow beyond this size. The snapshot is larger; the journal and the
-    // logs are not.
+    // Limit the size of the files that the agent writes. The snapshot exceeds this limit, but the
+    // journal and the logs do not.
     fleet.limit_file_size("cp1", 100 * 1024).unwrap();
     apply(&fleet, policy()).await;
     let rollout = ends(&fleet, RolloutPhase::Halted).await;
@@ -349,7 +347,7 @@ async fn plan_is_refused_during_an_etcd_alarm() {
 }
 
 #[tokio::test]
-async fn image_that_cannot_be_pulled_halts_the_rollout_before_any_lease() {
+async fn failed_image_pull_halts_the_rollout_before_any_lease_is_granted() {
     let fleet = small_fleet().await;
     fleet.cluster.machine("w2").unwrap().runtime.refuse_image(Some("kube-proxy:v1.31.2"));
     apply(&fleet, policy()).await;

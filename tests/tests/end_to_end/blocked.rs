@@ -26,7 +26,8 @@ fn with(on_blocked: OnBlocked) -> Policy {
     Policy { drain_timeout_seconds: 2, on_blocked: on_blocked.into(), ..policy() }
 }
 
-/// Checks that w1 is skipped for this reason, and that the other nodes are upgraded.
+/// Checks that w1 is skipped with a reason that contains `why`, and that the other nodes are
+/// upgraded.
 async fn only_w1_is_skipped(fleet: &Fleet, policy: Policy, why: &str) {
     apply(fleet, policy).await;
     let rollout = ends(fleet, RolloutPhase::Halted).await;
@@ -37,8 +38,8 @@ async fn only_w1_is_skipped(fleet: &Fleet, policy: Policy, why: &str) {
     node(&rollout, "w1").failure.must_contain(&[why]);
 }
 
-/// Checks that w1 is skipped. Then removes the disruption budget that blocked its drain, and
-/// upgrades w1 with `liftlock retry`.
+/// Checks that w1 is skipped. Then removes the disruption budget that blocked the drain of w1.
+/// Finally upgrades w1 with `liftlock retry`.
 async fn passes_over_w1(fleet: &Fleet, policy: Policy) {
     only_w1_is_skipped(fleet, policy, "The disruption budget shop").await;
     run(fleet, &["status"]).await.must_contain(&["liftlock retry w1"]);
@@ -64,7 +65,7 @@ async fn worker_with_a_blocked_drain_is_skipped_if_the_plan_says_so() {
 async fn pod_with_two_disruption_budgets_blocks_the_drain_of_its_node() {
     let fleet = protected_on_w1().await;
     // Each disruption budget alone would allow the eviction. But the API server refuses to evict a
-    // pod that two budgets select.
+    // pod that is covered by two budgets.
     fleet.cluster.add_budget("shop", 0);
     let of_all = json!({
         "apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {},

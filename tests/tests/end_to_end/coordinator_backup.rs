@@ -1,4 +1,4 @@
-//! The coordinator is restored from its own backup.
+//! Tests that restore the coordinator from its own backup.
 
 use std::fs;
 
@@ -14,7 +14,7 @@ use crate::{
 /// The backup is made while cp1 holds the first lease. It is restored while w1 holds the second
 /// lease, so the restored coordinator does not know w1's lease.
 #[tokio::test]
-async fn coordinator_finishes_the_upgrade_after_it_is_restored_from_its_backup() {
+async fn coordinator_restored_from_a_backup_finishes_the_upgrade() {
     let mut fleet = small_fleet().await;
     let fault = upgrade_until(&fleet, "cp1", &Point::KubeadmBetweenRenames("etcd".to_owned())).await;
     let (file, state) = (fleet.folder().join("saved"), format!("--state-dir={}", fleet.coordinator_state()));

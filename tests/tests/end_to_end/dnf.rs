@@ -1,4 +1,4 @@
-//! Nodes with rpm packages, which dnf 4, dnf 5 or zypper installs.
+//! Tests of nodes that install rpm packages with dnf 4, dnf 5 or zypper.
 
 use std::fs;
 

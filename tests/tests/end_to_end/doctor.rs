@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::hooks::write_program;
 use crate::{LIMIT, Printed, tree};
 
-/// A `systemctl` that knows only the coordinator's service.
+/// A fake `systemctl`. It reports every service except the coordinator's as not found.
 const SYSTEMCTL: &str = "#!/bin/sh\n[ \"$2\" = liftlock.service ] || { echo LoadState=not-found; exit; }\n\
                          echo LoadState=loaded; echo ActiveState=active; echo UnitFileState=enabled\n";
 

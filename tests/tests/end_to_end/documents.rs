@@ -38,7 +38,7 @@ async fn liftlock_diff_compares_a_document_with_the_running_upgrade_or_the_clust
     let fault = pause_at(&fleet, "cp1", &Point::KubeadmStarted);
     apply_document(&fleet, &document).await;
     reached(&fleet, &fault).await;
-    // The running upgrade was applied from this document, so there is no difference.
+    // The running upgrade was applied from this document, so `liftlock diff` finds no difference.
     run_with(&fleet, &diff, &document).await;
     let other = document.replace("drainTimeoutSeconds: 60", "onFailure: roll-back-node");
     let meanwhile = fleet.cli_with_input(&["diff", "-f", "-", "-o", "json"], &other).await.unwrap();
@@ -66,8 +66,8 @@ async fn document_printed_by_liftlock_get_produces_the_same_plans_as_the_origina
     let planned = plans_of(&fleet, &document).await;
     assert_eq!(planned.len(), 2, "there is a stop on the way: {planned:?}");
 
-    // Applying the document prepares the nodes. This changes nothing that a plan depends on, so the
-    // plans must stay the same.
+    // Applying the document prepares the nodes. The preparation changes no input of the planning,
+    // so the plans must stay the same.
     apply_document(&fleet, &document).await;
     until_reason(&fleet, "waits for the window").await;
     let yaml = run(&fleet, &["get", "-o", "yaml"]).await;

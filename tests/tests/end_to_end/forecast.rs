@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use crate::{APPLY, PLAN, Printed, add_shop, ends, fleet_between, node, run, run_json, small_fleet};
 
-/// Runs a workload whose pods are all on one worker, which `on` names. `beside` names the other
-/// worker, which is cordoned until the pods are ready.
+/// Runs a workload with all its pods on the worker named by `on`. To achieve this, cordons the
+/// other worker (`beside`) until the pods are ready.
 async fn workload_on(fleet: &Fleet, on: &str, beside: &str, replicas: usize) {
     fleet.cluster.cordon(beside, true);
     add_shop(fleet, replicas).await;
@@ -19,7 +19,8 @@ async fn workload_on(fleet: &Fleet, on: &str, beside: &str, replicas: usize) {
     assert!(pods.iter().all(|pod| text(pod, "/spec/nodeName") == Some(on)), "{pods:?}");
 }
 
-/// The forecast of a plan, from its JSON.
+/// Runs `liftlock` with the arguments in `plan`, and returns the field `forecast` of the JSON
+/// output.
 async fn forecast(fleet: &Fleet, plan: &[&str]) -> Value {
     run_json(fleet, plan).await["forecast"].take()
 }
@@ -63,7 +64,7 @@ async fn plan_names_the_disruption_budget_that_will_block_a_drain() {
 
 /// The forecast reports downtime, pods that fit on no other node, and unmanaged pods.
 #[tokio::test]
-async fn forecast_warns_about_pods_that_a_drain_would_harm() {
+async fn forecast_warns_about_downtime_lack_of_capacity_and_unmanaged_pods() {
     let fleet = small_fleet().await;
     workload_on(&fleet, "w2", "w1", 1).await;
     let names: Vec<String> = fleet.cluster.objects.list("pods", Some("default")).iter().map(name).collect();
@@ -81,7 +82,7 @@ async fn forecast_warns_about_pods_that_a_drain_would_harm() {
     let told = forecast(&fleet, &PLAN).await;
     assert_eq!(kinds_and_nodes(&told), [("downtime", "w2"), ("no-room", "w2")]);
     let message = told["findings"][1]["message"].as_str().unwrap();
-    message.must_contain(&["2.5 CPU and 1024 MiB, and at most 2 CPU"]);
+    message.must_contain(&["2.5 CPU and 1024 MiB, but no other suitable node has more than 2 CPU"]);
     fleet.cluster.add_unmanaged_pod("debug", "w1");
     let told = forecast(&fleet, &PLAN).await;
     assert_eq!(kinds_and_nodes(&told)[0], ("refused", "w1"));
@@ -128,7 +129,7 @@ async fn forecast_includes_the_capacity_of_new_machines() {
     let message = told["findings"][1]["message"].as_str().unwrap();
     message.must_contain(&[
         "1 pod of Deployment default/shop will not fit elsewhere once w2 is drained",
-        "at most 1.5 CPU",
+        "no other suitable node has more than 1.5 CPU",
         "does not come back",
     ]);
     let halted_at_n2 = forecast(&fleet, &["replace", "w2", "--with", "n2", "--dry-run"]).await;

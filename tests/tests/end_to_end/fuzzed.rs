@@ -36,7 +36,7 @@ fn accepts(name: &str, target: fn(&[u8]) -> Option<()>, input: &[u8]) {
     }
 }
 
-/// The records of a journal, one in each line.
+/// Converts a binary journal to text with one record per line.
 fn lines(mut journal: &[u8]) -> Vec<u8> {
     let mut records = Vec::new();
     while let Some((&[a, b, c, d, ..], rest)) = journal.split_first_chunk::<12>() {
@@ -105,8 +105,8 @@ fn conversation(nodes: &[v1::NodeEntry], plan: &v1::Plan, replies: &[v1::Reply])
     frames.concat()
 }
 
-/// Builds an input for the fuzz target `to_agent`, without the input's first byte. The input
-/// contains the orders for a signed upgrade of cp1, and then one order of every other kind.
+/// Builds an input for the fuzz target `to_agent`, but omits the first byte. The input contains the
+/// orders for a signed upgrade of cp1. Then it contains one order of each remaining kind.
 fn orders(proposal: v1::Proposal) -> Vec<u8> {
     let plan = proposal.plans[0].clone();
     let mut proposal = Proposal::try_from(proposal).unwrap();
@@ -157,7 +157,7 @@ fn orders(proposal: v1::Proposal) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn fuzz_targets_accept_the_files_and_messages_of_an_upgrade() {
+async fn fuzz_targets_can_parse_the_files_and_messages_produced_by_an_upgrade() {
     let fleet = small_fleet().await;
     let mut operator = fleet.operator().await.unwrap();
     let versions = operator.client.list_versions(v1::ListVersionsRequest {}).await.unwrap().into_inner();

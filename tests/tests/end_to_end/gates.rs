@@ -40,7 +40,7 @@ async fn upgrade_keeps_edits_of_manifests_and_kubelet_configuration() {
 
 // Invariant: NODE-6
 #[tokio::test]
-async fn plan_is_refused_until_the_loss_of_a_manifest_edit_is_accepted() {
+async fn plan_that_would_discard_a_manifest_edit_needs_the_accept_option() {
     let fleet = small_fleet().await;
     let manifest = tree(&fleet, "cp1").manifest("kube-scheduler");
     let made = fs::read_to_string(&manifest).unwrap();
@@ -148,7 +148,7 @@ async fn plan_is_refused_while_no_coredns_pod_is_ready() {
     raised(&fleet, TO).await;
 }
 
-/// The cluster's configuration sets a feature gate that the target version has removed.
+/// The cluster's configuration sets a feature gate that no longer exists in the target version.
 #[tokio::test]
 async fn obsolete_kubeadm_feature_gate_does_not_break_the_upgrade() {
     let (from, to) = (KubernetesVersion::new(1, 32, 4), KubernetesVersion::new(1, 33, 2));
@@ -186,8 +186,8 @@ async fn target_version_that_a_node_cannot_run_is_refused_before_any_change() {
     refused_by("swap", &["w1", "/dev/sda2"]).await;
     fs::remove_file(&swaps).unwrap();
     refused_by("swap", &["it is unknown whether there is swap on w1", "--accept swap"]).await;
-    // `failSwapOn: false` on the node allows swap. But if the cluster's kubelet-config has another
-    // value, kubeadm will write that value to the node.
+    // `failSwapOn: false` on the node allows swap. But the gate still closes if the cluster's
+    // kubelet-config has `failSwapOn: true`, because kubeadm will write that value to the node.
     let kubelet = tree.at("/var/lib/kubelet/config.yaml");
     let configuration = fs::read_to_string(&kubelet).unwrap();
     fs::write(&kubelet, format!("{configuration}failSwapOn: false\n")).unwrap();
@@ -247,8 +247,8 @@ async fn plan_is_refused_if_a_container_runtime_is_too_old() {
 async fn etcd_alarm_during_a_rollout_blocks_the_next_node() {
     let fleet = small_fleet().await;
     apply(&fleet, policy()).await;
-    // Wait until cp1 has passed the gate check at the start of its lease. If the test raised the
-    // etcd alarm earlier, that check would fail and cp1's lease would end.
+    // Wait until cp1 has passed the gate check at the start of its lease. An etcd alarm before that
+    // point would make the check fail and end cp1's lease.
     until(&fleet, "cp1 to pass its own gate", |rollout| node(rollout, "cp1").step_number > 1).await;
     fleet.cluster.etcd.raise_nospace("cp1");
     let held = until_reason(&fleet, "etcd-alarm").await;

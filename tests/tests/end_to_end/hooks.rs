@@ -1,4 +1,4 @@
-//! Hooks before and after plans, pools and nodes.
+//! Tests the hooks that run before and after a plan, a pool's upgrade, or a node's upgrade.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

@@ -1,4 +1,4 @@
-//! The installation: the coordinator, its agents, and the plug-in of kubectl.
+//! Tests the installation of the coordinator, its agents and the kubectl plug-in.
 
 use std::fs;
 use std::net::TcpListener;
@@ -13,8 +13,8 @@ use liftlock_tests::standin::cluster::Shape;
 use crate::hooks::write_program;
 use crate::{LIMIT, Printed, fails, run, run_with, see, tree};
 
-/// A folder with a program `systemctl` that only records its arguments. Returns the folder and the
-/// file with the arguments.
+/// Creates a folder with a fake `systemctl` that only records its arguments. Returns the folder,
+/// and the file in which the arguments are recorded.
 fn fake_systemctl(folder: &Utf8Path) -> (Utf8PathBuf, Utf8PathBuf) {
     let (programs, calls) = (folder.join("programs"), folder.join("calls"));
     write_program(&programs.join("systemctl"), &format!("#!/bin/sh\necho \"$@\" >> {calls}\n"));

@@ -17,7 +17,8 @@ use crate::{
     raised, reached, restart_agent, run, small_fleet, tree, until, until_connected, upgrade_until,
 };
 
-/// The only running unit of a node, and its process.
+/// Returns the name and main PID of a node's running unit. Panics unless exactly one unit is
+/// running.
 fn running_unit(systemd: &Systemd) -> (String, Pid) {
     let units = systemd.running_units();
     let [unit] = units.as_slice() else {
@@ -170,7 +171,7 @@ async fn upgrade_continues_after_the_kubelet_was_killed_twice() {
     fleet.cluster.wait_for("kubeadm's second rename", LIMIT, replaced).await.unwrap();
     machine.systemd.kill_kubelet(&machine.tree).unwrap();
 
-    // Hold back the kubelet's report, so that the step `verify-node` has to wait.
+    // Delay the kubelet's status update for its Node, so that the step `verify-node` has to wait.
     let held = fleet.cluster.hold_report("cp1").unwrap();
     held.store(true, Ordering::Release);
     until(&fleet, "the node to be verified", |rollout| is_at(rollout, "cp1", "verify-node")).await;
@@ -238,8 +239,8 @@ async fn blocked_drain_continues_when_the_disruption_budget_allows_evictions() {
     apply(&fleet, policy()).await;
     until(&fleet, "w1's drain", |rollout| is_at(rollout, "w1", "drain")).await;
     fleet.cluster.wait_for("the cordon", LIMIT, |cluster| cluster.is_cordoned("w1")).await.unwrap();
-    // Also restart the agent during the drain. The restarted agent must not conclude that an
-    // operator has cordoned the node, because the cordon is Liftlock's own.
+    // Also restart the agent during the drain. The restarted agent must not mistake Liftlock's own
+    // cordon for an operator's.
     restart_agent(&mut fleet, "w1").await;
     until_connected(&fleet, "w1", true).await;
     fleet.cluster.add_budget("shop", 1);

@@ -64,8 +64,8 @@ const TO: KubernetesVersion = KubernetesVersion::new(1, 31, 2);
 /// The arguments of `liftlock plan` for the tests' default upgrade.
 const PLAN: [&str; 4] = ["plan", "v1.31.2", "--accept", "api-outage"];
 
-/// The arguments of `liftlock apply` that start the tests' default upgrade and do not wait for its
-/// end.
+/// Arguments for `liftlock apply`. With these arguments, the command starts the tests' default
+/// upgrade and exits without waiting for the upgrade to finish.
 const APPLY: [&str; 6] = ["apply", "v1.31.2", "--accept", "api-outage", "--yes", "--detach"];
 
 /// How long a rollout may take on a machine that is busy with other tests.
@@ -77,7 +77,8 @@ async fn small_fleet() -> Fleet {
     Fleet::start(&Shape::new(1, 2)).await.unwrap()
 }
 
-/// A cluster at the version `from`, whose package repository also offers the version `to`.
+/// Starts a cluster that runs the version `from`. The cluster's package repository also offers the
+/// version `to`.
 async fn fleet_between(from: KubernetesVersion, to: KubernetesVersion, shape: Shape) -> Fleet {
     Fleet::start(&Shape { version: from, offered: vec![to], ..shape }).await.unwrap()
 }
@@ -95,8 +96,8 @@ fn policy() -> Policy {
     accepting(&["api-outage"])
 }
 
-/// The policy for a cluster with one control plane and one worker. It accepts the outage of the
-/// API, and the drain of the only worker.
+/// The policy for a cluster with one control plane and one worker. It accepts two gates:
+/// `api-outage` and `drain-only-node`.
 fn policy_for_one_worker() -> Policy {
     accepting(&["api-outage", "drain-only-node"])
 }
@@ -146,7 +147,7 @@ async fn fails_with(fleet: &Fleet, code: i32, arguments: &[&str], input: &str) -
     output.stderr
 }
 
-/// Checks of a text that a program printed.
+/// Assertions about the output of a program.
 trait Printed {
     /// Fails unless the text has all of these parts.
     fn must_contain(&self, parts: &[&str]);
@@ -262,7 +263,7 @@ async fn events(fleet: &Fleet, kind: &str) -> Vec<HistoryEvent> {
     history(fleet).await.into_iter().filter(|event| event.kind == kind).collect()
 }
 
-/// The operators who have started the rollouts so far, oldest rollout first.
+/// The name of the operator who started each rollout, oldest rollout first.
 async fn appliers(fleet: &Fleet) -> Vec<String> {
     events(fleet, "plan-applied").await.into_iter().map(|event| event.operator).collect()
 }

@@ -52,8 +52,8 @@ fn marks_fitted(fleet: &Fleet, order: &[&str]) {
 }
 
 // Invariant: DRAIN-5
-/// Liftlock puts its own taint on the nodes that are not upgraded yet, so that evicted pods avoid
-/// them. It must keep the taints that an operator has set.
+/// Liftlock taints the nodes that are not upgraded yet, so that evicted pods avoid these nodes.
+/// Liftlock must not remove the taints that an operator has set.
 #[tokio::test]
 async fn evicted_pods_move_to_upgraded_nodes() {
     let fleet = Fleet::start(&Shape::new(1, 3)).await.unwrap();
@@ -62,7 +62,7 @@ async fn evicted_pods_move_to_upgraded_nodes() {
     fleet.cluster.taint("w3", &valued);
     fleet.cluster.taint("w2", &other);
     // Give w1 the most pods, so that the scheduler would normally choose w1 last. If evicted pods
-    // still move to w1, the taints are the cause.
+    // move to w1 anyway, the taints must have sent them there.
     for number in 0..12 {
         fleet.cluster.add_daemon_pod(&format!("ballast-{number}"), "w1");
     }

@@ -1,4 +1,5 @@
-//! Pause, resume, abort and retry, and the rights of viewers and operators.
+//! Tests of the commands `pause`, `resume`, `abort` and `retry`, and of the rights of viewers and
+//! operators.
 
 use liftlock_proto::v1::{
     ApplyRequest, HistoryEvent, ListTokensRequest, MakePlanRequest, NodePhase, RolloutPhase,
@@ -13,7 +14,7 @@ use crate::{
 };
 
 #[tokio::test]
-async fn paused_rollout_finishes_the_leased_node_and_starts_no_other() {
+async fn paused_rollout_finishes_the_current_node_but_does_not_start_the_next_node() {
     let fleet = small_fleet().await;
     let fault = upgrade_until(&fleet, "cp1", &Point::KubeadmStarted).await;
     run(&fleet, &["pause"]).await;
@@ -25,9 +26,9 @@ async fn paused_rollout_finishes_the_leased_node_and_starts_no_other() {
     raised(&fleet, TO).await;
 }
 
-/// After the abort, a new plan must upgrade the remaining nodes.
+/// Also checks that a new plan upgrades the remaining nodes after the abort.
 #[tokio::test]
-async fn aborted_rollout_finishes_only_the_current_node() {
+async fn abort_lets_the_current_node_finish_and_upgrades_no_further_node() {
     let fleet = small_fleet().await;
     let fault = upgrade_until(&fleet, "cp1", &Point::KubeadmStarted).await;
     run(&fleet, &["abort"]).await;
@@ -86,11 +87,12 @@ async fn revoking_a_nodes_certificate_during_its_lease_requires_the_fenced_optio
         "cp1 holds lease",
         "its agent is connected",
         "--fenced",
-        "until you decide how it continues",
+        "until you decide how to continue",
     ]);
     let dismissed = fleet.cli(&["token", "revoke", &id, "--fenced"]).await.unwrap().success().unwrap();
     dismissed.stderr.must_contain(&["cp1 failed: its certificate was revoked"]);
-    // The option `--on-failure` has no effect on a node whose certificate was revoked.
+    // The rollout halts despite `--on-failure roll-back-cluster`. That option does not apply if a
+    // node fails because its certificate was revoked.
     ends(&fleet, RolloutPhase::Halted).await;
     assert!(leases_of(&fleet, "w1").await.is_empty() && leases_of(&fleet, "cp1").await.len() == 1);
     run(&fleet, &["abort"])
@@ -100,7 +102,7 @@ async fn revoking_a_nodes_certificate_during_its_lease_requires_the_fenced_optio
 }
 
 #[tokio::test]
-async fn viewer_has_read_only_access_unlike_an_operator() {
+async fn viewer_can_only_read_but_an_operator_can_apply_a_plan() {
     let fleet = small_fleet().await;
     let folder = |name: &str| fleet.folder().join("home").join(name);
     for (kind, name) in [("--viewer", "vera"), ("--operator", "otto")] {

@@ -106,8 +106,8 @@ async fn full_disk_halts_the_rollout_before_any_lease() {
     proofs::everything_runs(&fleet, FROM).unwrap();
     proofs::holds_are_back(&fleet).unwrap();
 
-    // Now there is room for packages, but not for images. The test makes the current images huge.
-    // The agent estimates that each new image needs four times the size of the current one.
+    // Now there is room for packages, but not for images. The agent estimates that a new image
+    // needs four times the size of the current image, so the test makes the current images huge.
     full.disarm().unwrap();
     w1.runtime.set_image_bytes(1 << 60);
     run(&fleet, &["retry", "w1"]).await;
@@ -156,8 +156,7 @@ pub(crate) fn put_offline(fleet: &Fleet, called: fn(&str, &str) -> String) {
     fs::remove_dir_all(&fleet.cluster.machine("cp1").unwrap().facts.repository).unwrap();
 }
 
-/// Starts all agents, and checks that the package source shown by `liftlock nodes` equals the
-/// argument `packages`.
+/// Starts all agents, and checks that `liftlock nodes` shows `packages` as the package source.
 pub(crate) async fn start_agents(fleet: &mut Fleet, packages: &str) {
     let names = fleet.nodes();
     for name in &names {
@@ -169,7 +168,7 @@ pub(crate) async fn start_agents(fleet: &mut Fleet, packages: &str) {
 
 // Invariant: PKG-2
 #[tokio::test]
-async fn nodes_without_a_network_get_packages_from_a_folder_with_checksums() {
+async fn offline_nodes_install_packages_from_a_local_folder_only_if_the_checksums_match() {
     let terms = Terms { offline: true, ..Terms::default() };
     let mut fleet = Fleet::without_agents_on(&Shape::new(1, 1), terms).await.unwrap();
     put_offline(&fleet, archive_name);

@@ -16,7 +16,7 @@ use crate::{
     Printed, TO, ends, fails, fails_at_the_drain_of, raised, run, small_fleet, until_node, upgrade_until,
 };
 
-/// A small fleet whose coordinator serves the page.
+/// Starts a small fleet whose coordinator serves the web page.
 async fn fleet_with_page() -> Fleet {
     let mut fleet = small_fleet().await;
     fleet.reconfigure_coordinator("page-listen = \"127.0.0.1:0\"\n").await.unwrap();
@@ -117,8 +117,8 @@ async fn web_page_works_on_a_phone_and_with_the_keyboard() {
     chromium.choose("time-cp1").await.unwrap();
     chromium.until("document.getElementById('steps-cp1').open").await.unwrap();
 
-    // The page must update without a reload, and expanded sections must stay expanded. Set a
-    // variable that a reload would erase.
+    // The page must update without a reload, and expanded sections must stay expanded. To detect a
+    // reload, set a variable that a reload would erase.
     chromium.value("window.sameDocument = true").await.unwrap();
     run(&fleet, &["pause"]).await;
     chromium.until("document.getElementById('state').textContent === 'On hold'").await.unwrap();

@@ -13,8 +13,8 @@ use crate::{LIMIT, TO, appliers, ends, pause_at, raised, reached, restart_coordi
 const DOCUMENT: &str =
     "apiVersion: liftlock.dev/v1\nkind: UpgradePlan\nmetadata: {name: autumn}\nspec:\n  toVersion: v1.31.2\n";
 
-/// Replaces all documents in the watched folder at once. Like a `ConfigMap` volume, the function
-/// does this by replacing one symbolic link.
+/// Replaces all documents in the watched folder at once by replacing one symbolic link. The kubelet
+/// updates a `ConfigMap` volume in the same way.
 fn mount(fleet: &Fleet, revision: &str, documents: &[(&str, &str)]) {
     let folder = fleet.plans().join(format!("..{revision}"));
     fs::create_dir_all(&folder).unwrap();
@@ -55,8 +55,8 @@ async fn document_in_a_watched_folder_is_applied_again_only_if_it_changes() {
     fault.disarm().unwrap();
     ends(&fleet, RolloutPhase::Aborted).await;
 
-    // The document's rollout was aborted, so the coordinator must not apply the document again.
-    // This holds for later checks of the folder, and also after a restart.
+    // The document's rollout was aborted, so the coordinator must not apply the document again. It
+    // must not do so when it checks the folder later, or after it restarts.
     restart_coordinator(&mut fleet).await;
     let nodes = fleet.nodes();
     fleet.operator().await.unwrap().wait_for_facts(&nodes, LIMIT).await.unwrap();

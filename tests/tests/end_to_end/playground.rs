@@ -1,5 +1,5 @@
-//! `cargo demo --hold`: the printed commands work in another terminal, and nothing is left after
-//! the demo has ended.
+//! Tests that the commands printed by `cargo demo --hold` work in another terminal, and that the
+//! demo leaves nothing behind when it ends.
 
 use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_proto::v1::{NodePhase, Rollout, RolloutPhase};
@@ -15,7 +15,7 @@ use crate::{LIMIT, Printed, see};
 
 const DEMO: &str = env!("CARGO_BIN_EXE_demo");
 
-/// Runs a script as a user does in another terminal. It must succeed.
+/// Runs a shell script, as a user would in a second terminal. Panics if the script fails.
 async fn shell(script: &str) -> String {
     let output = process::run(Utf8Path::new("/bin/sh"), &["-c", script], &[]).await.unwrap();
     output.success().unwrap().stdout

@@ -10,8 +10,8 @@ use liftlock_tests::standin::fault::{Fault, Point};
 use crate::{Printed, TO, ends, leases_of, node, raised, run, small_fleet, tree, upgrade_until};
 
 const CNI: &str = "/etc/cni/net.d/10-flannel.conflist";
-/// A file in a folder to which packages may write. An operator protects the file with a rule in
-/// [`RULES`].
+/// A file that the operator protects with a rule in [`RULES`]. Packages are allowed to write to the
+/// file's folder.
 const DATA: &str = "/etc/default/shop/orders";
 const RULES: &str = "/etc/liftlock/protect.d/shop.conf";
 
@@ -55,7 +55,7 @@ async fn agent_restores_a_changed_protected_file_only_if_the_upgrade_could_have_
 
 // Invariant: PROTECT-1
 #[tokio::test]
-async fn changed_protected_file_that_cannot_be_restored_halts_the_rollout() {
+async fn rollout_halts_if_a_protected_file_has_changed_and_cannot_be_restored() {
     let fleet = small_fleet().await;
     let fault = in_the_middle(&fleet).await;
     let tree = tree(&fleet, "w1");

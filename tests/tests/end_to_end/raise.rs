@@ -36,7 +36,7 @@ async fn upgrade_of_three_control_planes_keeps_the_app_available() {
 }
 
 // Invariant: NODE-4
-/// The cluster has only one control plane, so this test covers the upgrade of such a cluster too.
+/// This test also covers the upgrade of a cluster that has only one control plane.
 #[tokio::test]
 async fn node_cordoned_by_an_operator_stays_cordoned_after_the_upgrade() {
     let fleet = small_fleet().await;
@@ -46,8 +46,8 @@ async fn node_cordoned_by_an_operator_stays_cordoned_after_the_upgrade() {
     proofs::only_cordoned(&fleet, &["w1"]).unwrap();
 }
 
-/// When the kubelet changes its minor version, it restarts every static pod shortly after its Node
-/// is Ready. The control plane counts as upgraded only after these restarts.
+/// After an upgrade to a new minor version, the kubelet restarts every static pod shortly after the
+/// Node becomes Ready. The control plane counts as upgraded only after these restarts.
 #[tokio::test]
 async fn control_plane_counts_as_upgraded_only_after_its_static_pods_restarted() {
     let fleet = small_fleet().await;

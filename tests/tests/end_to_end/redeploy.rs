@@ -153,8 +153,8 @@ async fn failed_host_replacement_halts_the_rollout() {
     );
 
     fault.disarm().unwrap();
-    // This file is so large that the agent makes no copy of it when it records the state of the
-    // protected paths.
+    // This file is too large for the agent to copy when it records the state of the protected
+    // paths.
     put(&worker, DATA, &"one\n".repeat(5 << 20));
     run(&fleet, &["retry", "cp1"]).await;
     // Limit the size of the files that w1's agent may write, so that the agent fails to save the
@@ -176,7 +176,7 @@ async fn failed_host_replacement_halts_the_rollout() {
 
 // Invariant: HOST-5
 #[tokio::test]
-async fn protected_paths_survive_a_host_replacement_at_every_stop_of_a_multi_minor_upgrade() {
+async fn protected_paths_are_kept_if_the_host_system_is_replaced_once_per_minor_version() {
     let mut fleet = fleet(&two_stops(1, 1)).await;
     let nodes = ["cp1", "w1"];
     for name in nodes {

@@ -112,7 +112,7 @@ async fn dead_control_plane_is_replaced_after_its_etcd_member_is_removed() {
 
 // Invariant: REPLACE-6
 #[tokio::test]
-async fn kubeadm_join_continues_after_agent_and_coordinator_were_killed() {
+async fn joining_a_cluster_continues_after_the_agent_and_the_coordinator_crash() {
     let mut fleet = fleet(3, 1).await;
     let fault = pause_at(&fleet, "n1", &Point::KubeadmJoining);
     replace(&fleet, "cp3", &[]).await;
@@ -153,7 +153,8 @@ async fn kubeadm_reset_continues_after_the_agent_was_killed() {
     replaced(&fleet, "w1").await;
 }
 
-/// `liftlock nodes` must still list the omitted machine, as "not joined".
+/// The plan leaves out the machine that has not joined. `liftlock nodes` must still list this
+/// machine, as "not joined".
 #[tokio::test]
 async fn upgrade_plan_omits_a_machine_that_has_not_joined() {
     let fleet = fleet(1, 1).await;

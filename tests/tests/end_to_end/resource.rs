@@ -103,8 +103,9 @@ async fn upgradeplan_is_applied_once_and_its_conditions_show_the_progress() {
 
     let fault = begin(&fleet).await;
     until(&fleet, "autumn", "Progressing", "True", "Running").await;
-    // A second object with the same target version must wait until the running rollout ends. The
-    // object `autumn`, which started this rollout, must wait too if its policy is edited.
+    // The running rollout belongs to the `UpgradePlan` named `autumn`. A second `UpgradePlan` with
+    // the same target version must wait until this rollout ends. If the policy of `autumn` is
+    // edited, `autumn` must also report `Waiting`.
     deliver(&fleet, "same", "v1.31.2", CONSENT);
     let why = until(&fleet, "same", "Accepted", "Unknown", "Waiting").await;
     assert!(why.starts_with("the rollout of plan p-"), "{why}");

@@ -13,8 +13,8 @@ use crate::{
     small_fleet, until_connected,
 };
 
-/// Checks that every node runs this version and is not cordoned, that its packages are on hold, and
-/// that kubeadm's add-ons have this version.
+/// Checks that every node runs `version`, is not cordoned, and has its packages on hold. Also
+/// checks that kubeadm's add-ons have the images for `version`.
 fn is_back_at(fleet: &Fleet, version: KubernetesVersion) {
     proofs::everything_runs(fleet, version).unwrap();
     proofs::holds_are_back(fleet).unwrap();

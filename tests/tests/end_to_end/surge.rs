@@ -1,5 +1,5 @@
-//! Nodes that are replaced instead of upgraded: new machines join at the target version, and the
-//! old nodes leave.
+//! Tests in which nodes are replaced instead of upgraded. New machines join the cluster with the
+//! target version, and the old nodes leave.
 
 use liftlock_proto::v1::{NodePhase, Policy, Rollout, RolloutPhase, Strategy, Workers};
 use liftlock_tests::fleet::{Fleet, proofs};
@@ -68,7 +68,7 @@ async fn until_soaking(fleet: &Fleet) -> Rollout {
 
 /// Waits until the rollout reports that the Node of n1 was deleted.
 async fn until_n1_is_missed(fleet: &Fleet) -> Rollout {
-    until_reason(fleet, "n1 has joined but its Node was deleted").await
+    until_reason(fleet, "n1 has joined, but its Node was deleted").await
 }
 
 /// Restarts the kubelet of n1, so that n1 registers its Node again. Then waits for the end of the
@@ -81,7 +81,7 @@ async fn n1_returns(fleet: &Fleet) {
 }
 
 #[tokio::test]
-async fn surge_reuses_the_machine_of_a_replaced_worker_to_replace_the_next_worker() {
+async fn surge_upgrade_reuses_a_freed_machine_to_replace_the_next_worker() {
     let fleet = fleet(2, 1).await;
     let wanted = ["v1.31.2", "--accept", "api-outage", "--strategy", "surge", "--drain-timeout", "1m"];
     run(&fleet, &[&["plan"], &wanted[..]].concat()).await.must_contain(&[
@@ -142,7 +142,7 @@ async fn rollback_removes_new_nodes_and_uncordons_old_ones() {
 
 // Invariant: REPLACE-3
 #[tokio::test]
-async fn rollback_of_a_failed_join_continues_after_crashes() {
+async fn rollback_of_a_failed_join_continues_after_the_agent_and_the_coordinator_crash() {
     let mut fleet = fleet(1, 1).await;
     let fault = Fault::arm(&tree(&fleet, "n1"), &Point::KubeadmJoining, &Action::Die).unwrap();
     apply(&fleet, by(Strategy::Surge, None)).await;
@@ -202,7 +202,7 @@ async fn blue_green_upgrade_can_be_rolled_back_until_the_old_nodes_leave() {
     until_soaking(&fleet).await;
     assert_eq!(shops_on(&fleet, "n1"), 2);
     let other = fails(&fleet, 3, &APPLY).await;
-    other.must_contain(&["has drained nodes that it will remove next (w1)", "`liftlock abort`"]);
+    other.must_contain(&["some nodes (w1) are drained", "`liftlock abort`"]);
     roll_back_cluster(&fleet).await;
     assert_eq!(names(&fleet), ["cp1", "w1"]);
     see("the pods' return", || shops_on(&fleet, "w1") == 2).await;
@@ -216,7 +216,7 @@ async fn new_machines_replace_control_planes_without_losing_quorum() {
     let wanted = ["v1.31.2", "--control-planes", "n2,cp1,n1", "--drain-timeout", "1m"];
     run(&fleet, &[&["plan"], &wanted[..]].concat()).await.must_contain(&[
         "Path: v1.30.4 → v1.31.2, 3 stops",
-        "The control planes are then n2, cp1, n1",
+        "the control planes will be n2, cp1, n1",
         "n2 takes the place of cp2",
         "n1 takes the place of cp3",
     ]);
@@ -261,7 +261,7 @@ async fn old_worker_stays_in_the_cluster_if_its_replacement_node_was_deleted() {
 }
 
 #[tokio::test]
-async fn retry_of_an_old_worker_waits_while_its_replacement_node_is_missing() {
+async fn retrying_the_removal_of_a_worker_waits_while_its_replacement_node_is_missing() {
     let fleet = fleet(1, 1).await;
     fleet.cluster.add_unmanaged_pod("debug", "w1");
     apply(&fleet, by(Strategy::Surge, None)).await;

@@ -73,7 +73,7 @@ async fn dry_run_lists_agents_that_were_not_installed_from_a_package() {
         let line = refused.stdout.lines().find(|line| line.starts_with(&format!("{node} ")));
         line.unwrap_or_default().must_contain(&[liftlock_proto::VERSION, "skipped"]);
     }
-    refused.stdout.must_contain(&["cp1, w1, w2: ", "no package manager has installed it"]);
+    refused.stdout.must_contain(&["cp1, w1, w2: ", "not installed by a package manager"]);
 }
 
 #[tokio::test]

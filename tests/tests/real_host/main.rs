@@ -1,5 +1,6 @@
-//! Tests `liftlock_agent::host::real` on stand-in nodes. The agent accesses its machine through
-//! this module. The tests with in-memory nodes do not cover it.
+//! Tests the module `liftlock_agent::host::real`, through which the agent accesses its machine.
+//! In-memory nodes bypass that module. So these tests run on stand-in nodes, which have real files
+//! and fake programs.
 
 #![expect(clippy::disallowed_methods, reason = "tests use the node's files directly")]
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing)]
@@ -77,8 +78,8 @@ impl Place {
             },
             node: node.parse().unwrap(),
             layout: Layout { root: tree.root(), state_dir: tree.agent_state() },
-            // Besides the stand-in programs, the tests run real programs from the machine that runs
-            // the tests.
+            // The tests run the stand-in programs, but also real programs that are installed on the
+            // test machine.
             path: vec![tree.programs(), "/usr/bin".into(), "/bin".into()],
             runtime_endpoint: Some(format!("unix://{}", tree.runtime_socket())),
             etcd_endpoint: Some(format!("https://{}:2379", machine.facts.address)),
@@ -143,7 +144,7 @@ async fn run(host: &Host, command: &[String], said: &Said) -> HostResult<()> {
     host.commands.run(&permit(), "liftlock-7-x", &command.to_vec(), &LIMITS.into(), said).await
 }
 
-/// Runs a [`child`] in the background, and waits until it has begun.
+/// Runs a [`child`] command in the background, and waits until the command prints `begun`.
 async fn begin(host: &Host, command: &[String], said: &Said) -> tokio::task::JoinHandle<HostResult<()>> {
     let (host, command, heard) = (host.clone(), command.to_vec(), said.clone());
     let running = tokio::spawn(async move { run(&host, &command, &heard).await });
@@ -151,7 +152,8 @@ async fn begin(host: &Host, command: &[String], said: &Said) -> tokio::task::Joi
     running
 }
 
-/// Cleans up the units and logs of earlier agents, as an agent does when it starts.
+/// Removes the systemd units and logs that earlier agent processes left behind. An agent does the
+/// same when it starts.
 async fn forget_lost_units(tree: &NodeTree) {
     let layout = Layout { root: tree.root(), state_dir: tree.agent_state() };
     RealCommands::new(&layout, vec![tree.programs()]).forget_lost_units().await.unwrap();
@@ -248,7 +250,7 @@ async fn restarted_agent_reads_the_result_of_a_command_that_ended_while_the_agen
 }
 
 #[tokio::test]
-async fn restarted_agent_removes_a_commands_log_only_if_its_systemd_unit_no_longer_exists() {
+async fn restarted_agent_removes_only_the_logs_of_systemd_units_that_no_longer_exist() {
     let place = Place::new(1, 0).await;
     let (host, tree) = (place.host("cp1"), place.tree("cp1"));
     let folder = place.scratch("cp1");
@@ -657,7 +659,7 @@ async fn facts_include_an_error_if_something_cannot_be_read() {
 }
 
 #[tokio::test]
-async fn worker_with_a_copied_admin_conf_is_not_a_control_plane() {
+async fn copy_of_admin_conf_does_not_make_a_worker_count_as_a_control_plane() {
     let place = Place::new(1, 1).await;
     let (cp1, w1) = (place.tree("cp1"), place.tree("w1"));
     for (copied, control_plane) in [("admin.conf", false), ("controller-manager.conf", true)] {

@@ -28,7 +28,7 @@ impl Reporter for Said {
     fn spent(&self, _: TimeSpent, _: std::ops::Range<Duration>) {}
 }
 
-/// A worker after the agent has recorded the state of the protected paths.
+/// A test worker whose agent has already recorded the state of the protected paths.
 struct Sealed {
     place: Place,
     said: Said,
@@ -153,15 +153,15 @@ fn everything(node: &NodeTree) {
     put(&node.at("/etc/default/shop/order"), b"1", 0o600);
 }
 
-/// Adds a rule that protects `/etc/default/shop`, which is not on the default list. The package
-/// manager may write to this folder even when it is protected.
+/// Adds a rule that protects the folder `/etc/default/shop`, which is not protected by default. The
+/// package manager may write to this folder despite the rule.
 fn seal_shop(node: &NodeTree) {
     put(&node.at("/etc/liftlock/protect.d/shop.conf"), b"/etc/default/shop\n", 0o644);
 }
 
 /// This test edits files in `/root`, where the upgrade cannot write.
 #[tokio::test]
-async fn edit_of_a_protected_file_is_kept_if_it_is_unrelated_to_the_upgrade() {
+async fn protected_file_is_not_restored_if_the_upgrade_could_not_have_changed_it() {
     let node = Sealed::new(|tree| put(&tree.at("/root/notes"), b"before", 0o600)).await;
     fs::write(node.at("/root/notes"), "after").unwrap();
     fs::write(node.at("/root/new"), "").unwrap();
@@ -172,7 +172,7 @@ async fn edit_of_a_protected_file_is_kept_if_it_is_unrelated_to_the_upgrade() {
 }
 
 // Invariant: PROTECT-1
-/// The restored properties of a file include its links, sparse regions, attributes and timestamps.
+/// Restoring a file also restores its links, sparse regions, attributes and timestamps.
 #[tokio::test]
 async fn protected_files_are_restored_with_all_their_properties() {
     type Change = fn(&Sealed);
@@ -285,7 +285,7 @@ async fn verification_fails_if_a_protected_folder_was_replaced() {
     fs::remove_dir_all(node.at("/var/lib/cni/cache")).unwrap();
     fs::set_permissions(node.at("/var/lib/cni"), fs::Permissions::from_mode(0o711)).unwrap();
     assert!(node.is_as_sealed().await);
-    // Keep the old folder, so that the new one cannot get its inode.
+    // Keep the old folder, so that the new folder cannot reuse the old folder's inode number.
     fs::rename(node.at("/var/lib/cni"), node.at("/var/lib/cni-old")).unwrap();
     fs::create_dir(node.at("/var/lib/cni")).unwrap();
     let why = node.verify().await.unwrap_err();

@@ -119,7 +119,7 @@ fn invalid_event_is_not_written_to_the_journal() {
 }
 
 #[test]
-fn journal_of_another_liftlock_version_is_refused_with_the_reason() {
+fn journal_of_another_liftlock_version_is_refused_and_the_error_says_why() {
     for (field, expected) in [("stepList", "list of steps"), ("format", "format 99")] {
         let mut value = serde_json::to_value(header()).unwrap();
         value[field] = json!(99);

@@ -32,7 +32,7 @@ struct Bench {
 /// The number of times that each kind of fault occurs in the fake steps.
 #[derive(Default)]
 struct Behaviour {
-    /// How many times a fake step fails halfway: after it has made the first of its two changes.
+    /// How many times a fake step fails halfway, between its first and its second change.
     fail: AtomicU32,
     /// The number of runs in which the child process of a fake step is killed halfway.
     killed: AtomicU32,
@@ -43,11 +43,11 @@ struct Behaviour {
     die: AtomicU32,
     /// How many times the lease expires while a fake step runs.
     outlast: AtomicU32,
-    /// The number of times that the check of a fake step fails.
+    /// How many more times the `check` method of a fake step will fail.
     blind: AtomicU32,
     /// The number of runs in which a fake step fails with `StepFailure::Refused`.
     refuse: AtomicU32,
-    /// The number of times that the undo of a fake step fails.
+    /// How many attempts to undo a fake step will fail.
     cling: AtomicU32,
     attempts: AtomicU32,
 }
@@ -284,7 +284,7 @@ fn step_is_skipped_if_its_work_is_already_done() {
 
 // Invariant: CRASH-2
 #[test]
-fn lease_recovers_from_a_crash_during_any_journal_write() {
+fn lease_completes_even_if_the_agent_crashes_during_any_journal_write() {
     // Crash once at each append to the journal. `at` is the number of the append, counted from 0.
     // Each step appends one record before it runs (`at` is even), and one after it has made its two
     // changes (`at` is odd). The last append records the end of the lease.
@@ -298,7 +298,7 @@ fn lease_recovers_from_a_crash_during_any_journal_write() {
 }
 
 #[test]
-fn state_captured_before_a_step_survives_crashes() {
+fn step_keeps_its_saved_rollback_data_across_agent_crashes() {
     let bench = Bench::new(Behaviour { die: all(3), ..Behaviour::default() });
     for _ in 0..3 {
         assert_eq!(bench.run(header(7)).done().map(|_| ()), None, "it did not die");
@@ -330,7 +330,7 @@ fn step_is_retried_as_often_as_its_policy_allows() {
 
 /// If the step's command is killed a second time, the engine pauses before the next attempt.
 #[test]
-fn engine_pauses_before_a_retry_only_after_the_step_is_killed_a_second_time() {
+fn step_is_retried_at_once_if_its_command_is_killed_once_but_after_a_delay_if_killed_twice() {
     for (killed, pauses) in [(1, 0), (2, 1)] {
         let bench = Bench::new(Behaviour { killed: all(killed), attempts: all(3), ..Behaviour::default() });
         let end = bench.ended(header(7));
@@ -418,8 +418,9 @@ fn rollback_undoes_the_steps_of_an_earlier_lease_in_reverse_order() {
 }
 
 #[test]
-fn failed_undo_is_retried_according_to_the_step_policy() {
-    let failure = "the node is not rolled back: step restart-kubelet: another process holds the lock";
+fn retry_policy_of_a_step_also_applies_to_its_undo() {
+    let failure =
+        "the rollback of the node is incomplete: step restart-kubelet: another process holds the lock";
     for (attempts, expected) in [(2, None), (1, Some(failure))] {
         let bench = half_upgraded();
         bench.behaviour.attempts.store(attempts, Ordering::Relaxed);

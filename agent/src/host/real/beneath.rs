@@ -23,7 +23,7 @@ static WITHOUT_OPENAT2: AtomicBool = AtomicBool::new(false);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mounts {
     Crossed,
-    /// Opening a path that crosses a mount point fails with `EXDEV`.
+    /// A path must not cross a mount point. If it does, `open` fails with `EXDEV`.
     Refused,
 }
 
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn path_that_crosses_a_mount_is_opened_only_if_the_caller_allows_it() {
+    fn opening_a_file_crosses_a_mount_point_only_if_the_caller_allows_it() {
         let root = fs::open("/", OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).unwrap();
         for open in WAYS {
             let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW;

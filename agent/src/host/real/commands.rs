@@ -1,5 +1,5 @@
-//! Runs short commands as children of the agent, and commands that change the node as transient
-//! units.
+//! Runs commands in two ways. Short commands run as child processes of the agent. Commands that
+//! change the node run as transient systemd units.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use crate::host::lease::Permit;
 use crate::host::outputs;
 use crate::host::{Bounds, Commands, HostError, HostResult, Layout, Limits, Lines, Silent, UnitState};
 
-/// How long systemd may take to restart its journal.
+/// How long systemd may take to restart journald.
 const JOURNAL: Duration = Duration::from_secs(30);
 
 /// How long systemd may take to restart the agent. The agent itself stops within 20 s.
@@ -106,8 +106,8 @@ impl Commands for RealCommands {
     }
 
     async fn upload_certificates(&self, _: &Idle, version: KubernetesVersion) -> HostResult<SecretString> {
-        // Give kubeadm a configuration with the Kubernetes version. Otherwise kubeadm would look up
-        // the newest release on the internet.
+        // Pass kubeadm a configuration that sets `kubernetesVersion`. Otherwise kubeadm would look
+        // up the newest release on the internet.
         let api = kubeadm_api_version(version);
         let configuration = format!(
             "apiVersion: {api}\nkind: InitConfiguration\n---\napiVersion: {api}\nkind: ClusterConfiguration\n\

@@ -253,9 +253,9 @@ impl RandomAccess for Opened {
     }
 }
 
-/// A temporary file beside the target. Its name starts with a dot, because the kubelet ignores such
-/// files in its manifests folder. The name is always the same, so the next attempt overwrites what
-/// a crash left behind.
+/// A temporary file in the same folder as the target file. Its name starts with a dot, because the
+/// kubelet ignores such files in its manifests folder. Every attempt to write the target uses the
+/// same temporary name. So a file that a crash left behind is replaced on the next attempt.
 struct Part {
     path: Utf8PathBuf,
     folder: OwnedFd,
@@ -299,7 +299,8 @@ impl Drop for Part {
     /// matters if the disk is full.
     fn drop(&mut self) {
         if !self.renamed && tree::remove(&self.folder, &self.name).is_err() {
-            tracing::warn!(path = %self.path, "could not write this file, and could not remove the temporary file of the failed write");
+            tracing::warn!(path = %self.path, "could not write this file; its incomplete temporary copy \
+                could not be removed either");
         }
     }
 }
@@ -334,7 +335,8 @@ pub(super) fn replace(path: &Utf8Path, content: &[u8], mode: u32) -> HostResult<
     part.put_in_place()
 }
 
-/// Replaces the whole content of a file. Owner and mode stay, the times change.
+/// Replaces the whole content of a file. The file keeps its owner and mode, but its timestamps
+/// change.
 fn rewrite(path: &Utf8Path, content: &[u8]) -> HostResult<()> {
     let before = open(path).map_err(failed("cannot open", path))?;
     let status = fs::fstat(&before).map_err(failed("cannot stat", path))?;
@@ -362,8 +364,8 @@ pub(super) fn make_folder(path: &Utf8Path, mode: u32) -> HostResult<()> {
     Ok(())
 }
 
-/// Copies a regular file. `None` if `from` does not exist. Returns an error if `from` is not a
-/// regular file.
+/// Copies a regular file. Returns `None` if `from` does not exist. Returns an error if `from` is
+/// not a regular file.
 fn take(from: &Utf8Path, to: &Utf8Path) -> HostResult<Option<CopiedFile>> {
     let Some(mut input) = found(open(from)).map_err(failed("cannot open", from))? else { return Ok(None) };
     let status = fs::fstat(&input).map_err(failed("cannot stat", from))?;

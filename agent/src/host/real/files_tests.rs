@@ -1,7 +1,7 @@
 //! Tests the operations on files and folders. The tests work in a temporary folder, and any user
 //! can run them.
 
-#![expect(clippy::disallowed_methods, reason = "tests check files without the code under test")]
+#![expect(clippy::disallowed_methods, reason = "tests inspect files without using the code under test")]
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
@@ -202,7 +202,7 @@ async fn file_written_in_chunks_appears_at_its_path_only_when_it_is_complete() {
     let mut sink = Sink::default();
     assert!(place.files.stream(&path, &mut sink).await.unwrap());
     assert_eq!((sink.0.as_slice(), mode(&path)), (&b"first second"[..], 0o600));
-    // An abandoned stream leaves no file.
+    // If a new file is dropped before `finish` is called, nothing remains on the disk.
     place.files.create(&permit(), &place.at("other.db")).await.unwrap().write(b"half").await.unwrap();
     assert_eq!(place.files.list(path.parent().unwrap()).await.unwrap(), ["snapshot.db"]);
 }

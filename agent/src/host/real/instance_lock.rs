@@ -12,7 +12,14 @@ use crate::host::HostResult;
 
 /// The exclusive lock of a folder. The kernel releases it when the process ends.
 #[derive(Debug)]
-pub struct InstanceLock(#[expect(dead_code, reason = "the kernel releases it when this is closed")] OwnedFd);
+pub struct InstanceLock(
+    #[expect(
+        dead_code,
+        reason = "the kernel releases the lock when this file \
+    descriptor is closed"
+    )]
+    OwnedFd,
+);
 
 /// Takes the lock of a folder, and waits while another process has it. The folder must exist.
 pub async fn lock_instance(folder: &Utf8Path) -> HostResult<InstanceLock> {
@@ -26,8 +33,8 @@ pub async fn lock_instance(folder: &Utf8Path) -> HostResult<InstanceLock> {
     .await
 }
 
-/// Takes the lock of a folder like [`lock_instance`], but waits no longer than `limit`. Returns
-/// `None` if another process still has the lock then.
+/// Like [`lock_instance`], but waits at most `limit` for the folder's lock. Returns `None` if
+/// another process still holds the lock after that time.
 pub async fn lock_instance_within(folder: &Utf8Path, limit: Duration) -> HostResult<Option<InstanceLock>> {
     tokio::time::timeout(limit, lock_instance(folder)).await.ok().transpose()
 }
@@ -42,9 +49,9 @@ pub fn lock_holder(folder: &Utf8Path) -> Option<u32> {
     held_by(&String::from_utf8_lossy(&locks), &inode)
 }
 
-/// The ID of the process that has the lock of an inode such as `08:01:42`. `locks` is the content
-/// of `/proc/locks`. That file also lists processes that wait for the lock. Their lines contain an
-/// arrow, and are skipped.
+/// Returns the ID of the process that has locked a file. `inode` identifies the file by device and
+/// inode number, such as `08:01:42`. `locks` is the content of `/proc/locks`. Lines with `->` are
+/// skipped, because they describe processes that are still waiting for a lock.
 fn held_by(locks: &str, inode: &str) -> Option<u32> {
     locks.lines().find_map(|line| match line.split_whitespace().collect::<Vec<_>>().as_slice() {
         [_, "FLOCK", _, _, process, at, ..] if *at == inode => process.parse().ok(),

@@ -24,7 +24,8 @@ fn read(path: &str) -> HostResult<String> {
         .map_err(failed("cannot read", Utf8Path::new(path)))
 }
 
-/// Finds a mount by its id in `/proc/self/mountinfo`, whose format proc(5) describes.
+/// Finds the mount with this id in `table`, the content of `/proc/self/mountinfo`. See proc(5) for
+/// the format.
 fn in_table(table: &str, id: &str) -> Option<Mount> {
     let line = table.lines().find(|line| line.split(' ').next() == Some(id))?;
     let (place, system) = line.split_once(" - ")?;
@@ -56,14 +57,14 @@ mod tests {
     }
 
     #[test]
-    fn mount_that_contains_an_open_file_is_found() {
+    fn mount_can_be_determined_from_a_file_descriptor() {
         let file = rustix::fs::open("/proc", rustix::fs::OFlags::PATH, rustix::fs::Mode::empty()).unwrap();
         assert_eq!(of(&file).unwrap().unwrap().kind, "proc");
     }
 
     proptest! {
-        /// The test generates lines of mountinfo whose fields contain no spaces, because the kernel
-        /// writes a space in a path as `\040`.
+        /// The generated lines of mountinfo have no spaces inside their fields. Real lines have
+        /// none either, because the kernel writes a space in a path as `\040`.
         #[test]
         fn every_mount_in_mountinfo_is_found_by_its_id(
             mounts in prop::collection::vec(("/[!-~]{0,9}", "/[!-~]{0,9}", "( shared:[0-9])*", "[a-z.]{1,9}", "[!-~]{0,9}"), 1..12),

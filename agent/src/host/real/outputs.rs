@@ -52,8 +52,9 @@ impl Outputs {
         Self { folder }
     }
 
-    /// Starts to store the output of a unit. If an earlier agent process stored a part of this
-    /// output, starts again from the beginning. Removes the oldest outputs if there are too many.
+    /// Starts to store the output of a systemd unit. Stores it from the beginning, even if an
+    /// earlier agent process has already stored a part of it. Removes the oldest outputs if there
+    /// are too many.
     pub(super) fn begin(&self, origin: &Origin, started: &Started, log: &Utf8Path) -> HostResult<Kept> {
         make_folder(&self.folder, 0o700)?;
         let records = self.records()?;
@@ -187,7 +188,7 @@ pub(super) struct Kept {
     ending: VecDeque<String>,
     ending_bytes: usize,
     left_out: usize,
-    /// Whether the reader has skipped a part of the log and has landed in the middle of a line. If
+    /// Whether the reader is in the middle of a line because it has skipped a part of the log. If
     /// so, the next bytes are the rest of that line.
     cut: bool,
 }
@@ -207,9 +208,9 @@ impl Kept {
             self.at += length as u64;
             for piece in buffer.get(..length).unwrap_or_default().split_inclusive(|byte| *byte == b'\n') {
                 if self.cut {
-                    // The reader has skipped into the middle of a line, so drop the rest of this
-                    // line. The rest may start with part of a secret, and an incomplete secret
-                    // would not be recognized and masked.
+                    // The reader has skipped to the middle of a line, so drop the rest of this
+                    // line. The rest may begin in the middle of a secret. The agent would not
+                    // recognize such a partial secret, and would leave it unmasked.
                     self.left_out += piece.len();
                     self.cut = !piece.ends_with(b"\n");
                     continue;

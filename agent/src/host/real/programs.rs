@@ -30,7 +30,8 @@ impl Programs {
             ("LC_ALL", "C".to_owned()),
             ("HOME", "/root".to_owned()),
             ("DEBIAN_FRONTEND", "noninteractive".to_owned()),
-            // Ubuntu's apt calls needrestart, which would restart services after an installation.
+            // Disable needrestart. Ubuntu's apt calls it after an installation, and it would
+            // restart services.
             ("NEEDRESTART_SUSPEND", "1".to_owned()),
         ];
         if layout.root != Utf8Path::new("/") {
@@ -130,7 +131,7 @@ fn ended_badly(argv: &Argv, status: ExitStatus, output: String) -> HostError {
     HostError::Command { argv, status, output }
 }
 
-/// The last lines of `text` that are not blank.
+/// The last few non-blank lines of `text`.
 fn last_lines(text: &str) -> String {
     let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).collect();
     lines.get(lines.len().saturating_sub(LAST_LINES)..).unwrap_or_default().join("\n")
@@ -152,7 +153,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn child_process_gets_only_the_fixed_environment() {
+    async fn child_process_gets_only_a_fixed_set_of_environment_variables() {
         let seen = programs("/stand-in").output(&argv(&["env"]), LIMIT).await.unwrap();
         let mut names: Vec<&str> = seen.lines().filter_map(|line| Some(line.split_once('=')?.0)).collect();
         names.sort_unstable();

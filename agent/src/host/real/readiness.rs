@@ -12,8 +12,9 @@ pub(super) struct Readable(AsyncFd<OwnedFd>);
 impl Readable {
     #[expect(unsafe_code, reason = "tokio has no safe function for this type of descriptor")]
     pub(super) fn new(descriptor: OwnedFd) -> io::Result<Self> {
-        // SAFETY: an OwnedFd is valid until it is dropped. This one is never replaced or moved out
-        // of the AsyncFd, which is private to this type and only borrowed.
+        // SAFETY: an OwnedFd is valid until it is dropped. `descriptor` is never replaced or moved
+        // out of the AsyncFd, because the AsyncFd is private to this type and is only ever
+        // borrowed.
         Ok(Self(unsafe { AsyncFd::register(descriptor)? }))
     }
 

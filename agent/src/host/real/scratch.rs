@@ -1,4 +1,5 @@
-//! Private folders in the agent's state folder. No other user can read or write them.
+//! Private folders in the agent's state folder. Only the user that runs the agent can read or write
+//! them.
 
 #![expect(clippy::disallowed_methods, reason = "only operations without a lease use these folders")]
 

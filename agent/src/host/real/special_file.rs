@@ -11,7 +11,7 @@ use rustix::fs::{self, AtFlags, CWD, FileType, Gid, Mode, OFlags, Timestamps, Ui
 use rustix::io::{Errno, Result};
 use rustix::path::Arg;
 
-/// A symbolic link, a pipe or a device that the agent has just created.
+/// A special file that the agent has just created: a symbolic link, a pipe or a device.
 pub(super) struct SpecialFile(OwnedFd);
 
 impl SpecialFile {
@@ -33,7 +33,8 @@ impl SpecialFile {
             fs::openat(folder, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
         let status = fs::fstat(&file)?;
         // Check that nobody has replaced the file that the agent just created. The file must have
-        // only one hard link, because otherwise it could be a link to a file outside the folder.
+        // only one hard link. With more links, it could be a hard link to a file outside the
+        // folder.
         let is_new = FileType::from_raw_mode(status.st_mode) == kind
             && status.st_rdev == device
             && status.st_nlink == 1;
@@ -51,9 +52,9 @@ impl SpecialFile {
         fs::chmodat(CWD, self.path(), Mode::from_raw_mode(mode), AtFlags::empty())
     }
 
-    /// A path that leads to the open file itself, even if that file is a symbolic link. Some system
-    /// calls must use this path instead of the file descriptor, because on older kernels they fail
-    /// for a descriptor that was opened with `O_PATH`.
+    /// A path that leads to the open file itself, even if that file is a symbolic link. On older
+    /// kernels, some system calls fail for a file descriptor that was opened with `O_PATH`. These
+    /// calls must use this path instead.
     fn path(&self) -> String {
         format!("/proc/self/fd/{}", self.0.as_raw_fd())
     }

@@ -1,7 +1,8 @@
 //! Surveys a folder: lists everything below it and computes the BLAKE3 digest of each file.
 //!
-//! A file system's clock may be so coarse that two changes give a file the same timestamps. So if a
-//! file changed less than two seconds before a survey, the next survey always reads the file again.
+//! Timestamps do not reveal every change: a file system's clock may be so coarse that two changes
+//! give a file the same timestamps. So if a file changed less than two seconds before a survey, the
+//! next survey always reads the file again.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -24,16 +25,17 @@ use super::tree;
 use crate::host::trees::{Depth, Entry, Kind, Listing, Moment, Name, Place, Survey, Tree};
 use crate::host::{HostError, HostResult};
 
-/// The largest number of threads that scan a folder. On a large node, this limit leaves cores free
-/// for the pods. On a smaller node, a scan uses one thread for each core, because more threads are
-/// slower. For example, on two cores with a cold cache, two threads took 3.2 s and 16 threads took
-/// 4.8 s.
+/// The maximum number of threads that scan a folder. On a large node, this limit leaves cores free
+/// for the pods. On a smaller node, a scan uses one thread for each core, because extra threads
+/// slow the scan down. For example, on two cores with a cold cache, two threads took 3.2 s and 16
+/// threads took 4.8 s.
 const MOST_THREADS: usize = 16;
 
 /// How many files a thread takes at once. Small batches let several threads read one large folder.
 const BATCH: usize = 16;
 
-/// The size of each thread's read buffer in bytes. BLAKE3 is fast only with more than a few KiB.
+/// The size of each thread's read buffer in bytes. BLAKE3 is fast only if it gets more than a few
+/// KiB at a time.
 const CHUNK: usize = 128 << 10;
 
 /// The coarsest resolution of timestamps among the file systems that nodes may use (ext3, FAT), in
@@ -106,9 +108,8 @@ struct Queue {
     failure: Option<HostError>,
 }
 
-/// The work list of a folder scan ([`Survey`]): the jobs that have not run yet, and the entries
-/// that the finished jobs have found. Each job examines one folder, or reads some of a folder's
-/// files.
+/// The progress of a folder scan ([`Survey`]): the jobs that have not run yet, and the entries that
+/// finished jobs have found. Each job examines one folder, or reads some of a folder's files.
 #[derive(Default)]
 struct Yield {
     jobs: Vec<Job>,
@@ -118,8 +119,8 @@ struct Yield {
 /// The result of one job in the scan of a folder tree. In each variant, the first field is the path
 /// of the folder that the job examined.
 enum Found {
-    /// A preliminary list of a folder's entries, made without reading any file or subfolder. Later
-    /// jobs add the missing entries, and replace the entries that have changed.
+    /// A preliminary list of a folder's entries. The job that makes this list reads no file and no
+    /// subfolder. Later jobs add missing entries and replace outdated entries.
     Listing(Name, Arc<Listing>),
     /// Some entries of a folder, by name. An entry is `None` if it was removed after the folder was
     /// listed.

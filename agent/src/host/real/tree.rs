@@ -1,9 +1,9 @@
-//! Copies, measures and removes whole trees. Uses open descriptors instead of paths: if a folder is
-//! renamed meanwhile, the operation stays in the same tree.
+//! Copies, measures and removes whole directory trees. The operations use open descriptors instead
+//! of paths, so an operation stays in the same tree even if a folder is renamed meanwhile.
 //!
-//! Follows no symbolic link and crosses no mount: a folder with another `st_dev` is not entered,
-//! and a copy has an empty folder in its place. Sockets, pipes and devices have no content and are
-//! left out. Extended attributes are not copied.
+//! The operations do not follow symbolic links or cross mount points. They do not enter a folder
+//! with a different `st_dev`; a copy contains an empty folder in its place. Sockets, pipes and
+//! devices have no content and are left out. Extended attributes are not copied.
 
 use std::collections::HashMap;
 use std::ffi::CStr;
@@ -43,8 +43,9 @@ impl Spot<'_> {
     }
 }
 
-/// Copies a file, a link or a tree to `to`, whose parent must exist. Does nothing if `from` does
-/// not exist. Everything is synced when this returns.
+/// Copies a file, a link or a folder with its content to `to`. The parent folder of `to` must
+/// exist. Does nothing if `from` does not exist. The whole copy is synced to disk before this
+/// function returns.
 pub(super) fn copy(from: &Utf8Path, to: &Utf8Path) -> HostResult<Vec<CopiedFile>> {
     if !there(from)? {
         return Ok(Vec::new());
@@ -113,8 +114,8 @@ pub(super) fn files(path: &Utf8Path) -> HostResult<Vec<Utf8PathBuf>> {
     Ok(files)
 }
 
-/// Removes a folder with everything in it, and the remains of an interrupted removal. If something
-/// is mounted in the folder, nothing is removed.
+/// Removes a folder with everything in it. Also removes what an earlier, interrupted removal has
+/// left behind. Does not remove the folder if something is mounted in it.
 pub(super) fn remove_all(path: &Utf8Path) -> HostResult<()> {
     if !path.parent().is_some_and(Utf8Path::exists) {
         return Ok(());
@@ -192,7 +193,8 @@ fn walk(path: &Utf8Path, mounts: Mounts, visit: &mut Visit<'_>) -> HostResult<()
 /// used.
 fn walk_from(at: Spot<'_>, device: Option<u64>, mounts: Mounts, visit: &mut Visit<'_>) -> HostResult<()> {
     let Spot { folder, name, path } = at;
-    // A running node may remove a file or folder after it was listed. This is not an error.
+    // Another process on the node may remove a file or folder after it was listed. This is not an
+    // error.
     let status = found(fs::statat(folder, name, AtFlags::SYMLINK_NOFOLLOW));
     let Some(status) = status.map_err(failed("cannot stat", path))? else { return Ok(()) };
     let (kind, device) = (FileType::from_raw_mode(status.st_mode), device.unwrap_or(status.st_dev));
@@ -224,8 +226,8 @@ fn there(path: &Utf8Path) -> HostResult<bool> {
 
 struct Copy {
     device: u64,
-    /// For each file with several hard links, the copy that was made first. The key is the device
-    /// and the inode of the original file.
+    /// The first copy of each file that has several hard links. The key is the original file's
+    /// device and inode.
     links: HashMap<(u64, u64), (CopiedFile, Utf8PathBuf)>,
     files: Vec<CopiedFile>,
 }
@@ -399,7 +401,11 @@ fn times(status: &Stat) -> Timestamps {
 }
 
 #[cfg(test)]
-#[expect(clippy::disallowed_methods, reason = "tests check files without the code under test")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "tests inspect files directly, so that their checks do not \
+    depend on the code under test"
+)]
 mod tests {
     use super::*;
     use crate::host::testing::NodeFolder;
@@ -414,7 +420,7 @@ mod tests {
 
     // Invariant: PROTECT-2
     #[test]
-    fn listing_and_copying_do_not_enter_another_file_system() {
+    fn listing_or_copying_a_folder_does_not_cross_mount_points() {
         let (_folder, path) = folder();
         let (from, to) = (path.join("tree"), path.join("copy"));
         let (inside, name) = folder_of(&from).unwrap();
@@ -440,8 +446,8 @@ mod tests {
         assert!(to.exists());
     }
 
-    /// The test also checks that `remove_all` deletes what an interrupted attempt to remove the
-    /// same folder has left behind.
+    /// An interrupted removal of a folder can leave files behind. The test also checks that
+    /// `remove_all` deletes these files when it is called for the same folder again.
     // Invariant: PROTECT-2
     #[test]
     fn removing_a_folder_does_not_follow_symbolic_links() {

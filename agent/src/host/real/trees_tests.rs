@@ -1,6 +1,6 @@
 //! Tests [`RealTrees`] with files in a temporary folder. The tests do not need root.
 
-#![expect(clippy::disallowed_methods, reason = "tests check files without the code under test")]
+#![expect(clippy::disallowed_methods, reason = "tests inspect files without using the code under test")]
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
@@ -173,7 +173,7 @@ async fn second_scan_of_a_folder_rereads_only_files_that_may_have_changed() {
     // of the previous scan.
     claimed.began = was.began;
     assert_eq!(kind(&bench.look(Some(&claimed)).await, "d/file"), kind(&was, "d/file"));
-    // The scan also detects a change to a file's content if the file's size and modification time
+    // The scan detects a change to a file's content even if the file's size and modification time
     // stay the same.
     let time = fs::metadata(&path).unwrap().modified().unwrap();
     fs::write(&path, "c0ntent").unwrap();
@@ -185,7 +185,7 @@ async fn second_scan_of_a_folder_rereads_only_files_that_may_have_changed() {
     assert_eq!(differences.into_keys().map(|path| path.to_string()).collect::<Vec<_>>(), ["d/file"]);
 }
 
-/// A change to a tree, with its description.
+/// A test case: a description, and a function that changes the folder tree.
 type Happening = (&'static str, fn(&Bench));
 
 /// An incremental scan (`Survey`) does not reread the files that are unchanged since an earlier
@@ -240,7 +240,8 @@ async fn incremental_scan_of_a_folder_finds_every_change() {
     }
 }
 
-/// The restored file has its extended attributes, its ACL, its modification time and its holes.
+/// The restored file has the same extended attributes, ACL, modification time and sparse regions as
+/// the original.
 #[tokio::test]
 async fn file_is_restored_with_all_its_metadata() {
     let bench = Bench::new();
@@ -323,7 +324,7 @@ async fn folder_is_moved_aside_with_its_content() {
 
 // Invariant: PROTECT-3
 #[tokio::test]
-async fn entry_is_not_restored_through_a_symbolic_link() {
+async fn restoring_a_file_fails_if_its_parent_folder_was_replaced_by_a_symbolic_link() {
     let bench = Bench::new();
     bench.put("d/file", "content");
     let was = bench.look(None).await;
@@ -337,9 +338,9 @@ async fn entry_is_not_restored_through_a_symbolic_link() {
     assert_eq!(fs::read_to_string(bench.root.join("elsewhere/file")).unwrap(), "content");
 }
 
-/// Restores a pipe and a link repeatedly. Each restore writes a temporary file first. Meanwhile
-/// another thread replaces this temporary file with a link to a file outside the tree, at least
-/// `swaps` times.
+/// Repeatedly restores a named pipe and a symbolic link. Each restore first creates a temporary
+/// file. Meanwhile another thread makes at least `swaps` attempts to replace the temporary file
+/// with a link to a file outside the restored folder.
 async fn restore_during_swaps(swaps: u64) {
     let bench = Bench::new();
     mknodat(CWD, bench.at("d/pipe").as_str(), FileType::Fifo, Mode::RUSR, 0).unwrap();
@@ -358,9 +359,9 @@ async fn restore_during_swaps(swaps: u64) {
         move || {
             while !shared.1.load(Ordering::Relaxed) {
                 let swap = shared.0.fetch_add(1, Ordering::Relaxed);
-                // Remove the link `bait`, which may remain from the previous iteration. The rename
-                // below does not remove `bait` if `bait` and `part` are hard links to the same
-                // file.
+                // Remove the link `bait` in case the previous iteration has left it behind. The
+                // rename below does nothing if `bait` and `part` are hard links to the same file,
+                // and `bait` then remains.
                 let _ = fs::remove_file(&bait);
                 let made = if swap.is_multiple_of(2) {
                     symlink(&secret, &bait)
@@ -392,12 +393,12 @@ async fn restore_during_swaps(swaps: u64) {
 
 // Invariant: PROTECT-3
 #[tokio::test]
-async fn restore_does_not_follow_a_symlink_put_in_place_of_its_temporary_file() {
+async fn restore_does_not_follow_a_symlink_that_replaces_its_temporary_file() {
     restore_during_swaps(20_000).await;
 }
 
 #[tokio::test]
 #[ignore = "takes minutes"]
-async fn restore_does_not_follow_a_link_that_replaces_its_temporary_file_ten_million_times() {
+async fn restore_is_safe_from_a_symlink_race_on_its_temporary_file_in_ten_million_attempts() {
     restore_during_swaps(10_000_000).await;
 }

@@ -41,9 +41,10 @@ const LOOK: Duration = Duration::from_millis(250);
 pub(super) struct UnitLog {
     path: Utf8PathBuf,
     file: File,
-    /// An inotify descriptor that reports writes to the log. `None` if no descriptor could be
-    /// created because root has reached the kernel's limit (`fs.inotify.max_user_instances`, 128 by
-    /// default). The kubelet, the container runtime and pods also count against this limit.
+    /// An inotify descriptor that reports writes to the log. `None` if the user root already has as
+    /// many inotify instances as the kernel allows (`fs.inotify.max_user_instances`, 128 by
+    /// default). The instances of the kubelet, the container runtime and pods count against this
+    /// limit too.
     events: Option<Readable>,
     /// The position up to which the log was read.
     at: u64,
@@ -83,8 +84,8 @@ impl UnitLog {
         })
     }
 
-    /// Makes this reader also store the unit's whole log on the node, including what the unit
-    /// writes later.
+    /// Makes this reader also store a copy of the unit's whole log on the node. The copy includes
+    /// the unit's future output.
     pub(super) fn keep(&mut self, kept: Kept) {
         self.kept = Some(kept);
     }
@@ -100,7 +101,7 @@ impl UnitLog {
         }
     }
 
-    /// Waits until the unit may have written to the log. It is safe to cancel this wait.
+    /// Waits until the log may contain new output from the unit. It is safe to cancel this wait.
     pub(super) async fn changed(&self) -> HostResult<()> {
         let Some(events) = &self.events else {
             tokio::time::sleep(LOOK).await;
@@ -161,8 +162,8 @@ impl UnitLog {
             match byte {
                 b'\n' => self.line(lines),
                 _ if self.rest.len() < LONGEST_LINE => self.rest.push(byte),
-                // dpkg prints its progress as one long line with carriage returns. Only the newest
-                // part is passed on.
+                // dpkg prints its progress as one long line, and separates the updates with
+                // carriage returns. If the line gets too long, discard the older updates.
                 b'\r' => self.rest.clear(),
                 _ => {}
             }
@@ -203,7 +204,8 @@ mod tests {
     use super::*;
     use crate::host::testing::Printed;
 
-    /// A log with this content, and the receiver of its lines.
+    /// Creates a log file with this content. Returns the file, a reader for it, and a collector for
+    /// the lines that are read.
     fn log(content: &[u8]) -> (tempfile::NamedTempFile, UnitLog, Printed) {
         let mut file = tempfile::NamedTempFile::new().unwrap();
         file.write_all(content).unwrap();

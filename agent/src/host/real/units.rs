@@ -37,8 +37,8 @@ const ANSWERS_MISSED: u32 = 10;
 const FIRST_PAUSE: Duration = Duration::from_millis(1);
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 
-/// The file extension of an empty marker file beside the log of a systemd unit. The marker shows
-/// that the unit runs without a lease, because its command does not disturb the node.
+/// The file extension of an empty marker file beside the log of a systemd unit. The marker means
+/// that the unit's command does not disturb the node and therefore runs without a lease.
 const UNDISTURBING: &str = "undisturbing";
 
 const PROPERTIES: &str = "LoadState,ActiveState,SubState,Result,MainPID,ExecMainCode,ExecMainStatus,\
@@ -53,12 +53,12 @@ pub(super) struct Units {
     outputs: Outputs,
 }
 
-/// The reason why the agent may run a command, for example because it holds a lease.
+/// Why the agent is allowed to run a command. For example, the agent may hold a lease.
 #[derive(Clone, Copy)]
 pub(super) enum Allowed<'a> {
     /// The agent has a lease.
     ByLease(&'a Permit),
-    /// The command upgrades the agent while the node holds no lease.
+    /// The command upgrades the agent itself. The node holds no lease during this upgrade.
     ToReplaceTheAgent,
     /// The command may run without a lease, because it does not disturb the node. If the agent is
     /// restarted, the new agent process stops the command.
@@ -75,7 +75,8 @@ struct Shown {
     main_pid: u32,
     /// `CLD_EXITED`, `CLD_KILLED` or `CLD_DUMPED`; 0 while the process runs.
     code: i32,
-    /// The exit status or the signal, depending on `code`.
+    /// The process's exit status if `code` is `CLD_EXITED`. If the process was killed, the number
+    /// of the signal.
     status: i32,
     started_monotonic_us: u64,
     description: String,
@@ -96,13 +97,14 @@ impl Units {
         Self { programs, logs, outputs }
     }
 
-    /// Cleans up the systemd units of an earlier agent process. Stops those units whose commands
-    /// need no lease. If their work is still needed, the agent starts them again later.
+    /// Cleans up the systemd units of an earlier agent process. Stops the units whose commands need
+    /// no lease. The agent starts such a unit again later if its work is still needed.
     ///
     /// Also removes each log that has no unit. Such a log remains if the machine was restarted, or
-    /// if the agent died between creating the log and starting the unit. Call this only before the
-    /// agent runs its first command. Otherwise it could remove the log of a new unit, because the
-    /// log is created before the unit.
+    /// if the agent died between creating the log and starting the unit.
+    ///
+    /// Call this function only before the agent runs its first command. A later call could remove a
+    /// new log whose unit has not started yet.
     pub(super) async fn forget_lost(&self) -> HostResult<()> {
         let logs = self.logs.clone();
         let names = on_a_thread(move || tree::names_in(&logs)).await?;
@@ -111,8 +113,8 @@ impl Units {
             if self.show(&unit).await?.load != "not-found" {
                 tracing::info!(
                     unit,
-                    "stopping a systemd unit that an earlier agent process started; the agent starts the \
-                     unit again if it is still needed"
+                    "stopping a leftover systemd unit that was started before the agent restarted; the \
+                     agent will start the unit again if necessary"
                 );
                 self.systemctl("stop", &unit).await?;
                 self.release(&unit, &self.show(&unit).await?).await?;
@@ -134,8 +136,8 @@ impl Units {
         Ok(())
     }
 
-    /// Waits for the end of every systemd unit that runs a command requiring a lease. Calls `waits`
-    /// with the name of each such unit that is still running.
+    /// Waits until no command that needs a lease is running. Each such command has its own systemd
+    /// unit. Calls the closure `waits` with the name of each unit that is still running.
     ///
     /// The agent finds these units by their log files. A log file exists from shortly before the
     /// unit's start until the agent has processed the unit's result.
@@ -259,9 +261,11 @@ impl Units {
         }
     }
 
-    /// Starts to store the output of a step's command on the node. The argument `there` is the
-    /// state that the command's systemd unit had when the agent first queried it. If the output
-    /// cannot be stored, the command still runs.
+    /// Starts to record the output of a step's command in a file on the node. If the output cannot
+    /// be recorded, the command still runs.
+    ///
+    /// The argument `there` is the state of the command's systemd unit when the agent first queried
+    /// the unit.
     async fn keep_output(
         &self,
         log: &mut UnitLog,
@@ -302,8 +306,8 @@ impl Units {
         log: &Utf8Path,
     ) -> HostResult<()> {
         let (folder, file) = (self.logs.clone(), log.to_owned());
-        // Create an empty log before the start. Otherwise systemd would create the log, and other
-        // users could read it.
+        // Create an empty log before the unit starts. If systemd created the log, other users could
+        // read it.
         let mark = matches!(allowed, Allowed::AsHarmless).then(|| log.with_extension(UNDISTURBING));
         on_a_thread(move || {
             make_folder(&folder, 0o700)?;

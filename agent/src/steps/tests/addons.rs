@@ -38,7 +38,8 @@ fn ours(api_version: &str, kind: &str, name: &str, spec: &Value) -> Value {
     json!({"apiVersion": api_version, "kind": kind, "metadata": metadata, "spec": spec})
 }
 
-/// Stores the add-on record that an earlier plan would have left after applying `objects`.
+/// Stores the `ConfigMap` that lists the applied add-ons, as if an earlier plan had applied
+/// `objects`.
 fn record(leased: &Leased, objects: &[ObjectName]) {
     let record = Record {
         set: "v1.30".to_owned(),
@@ -86,7 +87,7 @@ pub(super) fn lay(leased: &mut Leased) {
     plan(leased, MANIFESTS);
 }
 
-/// A control plane with a backup, whose next step is to apply add-ons.
+/// Returns a control plane that already has a backup. The next step of its lease applies add-ons.
 fn ready() -> Leased {
     let twin = Twin::new(shape(1, 1));
     let mut leased = Leased::new(&twin, "cp1", Role::FirstControlPlane);
@@ -144,7 +145,7 @@ fn only_objects_that_liftlock_applied_are_deleted() {
 /// The setting `take-over` allows Liftlock to overwrite the fields of another field manager.
 // Invariant: ADDON-3
 #[test]
-fn fields_of_another_field_manager_are_overwritten_only_if_configured() {
+fn addon_overwrites_fields_of_another_field_manager_only_with_the_take_over_setting() {
     let mut leased = ready();
     let theirs =
         json!({"kind": "Deployment", "metadata": {"name": "dns"}, "spec": {"replicas": 2, "image": "dns:1"}});
@@ -164,8 +165,8 @@ fn fields_of_another_field_manager_are_overwritten_only_if_configured() {
     assert_eq!(get(&leased, DNS).unwrap()["spec"]["image"], "dns:2");
 }
 
-/// The step refuses add-on files that have changed since planning, or that users other than root
-/// can write to.
+/// The step refuses add-on files that have changed since planning. It also refuses add-on files
+/// that are writable by users other than root.
 // Invariant: ADDON-2
 #[test]
 fn addon_files_that_changed_after_planning_are_refused() {
@@ -203,7 +204,7 @@ fn rolling_back_addons_restores_changed_and_deleted_objects() {
 }
 
 #[test]
-fn preview_of_addons_shows_each_change_and_changes_nothing() {
+fn addon_preview_lists_the_changes_without_applying_them() {
     let leased = ready();
     let (changes, digest) = (leased.changes(), set(&leased).unwrap().digest);
     let (host, addons) = (leased.twin.host("cp1"), leased.twin.resources("cp1").addons);

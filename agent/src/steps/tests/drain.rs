@@ -125,9 +125,9 @@ fn ended_after_restart(step: &Step, workers: usize, has_kube_proxy: bool) -> Dur
     leased.since(restarted)
 }
 
-/// The two steps that wait for some time after a restart of the API server, so that no pod is
-/// evicted too early. They are `drain` on a control plane, and `verify-node`. `verify-node` itself
-/// evicts no pods, but the next node's drain may start right after it.
+/// Returns the two steps that delay evictions after a restart of the API server: `drain` on a
+/// control plane, and `verify-node`. `verify-node` evicts no pods, but it must wait too, because
+/// the next node's drain may start right after it.
 fn steps_before_evictions() -> [Step; 2] {
     [drain_step(), Step::VerifyNode { version: FROM }]
 }
@@ -143,7 +143,7 @@ fn evictions_are_delayed_after_an_api_server_restart_if_the_cluster_has_no_kube_
     }
 }
 
-/// Evictions need no delay if the cluster uses kube-proxy, or if it has only one node.
+/// The test also checks that evictions are not delayed in a single-node cluster without kube-proxy.
 #[test]
 fn api_server_restart_does_not_delay_evictions_if_the_cluster_uses_kube_proxy() {
     for step in steps_before_evictions() {
@@ -246,7 +246,7 @@ fn all_evictions_start_at_the_same_time() {
 }
 
 #[test]
-fn drain_of_the_only_schedulable_node_must_be_accepted_by_an_operator() {
+fn draining_the_only_schedulable_node_fails_without_the_accept_option() {
     let mut leased = Leased::new(&Twin::new(shape(1, 1)), "w1", Role::Worker);
     let End::Failed(why) = leased.carry(&with_policy(false, false)) else { panic!() };
     assert!(why.contains("--accept drain-only-node"), "{why}");

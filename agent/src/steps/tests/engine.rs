@@ -1,6 +1,5 @@
-//! Runs complete leases with the real engine and its journal. The steps of a lease make a series of
-//! changes. For each of these changes, the tests run the lease again and inject a fault right
-//! before the change.
+//! Runs complete leases with the real engine and its journal. The tests repeat a lease once for
+//! each change that its steps make. Each run injects a fault right before a different change.
 
 use std::sync::Arc;
 
@@ -26,8 +25,8 @@ impl Observer for Deaf {
     fn journalled(&self, _: &str, _: u32, _: &Event) {}
 }
 
-/// Runs the lease as an agent does when the coordinator grants it: for the first time, or again
-/// after a restart of the agent.
+/// Runs a lease as an agent does after the coordinator has granted it. The grant can be the first
+/// one, or a repeated grant after a restart of the agent.
 fn granted(leased: &Leased, disk: &MemoryDisk) -> Outcome<Result<End, Stopped>> {
     let Context { host, node, plan, lease, reporter, .. } = leased.context(&leased.steps[0]);
     let journals = Journals::new(Arc::new(disk.clone()), "/journal".into(), node.clone()).unwrap();

@@ -100,14 +100,14 @@ fn interrupted_etcd_upgrade_can_continue_or_roll_back() {
 }
 
 #[test]
-fn interrupted_rollback_still_restores_etcd_and_kubeadm_config() {
+fn rollback_of_an_etcd_upgrade_completes_after_an_interruption() {
     for leased in &each() {
         interrupt_undo("etcd", leased);
     }
 }
 
 #[test]
-fn etcd_image_is_pulled_before_the_lease() {
+fn etcd_image_is_pulled_before_the_node_gets_its_lease() {
     let leased = leased(3, "cp2");
     let pull = Step::PullEtcdImage { version: FROM, release: RELEASE };
     for _ in 0..2 {
@@ -129,7 +129,7 @@ fn etcd_upgrade_is_refused_if_kubeadm_has_the_wrong_minor_version() {
 }
 
 #[test]
-fn etcd_upgrade_asks_for_a_new_plan_if_kubeadm_config_has_another_version() {
+fn etcd_upgrade_asks_for_a_new_plan_if_the_version_in_kubeadm_config_has_changed() {
     let mut leased = leased(3, "cp2");
     leased.carry_until("upgrade-etcd");
     leased.twin.world().cluster.version = "v1.30.5".parse().unwrap();

@@ -1,4 +1,4 @@
-//! Tests rules that every step must follow on every kind of node.
+//! Tests the rules that apply to all steps. Each rule is tested on every kind of node.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -90,8 +90,8 @@ fn completed_steps_do_not_run_again() {
         leased.carry_all();
         let changes = leased.changes();
         for step in leased.steps.clone() {
-            // Do not test `drain`. This step is expected to run again, because
-            // `restore-schedulability` has uncordoned the node.
+            // Skip `drain`. It would have to run again, because `restore-schedulability` has
+            // uncordoned the node.
             if step.name() != "drain" {
                 assert_eq!(leased.carry(&step), End::Done, "{kind}: {}", step.name());
             }
@@ -122,8 +122,8 @@ fn undo_of_every_step_can_run_twice() {
     }
 }
 
-/// Interrupts the steps at every possible point: injects each of the `faults` right before each
-/// change to the node. After each fault, calls the closure `then` with the interrupted node, the
+/// Interrupts the steps at every possible point. Each run injects one of the `faults` right before
+/// one change to the node. After each run, calls the closure `then` with the interrupted node, the
 /// step's index and a description of the fault.
 pub(super) fn struck_everywhere(
     leased: &Leased,
@@ -264,8 +264,8 @@ fn backup_is_complete_before_anything_else_on_the_node_changes() {
     }
 }
 
-/// Makes the node lose its lease before each step, and then tries to run and to undo the step.
-/// Checks that neither attempt changes anything on the node.
+/// Tests each step separately: makes the node lose its lease just before the step, then tries to
+/// run the step and to undo it. Checks that neither attempt changes anything on the node.
 pub(super) fn run_without_lease(kind: &str, leased: &Leased) {
     for (index, mut lost) in before_each(leased).into_iter().enumerate() {
         lost.lease.lose("a higher token was seen");
@@ -279,8 +279,8 @@ pub(super) fn run_without_lease(kind: &str, leased: &Leased) {
             let cx = lost.context(&step);
             let undone = lost.twin.drive(lost.runner(&step).undo(&cx, pre)).done().unwrap();
             let refused = matches!(undone, Err(StepFailure::Host(HostError::LeaseLost(_))));
-            // A reset can never be undone, so any error from the undo of `kubeadm-reset` is
-            // allowed.
+            // `kubeadm reset` can never be undone. So the test accepts any error from `undo` for
+            // the step `kubeadm-reset`.
             let allowed = refused || undone.is_ok() || step.name() == "kubeadm-reset";
             assert!(allowed, "undo of {when}: {undone:?}");
             assert_eq!(lost.changes(), changes, "undo of {when}");

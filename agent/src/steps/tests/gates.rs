@@ -1,5 +1,4 @@
-//! Tests that a lease stops if a condition is not met, and that it stops before it changes
-//! anything.
+//! Tests that a lease stops before it changes anything if the condition of a gate is not met.
 
 use std::time::Duration;
 
@@ -18,7 +17,7 @@ fn first_of(control_planes: usize) -> Leased {
 /// An etcd cluster with one or two members loses its quorum while a member restarts.
 // Invariant: ETCD-1
 #[test]
-fn quorum_gate_opens_for_one_or_two_etcd_members_only_if_an_api_outage_is_accepted() {
+fn with_one_or_two_etcd_members_the_quorum_gate_opens_only_if_an_api_outage_is_accepted() {
     for (members, needed) in [(1, true), (2, true), (3, false), (5, false)] {
         let mut leased = first_of(members);
         match leased.carry(&Step::EtcdQuorumGate { allow_api_outage: false }) {
@@ -69,7 +68,7 @@ fn first_control_plane_must_be_upgraded_before_other_nodes() {
         leased.carry_until("kubeadm-upgrade-node");
         let changes = leased.changes();
         let why = leased.fail("kubeadm-upgrade-node");
-        assert!(why.contains("kubeadm-config has v1.30.4") && why.contains("v1.31.2"), "{why}");
+        assert!(why.contains("v1.30.4, the version in kubeadm-config") && why.contains("v1.31.2"), "{why}");
         assert_eq!(leased.changes(), changes);
     }
 }
@@ -90,7 +89,7 @@ fn steps_that_change_a_node_fail_without_a_backup() {
 }
 
 #[test]
-fn kubeadm_is_not_started_if_its_etcd_backup_would_not_fit() {
+fn kubeadm_is_not_started_without_enough_disk_space_for_its_etcd_backup() {
     let mut leased = first_of(3);
     leased.carry_until("kubeadm-upgrade-apply");
     leased.mount("/etc", 10 << 20);
@@ -148,7 +147,8 @@ fn error_message_contains_the_output_of_a_failed_kubeadm_command() {
     assert!(why.contains("kubeadm upgrade apply") && why.contains("did not change after 5m0s"), "{why}");
 }
 
-/// The error names the likely cause: `CoreDNS` has no ready pods.
+/// The test also checks that the error message names the likely reason why kubeadm hangs: `CoreDNS`
+/// has no ready pods.
 #[test]
 fn kubeadm_is_stopped_after_a_long_time_without_output() {
     let mut leased = first_of(3);

@@ -26,11 +26,11 @@ use crate::twin::{Machine, Meanwhile, Outcome, Picture, Shape, Twin, redeploy};
 pub(super) const FROM: KubernetesVersion = KubernetesVersion::new(1, 30, 4);
 pub(super) const TO: KubernetesVersion = KubernetesVersion::new(1, 31, 2);
 
-/// The file in which the agent stores the highest fencing token. The file is missing after the
-/// host's operating system was replaced, until the agent's files are restored.
+/// The file in which the agent stores the highest fencing token. After a replacement of the host's
+/// operating system, this file is missing until the agent's files are restored.
 const FENCE: &str = "/var/lib/liftlock/fence";
 
-/// A node under a lease.
+/// A simulated node that holds a lease.
 #[derive(Clone)]
 pub(super) struct Leased {
     pub(super) twin: Twin,
@@ -41,7 +41,8 @@ pub(super) struct Leased {
     pub(super) log: Arc<Log>,
 }
 
-/// The lines and times that the steps have reported.
+/// The output lines that the steps have reported, and the time that they have spent on each kind of
+/// work.
 #[derive(Default)]
 pub(super) struct Log {
     lines: Mutex<Vec<String>>,
@@ -183,8 +184,8 @@ impl Leased {
         }
     }
 
-    /// Returns a copy of this test setup. The copy has the same lease, but its own copy of the
-    /// simulated cluster.
+    /// Returns a copy of this test setup. The copy shares the lease with the original, but has its
+    /// own simulated cluster.
     pub(super) fn fork(&self) -> Self {
         Self { twin: self.twin.fork(), log: Arc::default(), ..self.clone() }
     }
@@ -443,8 +444,8 @@ impl Leased {
         leased
     }
 
-    /// Gives the node a new lease, as after `liftlock retry`. The lease inherits the states that
-    /// the earlier leases captured.
+    /// Gives the node a new lease, as after `liftlock retry`. The new lease keeps the states that
+    /// steps captured under earlier leases.
     pub(super) fn lease_again(&mut self, token: u64) {
         self.lease = Arc::new(Lease::new(FencingToken(token), Duration::MAX));
         self.meddle(|machine| machine.disk.put(FENCE, fence::encode(FencingToken(token)), 0o600));

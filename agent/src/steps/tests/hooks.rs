@@ -45,7 +45,7 @@ fn starts(leased: &Leased, hook: &str) -> usize {
 }
 
 #[test]
-fn hook_gets_the_node_and_versions_in_a_clean_environment() {
+fn hook_gets_the_node_name_and_versions_but_inherits_no_environment_variables() {
     let mut leased = worker(&[OUT]);
     assert_eq!(leased.carry(&leased.step("run-hooks-before")), End::Done);
     let changes = leased.changes();
@@ -66,8 +66,8 @@ fn hook_is_started_again_after_a_power_cut_but_not_after_an_agent_crash() {
     ] {
         let mut leased = worker(&[OUT]);
         let step = leased.step("run-hooks-before");
-        // The first change to the node is the start of the hook's command. The command itself makes
-        // the second change. Inject the fault at the second change.
+        // Inject the fault at the second change to the node. The first change is the start of the
+        // hook's command. The second is the change that this command makes.
         leased.twin.inject(leased.node, 2, fault);
         assert_eq!(leased.carry(&step), End::Died, "{fault:?}");
         leased.restart(meanwhile);
@@ -77,7 +77,7 @@ fn hook_is_started_again_after_a_power_cut_but_not_after_an_agent_crash() {
 }
 
 #[test]
-fn successful_hook_is_not_called_again_if_another_hook_fails() {
+fn successful_hook_is_not_repeated_when_a_failed_hook_is_retried() {
     let mut leased = worker(&[OUT, "bad-one"]);
     let why = leased.fail("run-hooks-before");
     assert!(why.contains(&format!("`{PROGRAM} --fail` failed: exit status 1")), "{why}");

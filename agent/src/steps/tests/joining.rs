@@ -24,14 +24,14 @@ fn joining(role: Role) -> Vec<Step> {
     steps
 }
 
-/// The steps with which a node leaves.
+/// The steps that remove a node from the cluster.
 fn leaving(role: Role) -> Vec<Step> {
     let gate = role.is_control_plane().then_some(Step::EtcdQuorumGate { allow_api_outage: false });
     gate.into_iter().chain([drain_step(), Step::KubeadmReset { role }]).collect()
 }
 
-/// The steps in which a control plane deletes the etcd member and the Node object of `node`. They
-/// run after `node` has left the cluster.
+/// The steps that run on a control plane after `node` has left the cluster. They delete `node`'s
+/// etcd member and its Node object.
 fn ending(node: &str) -> Vec<Step> {
     let node = || node.parse().unwrap();
     vec![Step::RemoveEtcdMember { node: node() }, Step::DeleteNode { node: node(), also: vec![] }]
@@ -116,7 +116,7 @@ fn joined_machine_passes_verification_only_after_its_node_object_exists() {
 
 // Invariant: REPLACE-6
 #[test]
-fn steps_that_replace_a_node_can_run_twice() {
+fn each_step_of_a_node_replacement_can_run_twice() {
     for (kind, leased) in one_of_each() {
         run_twice(kind, leased);
     }
@@ -125,7 +125,7 @@ fn steps_that_replace_a_node_can_run_twice() {
 // Invariant: REPLACE-6
 /// The test injects faults before each change that the lease makes.
 #[test]
-fn node_can_be_added_or_removed_despite_faults() {
+fn adding_or_removing_a_node_continues_after_a_fault_at_any_point() {
     for (kind, leased) in one_of_each() {
         assert!(continue_after_faults(kind, &leased) > 0, "{kind}");
     }
@@ -192,7 +192,7 @@ fn data_of_an_unrelated_etcd_survives_kubeadm_join_and_reset() {
 }
 
 #[test]
-fn machine_with_data_of_another_etcd_cannot_become_a_control_plane() {
+fn machine_that_already_has_etcd_data_cannot_join_as_a_control_plane() {
     let twin = with_machine();
     let data = install_another_etcd(&twin);
     let mut leased = lease(&twin, "n1", joining(Role::ControlPlane));

@@ -21,8 +21,8 @@ fn pull(role: Role) -> Step {
 fn image_is_pulled_only_if_the_node_needs_it_and_lacks_it() {
     let leased = control_plane();
     leased.prepare(&pull(Role::Worker)).unwrap();
-    // Two images are not pulled. The node already has `pause`, which is the same as in the earlier
-    // version. A worker does not need the etcd image.
+    // The step skips two images. The `pause` image is the same in both Kubernetes versions, so the
+    // node already has it. A worker does not need the etcd image.
     let on_workers =
         ["pull registry.k8s.io/kube-proxy:v1.31.2", "pull registry.k8s.io/coredns/coredns:v1.11.3"];
     assert_eq!(leased.changes(), on_workers);
@@ -99,7 +99,7 @@ fn disk_space_estimate_includes_etcd_data_wherever_it_is_stored() {
 }
 
 #[test]
-fn backups_need_no_space_for_external_etcd_even_if_it_runs_on_the_same_machine() {
+fn no_backup_space_is_needed_for_an_external_etcd_even_if_it_runs_on_the_node() {
     let leased = control_plane();
     leased.twin.world().run_etcd_elsewhere();
     leased.meddle(|machine| machine.disk.put("/var/lib/etcd/member/snap/db", vec![0; 8 << 20], 0o600));
@@ -110,8 +110,8 @@ fn backups_need_no_space_for_external_etcd_even_if_it_runs_on_the_same_machine()
     says(&why, &["96 MiB for /etc/kubernetes/tmp"]);
 }
 
-/// This requirement does not apply to workers, because only control planes have static pod
-/// manifests.
+/// Only a control plane must keep its backups on the file system of the static pod manifests. A
+/// worker has no such manifests, so it may keep its backups on any file system.
 #[test]
 fn backups_must_be_on_the_same_file_system_as_the_static_pod_manifests() {
     let leased = control_plane();
@@ -170,7 +170,7 @@ fn images_are_pulled_only_if_they_fit_on_the_disk() {
 
 // Invariant: PKG-6
 #[test]
-fn full_disk_is_reported_before_and_during_the_package_download() {
+fn full_disk_is_reported_whether_it_fills_up_before_or_during_the_package_download() {
     let leased = control_plane();
     let fetch = Step::FetchPackages { version: TO };
     leased.mount("/var", 255 * MIB);

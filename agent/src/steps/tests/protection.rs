@@ -14,7 +14,7 @@ const CNI: &str = "/etc/cni/net.d/10-flannel.conflist";
 const CA: &str = "/etc/kubernetes/pki/ca.crt";
 const RULES: &str = "/etc/liftlock/protect.d/shop.conf";
 
-/// A worker with protected files, before its lease.
+/// Returns a worker that has protected files. No step of its lease has run yet.
 fn worker() -> Leased {
     let leased = Leased::new(&Twin::new(shape(3, 2)), "w1", Role::Worker);
     leased.meddle(|machine| {

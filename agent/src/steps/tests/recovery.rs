@@ -54,13 +54,13 @@ fn lost_or_empty_manifest_is_restored_before_kubeadm_runs() {
 }
 
 #[test]
-fn kubeadm_starts_only_after_another_control_plane_has_recovered_from_its_reboot() {
+fn kubeadm_does_not_start_until_a_rebooted_control_plane_is_ready_again() {
     let mut leased = first();
     leased.carry_until("kubeadm-upgrade-apply");
     leased.twin.world().strike("cp3", Fault::PowerFails);
     leased.twin.restart("cp3", Meanwhile::Ended);
     assert_eq!(leased.carry(&leased.step("kubeadm-upgrade-apply")), End::Done);
-    leased.reported("waiting for control planes that are not Ready: cp3");
+    leased.reported("waiting for these control planes to be Ready: cp3");
     assert!(!leased.log.lines().iter().any(|line| line.contains("ControlPlaneNodesReady")));
 }
 
@@ -183,7 +183,7 @@ fn missing_manifest_is_restored_even_if_its_static_pod_never_stops() {
 }
 
 #[test]
-fn error_names_the_missing_static_pod_manifest_if_no_backup_copy_exists() {
+fn error_names_the_static_pod_if_its_manifest_is_missing_and_there_is_no_backup() {
     let mut leased = first();
     leased.meddle(|machine| machine.disk.remove("/etc/kubernetes/manifests/kube-scheduler.yaml".into()));
     leased.twin.world().change("cp2", |machine| {
@@ -212,8 +212,9 @@ fn kubeadm_is_not_started_twice_after_an_agent_crash() {
 }
 
 // Invariant: NODE-1
-/// kubeadm replaces a manifest with two renames, and the manifest is missing between them. In this
-/// test, a new lease starts at that moment, while the kubeadm of the previous lease still runs.
+/// kubeadm uses two renames to replace a manifest. Between these renames, the manifest is missing.
+/// In this test, a new lease starts at that moment, while the kubeadm of the previous lease still
+/// runs.
 #[test]
 fn missing_manifest_is_not_restored_while_kubeadm_runs() {
     let mut leased = first();
@@ -425,7 +426,7 @@ fn rollback_of_a_changed_node_fails_if_its_backup_is_missing() {
 }
 
 #[test]
-fn unchanged_node_is_rolled_back_even_if_its_backup_is_missing() {
+fn rollback_needs_no_backup_if_the_node_is_still_unchanged() {
     let mut leased = first();
     leased.carry_until("install-kubeadm");
     lose_backup(&leased);

@@ -91,7 +91,7 @@ fn redeploy_upgrades_the_node_and_keeps_its_protected_files() {
 }
 
 #[test]
-fn system_of_a_host_is_not_replaced_twice() {
+fn repeating_the_redeploy_step_does_not_replace_the_operating_system_again() {
     for (kind, mut leased) in kinds() {
         leased.carry_until("restart-kubelet");
         let (once, step) = (leased.picture(), leased.step("redeploy"));
@@ -141,8 +141,8 @@ fn interrupted_redeploy_either_continues_or_tells_the_operator_to_retry() {
             }
         }
         assert!(strikes > 100 && imports > 30, "{kind}: {strikes} faults, {imports} during the import");
-        // `liftlock retry` is needed only after a power cut during the command that replaces the
-        // system.
+        // Only one kind of fault may make `liftlock retry` necessary: a power cut while a command
+        // replaces the operating system.
         assert!(asked <= 2, "{kind}: it asked for {asked} retries");
     }
 }
@@ -161,14 +161,17 @@ fn node_still_works_after_a_failed_redeploy() {
     leased.carry_all();
 }
 
-/// The command that should replace the operating system succeeds, but the old system still runs.
+/// The redeploy command succeeds, but the old operating system is still running.
 /// Only `liftlock retry` runs the command again.
 #[test]
 fn redeploy_command_that_had_no_effect_is_not_repeated_automatically() {
     let mut leased = worker();
     leased.twin.world().replacing = Replacing::DoesNothing;
     let why = fails(&mut leased);
-    assert!(why.contains("the old system still runs") && why.contains("`liftlock retry w1`"), "{why}");
+    assert!(
+        why.contains("the old operating system is still running") && why.contains("`liftlock retry w1`"),
+        "{why}"
+    );
     assert_eq!(leased.count("start `/usr/local"), 1);
     says(&leased.fail("redeploy"), &["it succeeded"]);
     assert_eq!(leased.count("start `/usr/local"), 1);
@@ -180,7 +183,7 @@ fn redeploy_command_that_had_no_effect_is_not_repeated_automatically() {
 
 // Invariant: HOST-7
 #[test]
-fn host_can_be_rolled_back_only_until_its_system_is_replaced() {
+fn host_can_be_rolled_back_only_until_its_operating_system_is_replaced() {
     for (kind, leased) in kinds() {
         let before = leased.picture();
         let mut leased = leased.fork();
@@ -226,7 +229,7 @@ fn redeploy_is_refused_if_its_settings_are_wrong() {
 }
 
 #[test]
-fn redeploy_is_refused_without_disk_space_for_the_exported_files() {
+fn redeploy_is_refused_if_the_disk_has_no_room_for_the_exported_files() {
     let mut leased = worker();
     leased.carry_until("redeploy");
     let small = Space { free: 1 << 20, total: 1 << 30, device: 7 };
@@ -242,13 +245,13 @@ fn redeploy_is_refused_without_disk_space_for_the_exported_files() {
 
 /// The agent's configuration lists the paths that must survive the replacement of the system.
 #[test]
-fn no_files_are_restored_if_a_path_that_must_survive_the_redeploy_is_missing() {
+fn redeploy_restores_no_files_if_a_required_path_is_missing_on_the_new_system() {
     let mut leased = worker();
     configure(&leased, |replacement| replacement.keeps.push("/srv/shop/settings".into()));
     leased.carry_until("redeploy");
     leased.twin.inject("w1", 1, Fault::Fails);
-    // The simulated command keeps only /mnt/persistent, so /srv/shop/settings is missing
-    // afterwards.
+    // The simulated command that replaces the system keeps only /mnt/persistent. So
+    // /srv/shop/settings is missing afterwards.
     let step = leased.step("redeploy");
     while leased.twin.struck().is_none() {
         leased.carry(&step);
@@ -298,7 +301,7 @@ fn files_are_restored_only_once_after_a_redeploy() {
 
 // Invariant: HOST-3
 /// After a redeploy, the agent restores its exported files only if the new system has not been used
-/// yet. Existing journals show that the system has been used.
+/// yet. A system counts as used if it already has journals.
 #[test]
 fn exported_files_are_restored_only_onto_a_fresh_system() {
     let leased = bare();

@@ -1,5 +1,4 @@
-//! Tests that upgrades and rollbacks cope with the differences between releases of kubeadm and the
-//! kubelet.
+//! Tests upgrades and rollbacks with different releases of kubeadm and the kubelet.
 
 use std::time::Duration;
 
@@ -25,7 +24,7 @@ fn leased(twin: &Twin, node: &'static str, role: Role, version: KubernetesVersio
     Leased { steps: steps_of(role, version), ..Leased::new(twin, node, role) }
 }
 
-/// The container of each static pod, and when it was created.
+/// The name and creation time of each static pod's container.
 type Containers = Vec<(String, i64)>;
 
 fn containers(leased: &Leased) -> Containers {
@@ -49,7 +48,7 @@ fn verified(mut leased: Leased) -> (Containers, Containers) {
 
 // Invariant: NODE-2
 #[test]
-fn node_is_verified_only_after_its_static_pods_have_restarted() {
+fn node_passes_verification_only_after_its_static_pods_have_restarted() {
     for control_planes in [1, 3] {
         let twin = Twin::new(shape(control_planes, 0));
         let (before, after) = verified(Leased::new(&twin, "cp1", Role::FirstControlPlane));
@@ -59,13 +58,13 @@ fn node_is_verified_only_after_its_static_pods_have_restarted() {
 }
 
 #[test]
-fn kubelet_patch_upgrade_does_not_restart_static_pods() {
+fn upgrading_the_kubelet_to_a_patch_release_does_not_restart_static_pods() {
     let (from, to) = (KubernetesVersion::new(1, 31, 1), minor(31));
     let (before, after) = verified(leased(&cluster(from, to), "cp1", Role::FirstControlPlane, to));
     assert_eq!(before, after);
 }
 
-/// The rollback runs the earlier kubeadm, which cannot downgrade `CoreDNS`.
+/// The rollback must succeed although it runs the older kubeadm, which cannot downgrade `CoreDNS`.
 #[test]
 fn rollback_succeeds_after_coredns_was_upgraded() {
     for (from, to, skips) in [(30, 31, false), (35, 36, true)] {
@@ -144,7 +143,7 @@ fn upgrade_of_a_cluster_without_kube_proxy_can_be_retried_or_rolled_back_after_a
 
 // Invariant: NODE-6
 #[test]
-fn rollback_keeps_the_operators_settings_of_etcd_and_kube_proxy() {
+fn rollback_keeps_custom_etcd_and_kube_proxy_settings() {
     const PATH: &str = "/apis/apps/v1/namespaces/kube-system/daemonsets/kube-proxy";
     for (from, to) in [(31, 32), (35, 36)] {
         let twin = cluster(minor(from), minor(to));

@@ -40,7 +40,7 @@ fn mirror_pod_is_deleted_after_kubeadm_has_replaced_the_static_pod_manifest() {
 }
 
 #[test]
-fn no_mirror_pod_is_deleted_until_the_kubelet_watches_pods_in_the_api_server() {
+fn agent_deletes_no_mirror_pods_before_the_kubelet_watches_the_api_server() {
     let leased = Leased::new(&Twin::new(shape(1, 1)), "cp1", Role::FirstControlPlane);
     let much_later = leased.twin.world().now() + Duration::from_mins(10);
     leased.meddle(|machine| machine.watches_pods_from = much_later);
@@ -91,7 +91,8 @@ fn agent_stops_the_api_server_while_kubeadm_replaces_etcd() {
 #[test]
 fn old_api_server_is_stopped_after_kubeadm_has_replaced_its_manifest() {
     let leased = Leased::new(&Twin::new(shape(1, 1)), "cp1", Role::FirstControlPlane);
-    // The old API server keeps running despite its new manifest, as it does in its grace period.
+    // Keep the old API server running after its manifest is replaced. A real API server also keeps
+    // running during its termination grace period.
     leased.meddle(|machine| machine.stuck.insert("kube-apiserver".to_owned()));
     let (leased, took) = upgrade(leased);
     let changes = leased.changes();

@@ -18,7 +18,7 @@ pub const SERVED: [(&str, &str, &str, bool); 5] = [
     ("/apis/apiextensions.k8s.io/v1", "customresourcedefinitions", "CustomResourceDefinition", false),
 ];
 
-/// The API server's message if a disruption budget does not allow an eviction.
+/// The message that the API server returns if a disruption budget forbids an eviction.
 pub const OVER_BUDGET: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
 
 /// Returns the reason why a disruption budget forbids the eviction of a ready pod. `None` if the
@@ -82,8 +82,8 @@ pub fn settled(mut object: Value) -> Value {
     object
 }
 
-/// Finds the fields that `wanted` would change although another field manager owns them, and adds
-/// their paths to `found`.
+/// Adds the path of each conflicting field to `found`. A field conflicts if another field manager
+/// owns it and `wanted` would change it.
 fn conflicts(path: &str, now: &Value, applied: &Value, wanted: &Value, found: &mut Vec<String>) {
     match (now, wanted) {
         (Value::Object(now), Value::Object(wanted)) => {
@@ -99,8 +99,8 @@ fn conflicts(path: &str, now: &Value, applied: &Value, wanted: &Value, found: &m
     }
 }
 
-/// Removes from `object` the fields that an earlier apply has set (`applied`) and that the new
-/// configuration (`wanted`) no longer contains.
+/// Removes a field from `object` if the previously applied configuration (`applied`) contains the
+/// field and the new configuration (`wanted`) does not.
 fn forget(object: &mut Value, applied: &Value, wanted: &Value) {
     let (Value::Object(object), Value::Object(applied)) = (object, applied) else { return };
     for (name, applied) in applied {

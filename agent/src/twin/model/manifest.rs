@@ -15,7 +15,7 @@ pub const KUBELET_CONFIG: &str = "/var/lib/kubelet/config.yaml";
 /// The file with the kubelet's flags.
 pub const KUBELET_FLAGS: &str = "/var/lib/kubelet/kubeadm-flags.env";
 
-/// The file in which kubeadm stores the container runtime's socket since 1.34.
+/// Since 1.34, kubeadm stores the path of the container runtime's socket in this file.
 pub const INSTANCE_CONFIG: &str = "/var/lib/kubelet/instance-config.yaml";
 
 /// The container runtime's socket.
@@ -31,7 +31,7 @@ const WRITTEN: &str = "# written by kubeadm ";
 pub struct Node {
     /// The Node's name.
     pub name: String,
-    /// The host in the node's URLs.
+    /// The host name or IP address that the node's URLs contain.
     pub address: String,
 }
 
@@ -135,8 +135,8 @@ pub fn pod_uid(manifest: &[u8], minor: u16) -> String {
     hash.to_hex().chars().take(32).collect()
 }
 
-/// Returns the YAML of the `ClusterConfiguration` in kubeadm-config. The argument `etcd` is the
-/// YAML below the key `etcd`, which is either a `local` or an `external` section.
+/// Returns the YAML of the `ClusterConfiguration` in kubeadm-config. The argument `etcd` becomes
+/// the value of the key `etcd`, and must be a `local` or an `external` section.
 pub fn cluster_configuration(release: Release, etcd: &str) -> String {
     format!(
         "apiVersion: kubeadm.k8s.io/v1beta3\ncertificatesDir: /etc/kubernetes/pki\nclusterName: kubernetes\n\

@@ -10,7 +10,7 @@ use super::release::{Release, STATIC_PODS};
 /// The folder of the certificates.
 pub const PKI: &str = "/etc/kubernetes/pki";
 
-/// The default file of the cluster's CA.
+/// The default path of the cluster's CA certificate.
 pub const AUTHORITY: &str = "/etc/kubernetes/pki/ca.crt";
 
 /// The kubelet's credentials. Without this file a kubelet runs nothing.
@@ -32,7 +32,7 @@ pub struct Newcomer {
     pub release: Release,
     /// `ClusterConfiguration` in kubeadm-config.
     pub configuration: String,
-    /// The kubelets' configuration in its `ConfigMap`.
+    /// The kubelet configuration that is stored in the cluster's `ConfigMap`.
     pub kubelet_config: String,
     /// The members of etcd. If the machine joins as a control plane, the list includes the
     /// machine's new member.
@@ -60,7 +60,7 @@ impl Newcomer {
             .then(|| format!("[preflight] Some fatal errors occurred:\n{}", errors.join("\n")))
     }
 
-    /// The actions of `kubeadm join` after its checks.
+    /// The actions that `kubeadm join` takes after its preflight checks.
     pub fn join(&self) -> Vec<Action> {
         let say = |line: &str| Action::Say(line.to_owned());
         let write = |path: &str, content: &str| Action::WriteFile(path.into(), content.to_owned());

@@ -1,9 +1,11 @@
-//! A model of the behaviour of Kubernetes and kubeadm. The simulation in memory ([`super`]) and the
-//! stand-in programs of the end-to-end tests (`tests/src/standin`) both use it.
+//! A model of the behaviour of Kubernetes and kubeadm. Both the in-memory simulation ([`super`])
+//! and the stand-in programs of the end-to-end tests (`tests/src/standin`) use this model.
 //!
-//! [`upgrade`] and [`membership`] turn a command of kubeadm and the current state into a list of
-//! [`Action`]s. The simulation carries them out in memory. The stand-in kubeadm changes real files
-//! and a real API. A new Kubernetes minor needs a new row in [`release`].
+//! [`upgrade`] and [`membership`] take a kubeadm command and the current state, and return a list
+//! of [`Action`]s. The simulation carries out these actions in memory. The stand-in kubeadm carries
+//! them out on real files and a real API.
+//!
+//! To support a new Kubernetes minor version, add a row in [`release`].
 
 use camino::Utf8PathBuf;
 
@@ -18,7 +20,7 @@ pub mod upgrade;
 
 use release::Release;
 
-/// One action of kubeadm. Paths are those on a real node.
+/// One action of kubeadm. The paths in an action are written as they would be on a real node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Prints a line.
@@ -42,7 +44,7 @@ pub enum Action {
     /// Writes the cluster's CA to this file. On a control plane, also writes the private keys of
     /// all CAs.
     WriteAuthority(Utf8PathBuf),
-    /// Issues the certificates or the kubeconfig of a component again.
+    /// Issues new certificates or a new kubeconfig for a component.
     IssueCertificates(&'static str),
     /// Prints the hash of a running static pod. The hash changes when the pod's manifest changes.
     ReadHash(&'static str),
@@ -53,8 +55,8 @@ pub enum Action {
     /// Keeps the new manifests: from now on, a failure does not restore the old ones. Removes the
     /// temporary folder in which kubeadm prepared the new manifests.
     KeepManifests(Utf8PathBuf),
-    /// Writes the version of a release to kubeadm-config, and the kubelet configuration of this
-    /// release to kubelet-config.
+    /// Writes this release's version to the `ConfigMap` kubeadm-config, and its kubelet
+    /// configuration to the `ConfigMap` kubelet-config.
     UploadConfiguration(Release),
     /// Applies `coredns` or `kube-proxy`.
     ApplyAddon(&'static str, Release),
@@ -74,7 +76,8 @@ pub enum Action {
     AddMember,
     /// Removes this node's member from etcd.
     RemoveMember,
-    /// Waits until the kubelet has created its Node, and labels the Node of a control plane.
+    /// Waits until the kubelet has created its Node. If the node is a control plane, then also
+    /// labels the Node.
     AwaitNode {
         /// Whether the node is a control plane.
         control_plane: bool,

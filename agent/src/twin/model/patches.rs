@@ -35,9 +35,9 @@ fn add(object: &mut Value, patch: &Value) {
     }
 }
 
-/// Applies a merge patch (RFC 7386) to `object`, which is the value of the field named `field`. If
-/// `strategic` is true, known lists are merged instead of replaced. Their items are matched by a
-/// key such as `name`.
+/// Applies a merge patch (RFC 7386) to `object`. The argument `field` is the name of the field that
+/// holds `object`. If `strategic` is true, the lists in `KEYS` are merged instead of replaced.
+/// Their items are matched by a key such as `name`.
 pub fn merge(object: &mut Value, patch: &Value, field: &str, strategic: bool) {
     let key = KEYS.iter().find(|(list, _)| strategic && *list == field).map(|(_, key)| *key);
     match (patch, key) {

@@ -116,8 +116,8 @@ impl Release {
         self.0.minor >= 34
     }
 
-    /// Whether kubeadm refuses to run if neither the Node nor instance-config.yaml contains the
-    /// container runtime's socket.
+    /// Whether kubeadm refuses to run unless the Node or instance-config.yaml names the container
+    /// runtime's socket.
     pub fn needs_cri_socket(self) -> bool {
         self.0.minor <= 34
     }
@@ -144,7 +144,7 @@ impl Release {
     }
 
     /// Whether the API server serves `PodDisruptionBudgets` in this version of the API group
-    /// `policy`: v1 from 1.21 on, v1beta1 before 1.25.
+    /// `policy`. Kubernetes 1.21 added v1, and 1.25 removed v1beta1.
     pub fn has_budgets(self, version: &str) -> bool {
         match version {
             "v1" => self.0.minor >= 21,

@@ -19,7 +19,7 @@ use super::patches::patched;
 use super::release::{Release, STATIC_PODS};
 use super::{Action, policy};
 
-/// The node and the cluster, as kubeadm reads them before it changes anything.
+/// What kubeadm reads about the node and the cluster before it changes anything.
 #[derive(Debug, Clone)]
 pub struct State {
     /// The node's name and address.
@@ -28,7 +28,7 @@ pub struct State {
     pub kubeadm: Release,
     /// `ClusterConfiguration` in kubeadm-config.
     pub configuration: String,
-    /// The kubelets' configuration in its `ConfigMap`.
+    /// The kubelet configuration that is stored in the cluster's `ConfigMap`.
     pub kubelet_config: String,
     /// The manifests of the node's static pods, by component.
     pub manifests: BTreeMap<&'static str, String>,
@@ -36,7 +36,7 @@ pub struct State {
     pub patches: Vec<(String, Vec<u8>)>,
     /// Whether the node has instance-config.yaml.
     pub has_instance_config: bool,
-    /// Whether the Node's annotation contains the container runtime's socket.
+    /// Whether the Node has the annotation with the path of the container runtime's socket.
     pub names_cri_socket: bool,
     /// The current time, in the format that kubeadm uses in the names of its temporary folders:
     /// `2026-11-21-15-00-07`.

@@ -44,8 +44,8 @@ impl Archive {
         }
     }
 
-    /// Adds a JSON file with this value, and masks the secrets in it. `about` says what the file
-    /// contains.
+    /// Adds `value` to the archive as a JSON file, with its secrets masked. `about` describes the
+    /// file's content.
     pub(super) fn json(&mut self, name: &str, about: &str, value: &impl Serialize) -> Result<(), CliError> {
         let value = cleaned("", serde_json::to_value(value)?);
         self.add(name, about, &format!("{value:#}\n"))

@@ -141,7 +141,8 @@ fn add_rollout(answer: Result<Response<Rollout>, Status>, archive: &mut Archive)
     archive.json("status.json", "the output of `liftlock status`", &RolloutView::from(rollout))
 }
 
-/// The version of each part of Liftlock. `coordinator` is `None` if it is unknown.
+/// Returns the version of each part of Liftlock. `coordinator` is the coordinator's version, or
+/// `None` if that version is unknown.
 fn versions(coordinator: Option<&str>, entries: &[NodeEntry]) -> Value {
     let mut agents = Map::new();
     for entry in entries {
@@ -157,7 +158,7 @@ mod tests {
 
     /// Tests the hint that `liftlock bundle` gives if it cannot read the coordinator's log.
     #[test]
-    fn only_non_root_users_are_told_to_run_as_root() {
+    fn hint_to_run_as_root_is_shown_only_to_non_root_users() {
         assert!(why_no_log(false).contains("as root on the coordinator's machine"));
         assert!(why_no_log(true).contains("if the coordinator runs on another machine"));
     }

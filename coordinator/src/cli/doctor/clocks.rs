@@ -10,8 +10,8 @@ use crate::clock::{Clock as _, SystemClock};
 /// and an agent's new certificate may not be valid yet on the agent's machine.
 const LARGEST_MS: u64 = 10_000;
 
-/// The times at which this machine sent a question and got the answer, in milliseconds since the
-/// Unix epoch.
+/// The times at which `liftlock doctor` sent a question and received the answer. Both are read from
+/// the local clock, in milliseconds since the Unix epoch.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Exchange {
     asked_ms: u64,

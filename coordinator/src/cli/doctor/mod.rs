@@ -61,8 +61,8 @@ pub(super) struct Examination {
     /// What the coordinator reports about itself. `None` if the coordinator does not answer, or if
     /// its version is too old to make this report.
     pub(super) coordinator: Option<CheckCoordinatorResponse>,
-    /// If no coordinator answers, this is the exit code of `liftlock doctor`. It is the same code
-    /// that other subcommands return in this case. `None` if a coordinator answers.
+    /// The exit code that `liftlock doctor` uses when no coordinator answers. Other subcommands use
+    /// the same code in that situation. `None` if a coordinator has answered.
     failure: Option<Exit>,
 }
 
@@ -102,8 +102,8 @@ pub(super) async fn examine(
         async move {
             let place = Place::Node(entry.name.clone());
             let mut checks = nodes::check(&entry, is_reported, version);
-            // `clock` is `None` if the coordinator is an older version, which cannot ask agents to
-            // check their machines.
+            // An older coordinator cannot ask agents to check their machines. With such a
+            // coordinator, `clock` is `None`.
             if let Some(clock) = clock.filter(|_| entry.connected) {
                 checks.extend(of_agent(client, &entry, clock).await);
             }

@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn coordinator_name_is_not_added_to_an_invalid_configuration() {
+    fn adding_a_coordinator_name_fails_if_the_configuration_file_is_invalid() {
         assert!(with_name("names = \"old\"\n", "new").is_err());
         assert!(with_name("names = [\n", "new").is_err());
     }

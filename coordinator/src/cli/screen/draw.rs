@@ -59,8 +59,8 @@ fn screen(model: &Model, now: Timestamp, paint: Paint, height: usize) -> Vec<Lin
     screen
 }
 
-/// The top of the screen: what the rollout waits for, its progress, and its expected end. If this
-/// needs more than `most` lines, the last parts are left out.
+/// Draws the top of the screen: what the rollout waits for, its progress, and its expected end. If
+/// these parts together need more than `most` lines, the last parts are left out.
 fn head(rollout: &RolloutView, now: Timestamp, paint: Paint, most: usize) -> Vec<Line<'static>> {
     let mut head = Vec::new();
     if let Some(mut standstill) = rollout.standstill(now) {
@@ -140,9 +140,9 @@ fn fits(text: &str, paint: Paint) -> bool {
     paint.columns().is_none_or(|columns| text.chars().count() <= columns)
 }
 
-/// Returns the line with the keyboard shortcuts that are available now. To fit the terminal's
-/// width, first omits the selected node's name, and then omits shortcuts from the start of the
-/// line.
+/// Returns the line with the keyboard shortcuts that are available now. If the line is too wide for
+/// the terminal, the selected node's name is left out. If it is still too wide, shortcuts are left
+/// out, starting with the first.
 fn keys(model: &Model, paint: Paint) -> String {
     let rollout = &model.rollout;
     let mut keys = Vec::new();
@@ -239,8 +239,8 @@ fn failure(model: &Model, paint: Paint, room: usize) -> Vec<Line<'static>> {
     shown
 }
 
-/// Draws the newest output lines of the command that runs on the selected node, or a message that
-/// says what the node's step waits for.
+/// Draws the newest output lines of the command that runs on the selected node. If there is no
+/// output, draws a message that says what the node's step is waiting for.
 fn output(model: &Model, now: Timestamp, paint: Paint, room: usize) -> Vec<Line<'static>> {
     let Some(node) = model.focus() else { return Vec::new() };
     let output = &model.output;
@@ -307,7 +307,7 @@ fn log(model: &Model, below: usize, paint: Paint, room: usize) -> Vec<Line<'stat
     let title = match &output.command {
         Some(command) => format!("{}: {}", node.name, command.command),
         None if output.lines.is_empty() => format!("There is no output on {} yet.", node.name),
-        None => format!("The output on {} cannot be read:", node.name),
+        None => format!("Cannot read the output of the commands on {}:", node.name),
     };
     let room = room.saturating_sub(2);
     // Only the visible lines are wrapped, because there may be thousands.
@@ -324,8 +324,8 @@ fn log(model: &Model, below: usize, paint: Paint, room: usize) -> Vec<Line<'stat
     [Line::default()].into_iter().chain(title).chain(shown).collect()
 }
 
-/// Draws `text`, scrolled down by the number of lines in `above`. If lines are hidden, a hint names
-/// the keys that scroll to them.
+/// Draws `text` without its first `above` lines. If any lines are hidden, also shows which key
+/// scrolls to them.
 fn scrolled(text: &str, above: usize, paint: Paint, room: usize) -> Vec<Line<'static>> {
     let rest: Vec<&str> = text.lines().skip(above).collect();
     let mut shown = lines(&rest.join("\n"), paint.columns());

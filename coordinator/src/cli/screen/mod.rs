@@ -40,11 +40,11 @@ use crate::cli::screen::terminal::Terminal;
 use crate::view::paint::Paint;
 use crate::view::rollout::RolloutView;
 
-/// The time after which the view is drawn again even if nothing has changed, because it shows
-/// elapsed times.
+/// The interval at which the view is redrawn even if nothing has changed. This keeps the elapsed
+/// times in the view up to date.
 const TICK: Duration = Duration::from_millis(500);
 
-/// Whether the terminal can show the view.
+/// Whether the terminal can show the full-screen view.
 pub(crate) fn is_possible(desk: &Desk) -> bool {
     let stdin = io::stdin();
     // A background process cannot show the view: the kernel would suspend it as soon as it changed
@@ -55,8 +55,8 @@ pub(crate) fn is_possible(desk: &Desk) -> bool {
     on_terminal && !desk.dumb_terminal && !in_background
 }
 
-/// Shows a rollout until it ends or the user closes the view. If the rollout has then ended or
-/// halted, prints its state.
+/// Shows a rollout in the full-screen view until the rollout ends or the user closes the view.
+/// Afterwards, prints the rollout's state if the rollout has ended or halted.
 pub(crate) async fn follow(desk: &Desk, client: Client, rollout: RolloutView) -> Result<Exit, CliError> {
     let last = if is_over(&rollout) { rollout } else { show(desk, client, rollout).await? };
     if last.is_at_rest() {
@@ -71,7 +71,7 @@ fn is_over(rollout: &RolloutView) -> bool {
     rollout.is_at_rest() && rollout.phase != RolloutPhase::Halted
 }
 
-/// Passes the states of the rollout to the view.
+/// Sends each update of the rollout to the full-screen view.
 struct Feed(UnboundedSender<Message>);
 
 impl Display for Feed {
@@ -91,7 +91,8 @@ impl Display for Feed {
     }
 }
 
-/// Shows the view. Returns the last state of the rollout after the terminal is restored.
+/// Shows the full-screen view. When the view ends, restores the terminal and returns the rollout's
+/// last state.
 async fn show(desk: &Desk, client: Client, rollout: RolloutView) -> Result<RolloutView, CliError> {
     let (sender, mut inbox) = mpsc::unbounded_channel();
     let mut feed = Feed(sender);

@@ -124,7 +124,8 @@ pub(super) struct Piece {
     /// The command that printed the output. `None` if the node has no output or the output could
     /// not be read.
     pub(super) command: Option<CommandView>,
-    /// The next complete lines of the output, or the reason why the output could not be read.
+    /// The next lines of the output, without any unfinished last line. If the output could not be
+    /// read, this field contains the reason instead.
     pub(super) text: String,
     /// Whether this piece is the beginning of the command's output.
     pub(super) is_first: bool,
@@ -197,8 +198,8 @@ impl Model {
         selected.or_else(urgent).or(nodes.last())
     }
 
-    /// Returns the message for the bottom of the screen, unless it has expired. The message is the
-    /// result of the last key press, or is about the connection.
+    /// Returns the message for the bottom of the screen, unless it has expired. The message reports
+    /// either the result of the last key press or the state of the connection.
     pub(super) fn notice(&self, now: Timestamp) -> Option<&str> {
         let notice = self.notice.as_ref()?;
         notice.until.is_none_or(|until| now < until).then_some(notice.text.as_str())

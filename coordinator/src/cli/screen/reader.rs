@@ -28,7 +28,8 @@ const EVENTS: u32 = 100;
 /// changes, the view reads the plan's new events.
 pub(super) type Progress = (String, Option<Timestamp>);
 
-/// Reads the newest events of a plan, oldest first, whenever the plan has made progress.
+/// Returns a stream that yields the newest events of a plan whenever the plan's rollout makes
+/// progress. Each list of events is in chronological order.
 pub(super) fn events(
     client: Client,
     mut progress: watch::Receiver<Progress>,

@@ -35,7 +35,7 @@ fn styled(line: &str, style: &mut Style) -> Line<'static> {
     Line::from(spans)
 }
 
-/// Returns `style`, changed by the ANSI escape sequence that has this `code`.
+/// Applies the ANSI escape code `code` to `style`, and returns the resulting style.
 fn after(style: Style, code: &str) -> Style {
     match code {
         "1" => style.add_modifier(Modifier::BOLD),
@@ -80,7 +80,7 @@ mod tests {
     }
 
     // Invariant: ACCESS-4
-    /// Texts from other machines must not control the terminal.
+    /// Text from another machine must not be able to send escape sequences to the terminal.
     #[test]
     fn full_screen_view_escapes_control_characters() {
         let shown: String = lines("w1\u{1b}[2J\u{7}", None).iter().map(ToString::to_string).collect();

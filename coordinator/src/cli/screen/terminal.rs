@@ -1,4 +1,5 @@
-//! Switches the terminal to the full screen, and restores it no matter how the program ends.
+//! Switches the terminal to full-screen mode, and restores the normal mode no matter how the
+//! program ends.
 
 use std::{io, thread};
 
@@ -8,8 +9,8 @@ use ratatui::{DefaultTerminal, Frame};
 pub(super) struct Terminal(DefaultTerminal);
 
 impl Terminal {
-    /// Switches the terminal to the full screen. From now on, a panic restores the terminal before it
-    /// prints its message.
+    /// Switches the terminal to full-screen mode. Also installs a panic hook that restores the
+    /// normal mode before the panic message is printed.
     pub(super) fn open() -> io::Result<Self> {
         ratatui::try_init().map(Self).inspect_err(|_| restore())
     }
@@ -32,6 +33,6 @@ impl Drop for Terminal {
 }
 
 fn restore() {
-    // If this fails, there is nowhere to report it.
+    // Ignore a failure to restore the terminal, because there is nowhere to report it.
     let _ = ratatui::try_restore();
 }

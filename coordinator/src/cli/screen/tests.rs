@@ -249,7 +249,7 @@ fn node_with_a_lease_stays_visible_if_another_node_is_selected() {
 }
 
 #[test]
-fn view_of_a_halted_rollout_selects_the_rolled_back_node() {
+fn full_screen_view_preselects_the_rolled_back_node_if_the_rollout_is_halted() {
     let nodes = vec![
         node("cp1", NodePhase::Raised),
         node("w1", NodePhase::Prepared),
@@ -259,7 +259,7 @@ fn view_of_a_halted_rollout_selects_the_rolled_back_node() {
 }
 
 #[test]
-fn view_does_not_offer_to_retry_a_node_that_has_a_lease() {
+fn full_screen_view_offers_no_retry_for_a_node_that_holds_a_lease() {
     let message = rollout(RolloutPhase::Running, vec![at("w1", "drain")]);
     let waits = v1::Rollout { reason: "a gate is closed".to_owned(), ..message };
     let lines = shown(&Model::new(waits.into(), now()), 80, 24);

@@ -99,8 +99,8 @@ async fn create(
     Ok(created)
 }
 
-/// Prints for each node the command that connects its agent. If this fails, `printed` says how many
-/// commands were printed before the error.
+/// Prints one command per node. The command connects that node's agent. If printing fails,
+/// `printed` holds the number of commands that were printed before the error.
 fn print(
     desk: &Desk,
     nodes: &[NodeName],
@@ -130,7 +130,7 @@ async fn revoke(client: &mut Client, created: &[CreateTokenResponse]) {
         Ok(_) => output::note(&format!("Revoked {count} that could not be printed.")),
         Err(status) => {
             output::note(&format!(
-                "{count} could not be printed. Liftlock tried to revoke them, but that failed too: {}",
+                "{count} could not be printed, and could not be revoked either: {}",
                 status.message()
             ));
         }
@@ -154,7 +154,7 @@ fn command(node: &NodeName, created: &CreateTokenResponse) -> Result<JoinCommand
     Ok(JoinCommandView::new(node, &token, &coordinator, created.expires_at_ms))
 }
 
-/// The Nodes of the cluster whose agents have not enrolled yet.
+/// The cluster's Nodes whose agents have not enrolled yet.
 pub(super) async fn without_agent(desk: &Desk, kubeconfig: &Path) -> Result<NodeList, CliError> {
     let nodes = resource::nodes(kubeconfig).await.map_err(|why| {
         CliError::Failed(format!(

@@ -16,11 +16,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::rollout::membership::steps_back;
 
-/// The maximum number of package digests in one proposal. The number is limited because every node
-/// receives all digests with its signed steps.
+/// The maximum number of package digests in one proposal. The number is limited because all digests
+/// are sent to every node, together with that node's signed steps.
 pub const MOST_DIGESTS: usize = 256;
 
-/// How far in the future the timestamp of a plan's first signature may be, in milliseconds.
+/// The timestamp of a plan's first signature may be at most this many milliseconds in the future.
 ///
 /// After a node has run a plan, it refuses all plans with an earlier timestamp. Without this limit,
 /// a plan with a future timestamp would block all new plans until that time.
@@ -45,8 +45,8 @@ pub struct Terms {
     pub proposed_at_ms: u64,
     /// The hashes of the cluster's CA certificates: `sha256:…`.
     pub cluster_ca: Vec<String>,
-    /// The public key of each machine that joins the cluster. This key encrypts the machine's
-    /// invitation, which holds the credentials for joining.
+    /// The public key of each machine that joins the cluster. A machine's credentials for joining
+    /// (its invitation) are encrypted with that machine's key.
     pub invitation_keys: BTreeMap<String, String>,
     /// The SHA-256 of each Kubernetes package that nodes may install. An empty list allows every
     /// package.
@@ -54,8 +54,8 @@ pub struct Terms {
 }
 
 impl Terms {
-    /// Whether the first signature is dated so far in the future, compared with `now_ms`, that a
-    /// clock must be wrong.
+    /// Whether the time of the first signature is so far ahead of `now_ms` that a clock must be
+    /// wrong.
     pub fn is_from_the_future(&self, now_ms: u64) -> bool {
         self.proposed_at_ms > now_ms.saturating_add(CLOCK_SKEW_MS)
     }
@@ -163,11 +163,12 @@ impl Approved {
         self.tree().root()
     }
 
-    /// Returns the index of `plan` in the proposal. `rollout` is the number of the rollout that
-    /// runs `plan`.
+    /// Returns the index of `plan` among the plans that operators are asked to sign (the proposal).
+    /// `rollout` is the number of the rollout that runs `plan`.
     ///
-    /// Returns `None` if the proposal has no plan for this rollout, or has a different one. For
-    /// example, the plans differ if a node has left the cluster since the proposal was made.
+    /// Returns `None` if the proposal has no plan for this rollout, or if that plan differs from
+    /// `plan`. The plans differ, for example, if a node has left the cluster since the proposal was
+    /// made.
     pub fn stop_of(&self, rollout: u64, plan: &Plan) -> Option<usize> {
         let stop = usize::try_from(rollout.checked_sub(self.first_rollout)?).ok()?;
         (self.proposal.plans.get(stop)?.hash == plan.hash).then_some(stop)

@@ -1,6 +1,7 @@
-//! Checks a proposal on the operator's machine, before the operator signs it.
+//! Checks a proposal on the operator's machine, before the operator signs it. A proposal contains
+//! the plans of an upgrade.
 //!
-//! The coordinator makes the plans. The operator knows only their versions and their policy, and
+//! The coordinator makes these plans. The operator knows only their versions and their policy, and
 //! does not read every step. So this module checks that each step matches these versions and this
 //! policy.
 
@@ -27,8 +28,8 @@ impl Proposal {
                 || !(plan.from_version..=last.to_version).contains(&plan.to_version)
             {
                 return Some(format!(
-                    "plan {} does not fit its path: its policy differs from the first \
-                    plan's, or its target version is out of range",
+                    "plan {} does not fit into the upgrade path: its policy differs from that of the \
+                     first plan, or its target version is out of range",
                     plan.id
                 ));
             }
@@ -36,7 +37,7 @@ impl Proposal {
                 let mut steps = planned.prepare.iter().chain(&planned.steps);
                 if let Some(step) = steps.find(|step| !follows(step, planned, plan)) {
                     return Some(format!(
-                        "the step {} on {} does not follow from the version and the options of plan {}",
+                        "the step {} on {} does not match the version and the options of plan {}",
                         step.name(),
                         planned.name,
                         plan.id
@@ -159,7 +160,7 @@ mod tests {
 
     // Invariant: SIGN-5
     #[test]
-    fn review_finds_steps_that_the_operator_did_not_ask_for() {
+    fn plan_review_detects_steps_that_the_operator_did_not_ask_for() {
         let (policy, role) = (Policy::default(), Role::Worker);
         let honest = under_lease(role, TO, &policy, None);
         assert_eq!(proposal(honest.clone()).flaw(), None);

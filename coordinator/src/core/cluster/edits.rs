@@ -15,7 +15,7 @@ pub struct Edit {
     pub file: String,
     /// The name of the setting: `maxPods`, `--quota-backend-bytes`, `env[HTTPS_PROXY]`
     pub setting: String,
-    /// The present value; empty if the operator removed the setting.
+    /// The current value; empty if the operator removed the setting.
     pub value: String,
     /// What the upgrade does to the setting.
     pub fate: Fate,
@@ -28,9 +28,10 @@ pub struct Edit {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fate {
-    /// The upgrade keeps the setting, because a kubeadm patch writes it again.
+    /// The upgrade keeps the setting, because a kubeadm patch applies the setting again.
     Kept,
-    /// The cluster's own configuration has another value, which replaces the operator's value.
+    /// The upgrade replaces the operator's value with a different value from the cluster's
+    /// configuration.
     Replaced,
     /// The setting is lost, because kubeadm cannot be configured to write it.
     Lost,
@@ -105,12 +106,12 @@ pub struct RewrittenFile {
 }
 
 impl RewrittenFile {
-    /// Returns the settings that the upgrade would overwrite and that are not listed in `earlier`,
-    /// a previous report on this file.
+    /// Returns the settings that the upgrade would overwrite, except those that `earlier` already
+    /// lists. `earlier` is a previous report on this file.
     ///
-    /// Returns an empty list if the file has not changed since that report. New settings may be
-    /// listed even then, but only because the cluster's configuration has changed, not because
-    /// someone edited the file.
+    /// Returns an empty list if the file has not changed since `earlier`. In that case nobody has
+    /// edited the file, so any new entry in `self.lost` comes from a change in the cluster's
+    /// configuration.
     pub fn lost_since(&self, earlier: Option<&Self>) -> Vec<&str> {
         let is_same = |earlier: &Self| !self.sha256.is_empty() && self.sha256 == earlier.sha256;
         if earlier.is_some_and(is_same) {

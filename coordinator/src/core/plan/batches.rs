@@ -7,7 +7,8 @@ use liftlock_proto::plan::{Plan, PlannedNode};
 
 use crate::core::plan::pools::pool_of;
 
-/// The nodes in the order of their leases, in groups that can be drained at the same time.
+/// Returns the nodes in the order in which they get their leases. The nodes are split into groups,
+/// and the nodes of a group can be drained at the same time.
 pub fn batches(plan: &Plan) -> Vec<&[PlannedNode]> {
     let mut batches = Vec::new();
     let mut canaries_left: BTreeMap<&str, usize> = plan
@@ -64,7 +65,7 @@ mod tests {
     /// Workers in the same pool and zone are drained together, except for a canary, which is
     /// drained alone.
     #[test]
-    fn workers_of_one_pool_and_zone_are_drained_together() {
+    fn workers_that_share_a_pool_and_a_zone_are_drained_together() {
         let nodes = ["cp1", "cp2", "w1@w/a", "w2@w/a", "w3@w/a", "w4@w/a", "w5@w/b", "v1@v", "v2@v"];
         let canary = Some(Canary { nodes: 1, soak_seconds: 60 });
         let pools = vec![PlannedPool { canary, ..pool("w", 2) }, pool("v", 3)];

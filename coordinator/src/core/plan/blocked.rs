@@ -28,8 +28,8 @@ pub fn on_blocked(policy: &Policy, pool: Option<OnBlocked>, node: &Candidate<'_>
     named.map(|named| named.on_blocked).or_else(annotated).or(pool).unwrap_or(policy.on_blocked)
 }
 
-/// Sets the field `on_blocked` of a node's drain step, and returns the steps. The parameter `word`
-/// is the new value: what the agent does if the drain is blocked.
+/// Returns `steps` with the drain step's `on_blocked` set to `word`. This field says what the agent
+/// does if the drain is blocked.
 pub fn decided(mut steps: Vec<Step>, word: OnBlocked) -> Vec<Step> {
     for step in &mut steps {
         if let Step::Drain { on_blocked, .. } = step {
@@ -49,9 +49,11 @@ pub fn decided_for(node: &PlannedNode) -> OnBlocked {
     word.unwrap_or_default()
 }
 
-/// Checks the `onBlocked` settings. Returns a refusal for each setting that names an unknown node
-/// or a control plane, and for each repeated setting for the same node. Also returns a refusal if a
-/// Node's annotation `liftlock.dev/on-blocked` has an unknown value.
+/// Checks the `onBlocked` settings. Returns a refusal for each of these problems:
+///
+/// - A setting names an unknown node or a control plane.
+/// - A setting names the same node as an earlier setting.
+/// - A Node's annotation `liftlock.dev/on-blocked` has an unknown value.
 pub(super) fn refusals(situation: &Situation<'_>, policy: &Policy) -> Vec<Refusal> {
     let (mut refusals, mut seen) = (Vec::new(), BTreeSet::new());
     for NodePolicy { name, .. } in &policy.workers.nodes {

@@ -34,8 +34,8 @@ use toml::Spanned;
 
 use crate::core::plan::etcd_minors::EtcdMinor;
 
-/// The catalogue that applies if the operator has none. It allows every version that the package
-/// repositories offer.
+/// The default catalogue, used if the operator has not provided one. It allows every version that
+/// the package repositories offer.
 pub static OPEN: Catalogue = Catalogue { entries: None, etcd: Vec::new() };
 
 /// An operator's catalogue of versions. Only the versions that it approves can be installed. As an
@@ -44,7 +44,8 @@ pub static OPEN: Catalogue = Catalogue { entries: None, etcd: Vec::new() };
 pub struct Catalogue {
     entries: Option<BTreeMap<KubernetesVersion, Entry>>,
     /// The intermediate etcd releases that the operator chose instead of Liftlock's defaults.
-    /// Liftlock installs such a release if a member is too old for the next minor of etcd.
+    /// Liftlock installs an intermediate release if a member is too old to upgrade directly to
+    /// etcd's next minor version.
     etcd: Vec<EtcdRelease>,
 }
 
@@ -77,8 +78,7 @@ pub struct CatalogueError {
     pub why: String,
 }
 
-/// The expected SHA-256 of a catalogue that is downloaded from another server, in lower-case
-/// hexadecimal.
+/// The expected SHA-256 of a downloaded catalogue, in lower-case hexadecimal.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Checksum(String);
@@ -191,8 +191,8 @@ impl Catalogue {
                 None => Err(flaw(
                     text,
                     release.span(),
-                    "this entry has no effect, because Liftlock knows no upgrade from this release of etcd to a \
-                     newer minor version: remove the entry",
+                    "this entry has no effect, because Liftlock does not know how to upgrade this release \
+                     of etcd to a newer minor version: remove the entry",
                 )),
             }
         });

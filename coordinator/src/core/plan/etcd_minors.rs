@@ -13,21 +13,23 @@ use crate::core::cluster::{ControlPlaneReport, Etcd, EtcdMember, EtcdPin};
 use crate::core::plan::catalogue::Catalogue;
 use crate::core::plan::minors::minors;
 
-/// A minor version of etcd that can be installed only if every etcd member already runs a
-/// sufficiently new release of the previous minor version.
+/// An etcd minor version with a prerequisite: before it is installed, every etcd member must run a
+/// recent enough release of the previous minor version.
 #[derive(Debug, PartialEq, Eq)]
 pub struct EtcdMinor {
     /// The first release of this etcd minor, such as 3.6.0.
     pub first: EtcdRelease,
     /// The Kubernetes minor whose kubeadm installs this minor of etcd.
     comes_with: u16,
-    /// The oldest etcd release from which a member can be upgraded to this minor version.
+    /// An etcd member must run at least this release before it can be upgraded to the minor version
+    /// of `first`.
     pub wants: EtcdRelease,
     /// Describes what can go wrong if a member is upgraded to this minor version from a release
     /// older than `wants`. Error messages contain this text.
     pub otherwise: &'static str,
-    /// The intermediate etcd release that Liftlock installs if an etcd member is too old for this
-    /// minor version. Kubernetes' own registry has an image of this release.
+    /// A member may be too old to be upgraded directly to this minor version of etcd. Liftlock then
+    /// installs this intermediate etcd release first. Kubernetes' own registry has an image of the
+    /// intermediate release.
     pub before: EtcdRelease,
     /// The first Kubernetes minor version that requires this minor version of etcd. In that
     /// Kubernetes version and later ones, kubeadm passes etcd a flag that older etcd versions
@@ -35,11 +37,13 @@ pub struct EtcdMinor {
     needed_from: Option<u16>,
 }
 
-/// The etcd minors that can be installed only if every member already runs a sufficiently new patch
-/// release of the previous minor. The images of the intermediate releases 3.5.32 and 3.6.13 were
-/// added to Kubernetes' registry in <https://github.com/kubernetes/k8s.io/pull/9672>.
+/// The etcd minor versions that have a prerequisite: before the upgrade, every member must run at
+/// least a certain patch release of the previous minor version.
+///
+/// The releases 3.5.32 and 3.6.13 serve as intermediate steps of such upgrades.
+/// <https://github.com/kubernetes/k8s.io/pull/9672> added their images to Kubernetes' registry.
 static MINORS: [EtcdMinor; 2] = [
-    // The value of the field `wants` comes from https://etcd.io/blog/2025/zombie_members_upgrade/
+    // `wants` is taken from https://etcd.io/blog/2025/zombie_members_upgrade/
     //
     // `needed_from` is 36, because kubeadm 1.36 always starts etcd with --feature-gates
     // (cmd/kubeadm/app/phases/etcd/local.go).
@@ -89,9 +93,9 @@ impl EtcdMinor {
     }
 }
 
-/// Checks whether any etcd members are too old to be upgraded to the etcd minor version that comes
-/// with `target`. If so, returns this etcd minor version and these members. Returns `None` if no
-/// member is too old, or if the operator has pinned etcd to an older minor version.
+/// The Kubernetes version `target` comes with a minor version of etcd. Returns this etcd minor
+/// version, and the etcd members that are too old to be upgraded to it. Returns `None` if no member
+/// is too old, or if the operator has pinned etcd to an older minor version.
 pub fn too_early(
     cluster: &ControlPlaneReport,
     target: KubernetesVersion,
@@ -152,8 +156,8 @@ pub fn upgrade(cluster: &mut ControlPlaneReport, release: EtcdRelease) {
     }
 }
 
-/// The etcd release that is predicted to run after an upgrade to this version of Kubernetes. The
-/// real release can be newer, because patch releases of Kubernetes can bring a newer etcd.
+/// Predicts which etcd release runs after an upgrade to this version of Kubernetes. The actual
+/// release can be newer, because a patch release of Kubernetes can include a newer etcd.
 pub fn brought_by(cluster: &ControlPlaneReport, version: KubernetesVersion) -> Option<EtcdRelease> {
     pinned(cluster).or_else(|| minors().of(version.minor)?.images.etcd.parse().ok())
 }
@@ -182,7 +186,7 @@ mod tests {
     /// `MINORS` and minors.toml must agree on which Kubernetes minor is the first to install each
     /// etcd minor. minors.toml may end at an earlier Kubernetes minor than `MINORS`.
     #[test]
-    fn table_of_etcd_minors_agrees_with_minors_toml() {
+    fn etcd_versions_in_the_code_are_consistent_with_the_file_minors_toml() {
         for minor in &MINORS {
             let etcd = |number| minors().of(number)?.images.etcd.parse::<EtcdRelease>().ok();
             if let Some(brought) = etcd(minor.comes_with) {

@@ -52,14 +52,14 @@ pub struct Workloads {
 /// The capacity that a Node has for pods that are evicted from other nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Room {
-    /// The CPU that is available for evicted pods, in thousandths of a CPU: the allocatable CPU
-    /// minus the requests of the pods that no drain moves.
+    /// The CPU that is available for evicted pods, in thousandths of a CPU. This is the allocatable
+    /// CPU, minus the requests of the pods that stay on the node during a drain.
     pub cpu_m: u64,
     /// The memory that is available for evicted pods, in bytes. This is the allocatable memory,
     /// minus the memory requested by pods that are never evicted by a drain.
     pub memory_bytes: u64,
-    /// The node's capacity for evicted pods: its maximum number of pods, minus the number of its
-    /// pods that are never evicted by a drain.
+    /// The number of evicted pods that the node has room for. This is the node's pod limit, minus
+    /// the pods that stay on the node during a drain.
     pub pods: u32,
     /// Whether the node is Ready and not cordoned.
     pub schedulable: bool,
@@ -101,7 +101,7 @@ pub struct Budget {
     pub unhealthy_may_go: bool,
 }
 
-/// Pods of one workload that differ only in their node.
+/// A group of pods that belong to one workload and differ only in the node on which they run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PodGroup {
     /// The node of each pod.
@@ -119,7 +119,7 @@ pub struct PodGroup {
     pub memory_bytes: u64,
     /// Whether the pods have an `emptyDir` volume, whose data is lost when they are evicted.
     pub empty_dir: bool,
-    /// The labels that a node must have so that the pods can run there: `disk=ssd`
+    /// The labels that the pods require on their node, such as `disk=ssd`.
     pub node_labels: Vec<String>,
     /// The only nodes on which the pods can run, because of a local volume or a scheduling rule;
     /// `None` if the pods are not bound to certain nodes.
@@ -170,9 +170,9 @@ pub enum What {
     Blocked {
         /// What the agent does when the drain's time limit is reached.
         on_blocked: OnBlocked,
-        /// The `PodDisruptionBudget`s that apply to the blocked pods. Each budget has the state
-        /// that is forecast for the time of the drain. The API server never evicts a pod to which
-        /// two budgets apply.
+        /// The `PodDisruptionBudget`s that apply to the blocked pods, each in its predicted state
+        /// at the time of the drain. If two budgets apply to the same pod, the API server never
+        /// evicts that pod.
         budgets: Vec<Budget>,
     },
     /// The drain refuses to start.
@@ -222,11 +222,11 @@ pub enum Lack {
     /// No other node is suitable. A suitable node is schedulable, has the required labels, and has
     /// only taints that the pod tolerates.
     Node,
-    /// A volume or a scheduling rule binds the pods to certain nodes, and none of these nodes can
-    /// take them: each is either the drained node or not schedulable.
+    /// A volume or a scheduling rule restricts the pods to certain nodes. None of these nodes can
+    /// take the pods, because each is either being drained or unschedulable.
     Bound,
-    /// The workload allows at most one of its pods on a node, and every suitable node already runs
-    /// one of them.
+    /// No two pods of the workload may run on the same node, and every suitable node already runs a
+    /// pod of this workload.
     Apart,
     /// All suitable nodes are too full.
     Room {
@@ -288,9 +288,9 @@ fn raised_in_place<'a>(simulation: &mut Simulation<'a>, plan: &'a Plan) -> Vec<(
     let mut all = Vec::new();
     let mut waiting: BTreeSet<&NodeName> = BTreeSet::new();
     for batch in batches(plan) {
-        // The scheduler avoids the nodes that still wait for their upgrade, because they have
-        // Liftlock's taint. No node has this taint until the first node is upgraded, so `waiting`
-        // is empty for the first batch.
+        // The scheduler avoids the nodes that are not upgraded yet, because they have Liftlock's
+        // taint. Liftlock sets this taint only after the first node is upgraded, so `waiting` is
+        // empty for the first batch.
         simulation.avoid(&waiting);
         if waiting.is_empty() {
             waiting.extend(plan.nodes.iter().map(|planned| &planned.name));

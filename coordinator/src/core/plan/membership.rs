@@ -21,8 +21,8 @@ pub struct Membership {
     /// The nodes that this plan only drains. They stay in the cluster until the next plan removes
     /// them.
     pub empties: Vec<NodeName>,
-    /// The nodes that leave the cluster. The list includes nodes that cannot be reset because their
-    /// agent is not connected.
+    /// The nodes that leave the cluster. A node whose agent is not connected cannot be reset, but
+    /// it is still in this list.
     pub leaves: Vec<NodeName>,
 }
 
@@ -72,7 +72,7 @@ pub(in crate::core) fn moves_pods_first(plan: &Plan) -> bool {
     plan.nodes.iter().any(|node| node.part() == Part::Empty)
 }
 
-/// Describes which nodes join and leave: `n1 takes the place of w1`.
+/// Describes which nodes join and which leave, for example `n1 takes the place of w1`.
 impl fmt::Display for Membership {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (joins, empties, leaves) = (listed(&self.joins), listed(&self.empties), listed(&self.leaves));

@@ -35,15 +35,15 @@ pub struct Minor {
     /// The flags, APIs and other features that the previous minor still had and this minor lacks.
     #[serde(default)]
     pub removed: Vec<Removal>,
-    /// Each entry states that this minor version removed nothing of certain kinds, for example no
-    /// kubelet flags. The entry also has the URL of the evidence.
+    /// The kinds of features, such as kubelet flags, from which this minor version removed nothing.
+    /// Each entry has a URL with the evidence.
     #[serde(default, rename = "nothing-removed")]
     pub nothing_removed: Vec<NothingRemoved>,
-    /// The values of flags that were valid in the previous minor version but are refused by this
-    /// one.
+    /// Flag values that this minor version refuses, although the previous minor version accepted
+    /// them.
     #[serde(default)]
     pub refused: Vec<RefusedValue>,
-    /// New requirements for the nodes.
+    /// The new requirements that this minor version places on nodes.
     #[serde(default)]
     pub requires: Vec<Requirement>,
 }
@@ -95,10 +95,11 @@ pub struct Removal {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NothingRemoved {
-    /// The kinds of features, such as kubelet flags, in which this minor version removed nothing.
+    /// The kinds of features, such as kubelet flags. This minor version removed no feature of these
+    /// kinds.
     pub what: Vec<Removed>,
-    /// The URL of the evidence that this minor version removed no feature of these kinds, for
-    /// example a comparison of two release branches.
+    /// The URL of a page that proves that this minor version removed no feature of the kinds in
+    /// `what`. For example, the page may compare two release branches.
     pub source: String,
 }
 
@@ -110,37 +111,38 @@ pub struct RefusedValue {
     pub component: String,
     /// The names of the flags, including the leading dashes: `--insecure-port`.
     pub flags: Vec<String>,
-    /// The only values that the flags still accept. With any other value the component does not
-    /// start.
+    /// The only values that the flags still accept. If a flag has any other value, the component
+    /// does not start.
     pub but: Vec<String>,
     /// A reference to the document that says which values are accepted, such as the URL of a
     /// changelog.
     pub source: String,
 }
 
-/// The kinds of features that a minor can remove.
+/// The kinds of features that a minor version of Kubernetes can remove.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Removed {
-    /// A flag of the kubelet. If it is started with the removed flag, the kubelet exits with
-    /// "unknown flag".
+    /// A removed flag of the kubelet. If the flag is still set, the kubelet exits with "unknown
+    /// flag".
     KubeletFlag,
-    /// A flag of kube-apiserver. If the removed flag is still set, kube-apiserver exits with
+    /// A removed flag of kube-apiserver. If the flag is still set, kube-apiserver exits with
     /// "unknown flag".
     KubeApiserverFlag,
-    /// A flag of kube-controller-manager. If the removed flag is still set, the program exits with
-    /// "unknown flag".
+    /// A flag of kube-controller-manager. If the flag is still set after Kubernetes has removed it,
+    /// kube-controller-manager exits with "unknown flag".
     KubeControllerManagerFlag,
     /// A flag of kube-scheduler. If the removed flag is still set, kube-scheduler exits with
     /// "unknown flag".
     KubeSchedulerFlag,
-    /// A feature gate. If a component is started with the removed feature gate, it exits with
-    /// "unrecognized feature gate".
+    /// A feature gate. If the feature gate is still set after Kubernetes has removed it, the
+    /// component exits with "unrecognized feature gate".
     FeatureGate,
-    /// An admission plugin. If it is started with the removed plugin, kube-apiserver exits with
-    /// "unknown plugin".
+    /// An admission plugin. After the plugin is removed from Kubernetes, kube-apiserver exits with
+    /// "unknown plugin" if its arguments still name the plugin.
     AdmissionPlugin,
-    /// An API group. kube-apiserver exits with "unknown api groups" if `--runtime-config` names it.
+    /// An API group. After the group is removed from Kubernetes, kube-apiserver exits with "unknown
+    /// api groups" if `--runtime-config` still names the group.
     ApiGroup,
     /// An API version that the API server no longer serves. Its stored objects can still be read
     /// through a later API version.
@@ -174,13 +176,13 @@ pub enum Requirement {
     /// Nodes need cgroup v2. On cgroup v1, kubeadm's check `SystemVerification` always fails, and
     /// the kubelet starts only if its configuration allows cgroup v1.
     CgroupV2 {
-        /// The source that shows the requirement.
+        /// Where this requirement is documented.
         source: String,
     },
     /// A control plane's kubelet must use the API server on its own node, because API servers of
     /// the previous minor do not understand the kubelet's requests.
     KubeletBehindOwnApiServer {
-        /// The source that shows the requirement.
+        /// Where this requirement is documented.
         source: String,
     },
 }
@@ -191,7 +193,8 @@ impl Minors {
         Some((self.rows.first()?.minor, self.rows.last()?.minor))
     }
 
-    /// The newest minor that the table covers completely; `None` if there is none.
+    /// The newest Kubernetes minor version for which the table has complete information; `None` if
+    /// there is none.
     pub fn newest_complete(&self) -> Option<u16> {
         self.rows.iter().rev().find(|row| row.unread.is_none()).map(|row| row.minor)
     }
@@ -220,8 +223,9 @@ impl Minors {
             .filter(move |(_, removal)| removal.what == what)
     }
 
-    /// Finds the first minor after `from`, up to `to`, that removes the flag or other feature
-    /// `name`. Returns this minor and its entry about the removal.
+    /// Finds the first minor version that removes the feature `name`, for example a flag. Searches
+    /// the versions after `from`, up to and including `to`. Returns that version and its
+    /// [`Removal`] entry for the feature.
     pub fn removal(&self, from: u16, to: u16, what: Removed, name: &str) -> Option<(u16, &Removal)> {
         self.removed(from, to, what).find(|(_, removal)| removal.names.iter().any(|removed| removed == name))
     }
@@ -242,9 +246,9 @@ mod tests {
 
     use super::*;
 
-    /// The first minor version that the tests check for forgotten entries in minors.toml. For
-    /// example, if 1.32 and 1.34 both remove kubelet flags, 1.33 also needs an entry about kubelet
-    /// flags.
+    /// From this minor version on, the tests look for forgotten entries in minors.toml by comparing
+    /// each minor with its two neighbours. For example, if 1.32 and 1.34 both remove kubelet flags,
+    /// 1.33 also needs an entry about kubelet flags.
     const FIRST_COMPARED: u16 = 31;
 
     fn read() -> Minors {
@@ -258,11 +262,12 @@ mod tests {
         assert_eq!(minors, (19..=38).collect::<Vec<u16>>());
     }
 
-    /// Finds minors whose entry in minors.toml was probably never checked. For example, the
-    /// previous and the next minor both remove kubelet flags, but the entry of the minor in between
-    /// says nothing about kubelet flags.
+    /// For example, suppose that the entries for two minor versions list removed kubelet flags.
+    /// Then the entry for the minor between them must also say whether it removes kubelet flags. If
+    /// an entry fails this test, probably nobody has compared it with the changes in its minor
+    /// version.
     #[test]
-    fn no_recent_minor_omits_a_kind_of_removal_that_its_neighbours_list_in_minors_toml() {
+    fn minors_toml_entry_covers_a_kind_of_removal_if_the_previous_and_next_entries_do() {
         let table = read();
         let removes = |minor: &Minor, what| minor.removed.iter().any(|removal| removal.what == what);
         for row in table.rows.iter().filter(|row| row.minor >= FIRST_COMPARED) {
@@ -273,10 +278,10 @@ mod tests {
             let looked = |what| row.nothing_removed.iter().any(|nothing| nothing.what.contains(&what));
             for what in kinds {
                 let expected = neighbours.iter().all(|minor| removes(minor, what));
-                // If an entry was written before its minor version was released, the entry does not
-                // have to list a removal of this kind. A later pre-release can still remove
-                // something. This exception does not apply to feature gates and APIs, because
-                // Kubernetes removes them early in a release cycle.
+                // An entry may have been written before its Kubernetes minor version was released.
+                // Its list of removals may then be incomplete, because a later pre-release can
+                // still remove something. But even such an entry must list the removed feature
+                // gates and APIs, because Kubernetes removes them early in a release cycle.
                 let may_come = row.unread.is_some() && !matches!(what, Removed::FeatureGate | Removed::Api);
                 let there = removes(row, what) || looked(what) || may_come;
                 assert!(!expected || there, "1.{} has no entry for removed {what:?}", row.minor);
@@ -285,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn table_of_minors_does_not_contradict_itself_about_removed_features() {
+    fn table_of_minor_versions_does_not_contradict_itself_about_removals() {
         for row in read().rows {
             for what in row.nothing_removed.iter().flat_map(|nothing| &nothing.what) {
                 assert!(row.removed.iter().all(|removal| removal.what != *what), "1.{}: {what:?}", row.minor);
@@ -295,7 +300,7 @@ mod tests {
 
     // Invariant: PATH-7
     #[test]
-    fn every_fact_in_the_table_of_minors_has_a_source() {
+    fn every_entry_in_the_table_of_kubernetes_minor_versions_cites_a_source() {
         for row in read().rows {
             let removed = row.removed.iter().map(|removal| &removal.source);
             let required = row.requires.iter().map(|requirement| match requirement {
@@ -343,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn bundled_etcd_gets_a_new_minor_version_only_in_the_expected_kubernetes_versions() {
+    fn only_kubernetes_1_22_and_1_34_and_1_37_bring_a_new_etcd_minor_version() {
         let table = read();
         let etcd = |minor| table.of(minor).and_then(Minor::etcd_minor);
         let changes: Vec<u16> = (20..=38).filter(|&minor| etcd(minor) != etcd(minor - 1)).collect();

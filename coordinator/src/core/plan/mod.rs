@@ -1,7 +1,10 @@
-//! Everything that happens before an upgrade starts: [`gates`] check whether the upgrade can start,
-//! [`planning`] makes a plan that upgrades nodes in place, [`replace`] makes plans in which other
-//! machines replace nodes, [`path`] combines several plans, and [`forecast`] predicts what happens
-//! during the drains.
+//! Everything that happens before an upgrade starts:
+//!
+//! - [`gates`] checks whether the upgrade can start.
+//! - [`planning`] makes plans that upgrade nodes in place.
+//! - [`replace`] makes plans that replace nodes with other machines.
+//! - [`path`] combines several plans.
+//! - [`forecast`] predicts what happens during the drains.
 
 pub mod addons;
 pub mod batches;

@@ -1,21 +1,23 @@
-//! Makes a path: one plan for each stop on the way to a target, however many minors away the target
-//! is.
+//! Makes a path: one plan for each stop on the way to the target version. The target may be any
+//! number of minor versions away.
 //!
-//! kubeadm upgrades one minor at a time, so each minor in between is a stop. The stop is at the
-//! newest patch release that every node's package repositories offer and the catalogue approves. A
-//! version that the catalogue requires is also a stop. If a minor in between has such a required
-//! stop, it gets no further stop, because that would drain every node again for nothing. If the
-//! present etcd is too old for the next minor, an additional stop before that minor upgrades only
-//! etcd.
+//! kubeadm upgrades one minor version at a time, so the path has a stop in each intermediate minor
+//! version. The stop is the newest usable patch release of that minor version. A release is usable
+//! if the catalogue approves it and every node's package repositories offer it.
 //!
-//! The first plan is made from the cluster's present state. Each later plan is made from the
-//! predicted state after the plan before it. If the policy allows it, a worker skips a stop,
-//! provided that its kubelet is still new enough for the next stop.
+//! The catalogue can also require a stop at a certain version. An intermediate minor version with
+//! such a required stop gets no second stop, because that would drain every node again for nothing.
+//! If etcd is too old for the next minor version, the path first gets an extra stop that upgrades
+//! only etcd.
 //!
-//! No worker skips a stop that the catalogue requires, because the reason for this stop applies to
-//! every node. Before 1.29, kubeadm allows kubelets to be only one minor behind. So workers skip no
-//! stop before 1.29. If a node is already too old for the next stop, it is first upgraded to the
-//! control plane's present version.
+//! The first plan is made from the cluster's current state. Each later plan is made from the state
+//! that the previous plan is expected to produce.
+//!
+//! A worker skips a stop if the policy allows this and the worker's kubelet is new enough for the
+//! next stop. A worker never skips a required stop, because the catalogue requires it for every
+//! node. kubeadm before 1.29 allows kubelets to be only one minor version behind. So a worker can
+//! skip a minor version only if the next stop is 1.29 or later. If a node is already too old for
+//! the next stop, the node is first upgraded to the control plane's current version.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,7 +45,7 @@ use crate::core::plan::strategy;
 pub struct Path {
     /// The plan for the first stop.
     pub first: Plan,
-    /// The plans that follow, in order.
+    /// The plans for the stops after the first, in order.
     pub onward: Vec<Plan>,
 }
 
@@ -168,18 +170,20 @@ pub fn make_stop(
     plan_for(&Situation::new(report, version).sparing(&spared).under(catalogue), policy)
 }
 
-/// Makes the plan that upgrades only etcd, before the stop at `next`.
+/// Makes a plan that upgrades only etcd. This plan runs before the upgrade to the Kubernetes
+/// version `next`.
 ///
 /// # Errors
-/// As [`make_path`].
+///
+/// The same errors as [`make_path`].
 pub fn make_etcd_stop(
     report: &ClusterReport,
     next: KubernetesVersion,
     policy: &Policy,
     catalogue: &Catalogue,
 ) -> Result<Plan, Vec<Refusal>> {
-    // The previous upgrade may already have installed an etcd that is new enough. In that case,
-    // still make the plan that upgrades etcd. Its steps then find that nothing is left to do.
+    // Make the plan that upgrades etcd even if the previous upgrade has already installed a new
+    // enough etcd. In that case, the plan's steps find that they have nothing to do.
     let due = report.cluster.as_ref().and_then(|cluster| etcd_minors::due(cluster, next, catalogue));
     let release = due.or_else(|| EtcdMinor::of(next).map(|minor| catalogue.etcd_before(minor)));
     match (&report.cluster, release) {
@@ -219,9 +223,9 @@ pub fn gates_on_the_way(
         let (mut worst, mut messages) = (Verdict::Passed, Vec::new());
         let mut told = BTreeSet::new();
         for (approach, situation, causes) in &mut situations {
-            // If a stop is impossible, the path ends before the target version. Only the gate
-            // `unknown-minor` can still be checked for the target version, because its result does
-            // not depend on the intermediate stops.
+            // If a stop is impossible, the path ends before the target version. `unknown-minor` is
+            // then the only gate that can still be checked for the target version, because its
+            // result does not depend on the intermediate stops.
             if gate.name == gates::UNKNOWN_MINOR.name
                 && let Some(situation) = approach.beyond(target)
             {
@@ -249,9 +253,9 @@ pub fn gates_on_the_way(
 
 /// The workers that keep their version at this stop.
 ///
-/// - If other machines replace the workers later, all workers keep their version.
-/// - If the policy lets workers skip stops, a worker keeps its version unless its kubelet
-///   would be too old for the next stop (`after`).
+/// - If the workers will later be replaced by other machines, all workers keep their version.
+/// - If the policy lets workers skip stops, a worker keeps its version unless its kubelet would be
+///   too old for the next stop. `after` is the version of the next stop.
 fn spared(report: &ClusterReport, after: Option<KubernetesVersion>, policy: &Policy) -> BTreeSet<NodeName> {
     if strategy::replaces_workers(policy) {
         return surge::workers(report);
@@ -271,11 +275,12 @@ struct Approach<'a> {
     spared: BTreeSet<NodeName>,
     /// The target version of the stop.
     version: KubernetesVersion,
-    /// The refusal that explains why this stop is impossible; `None` if the stop is possible. If
-    /// the refusal says that no release of the stop's minor version is available, `version` is set
-    /// to the `.0` release of that minor version.
+    /// The refusal that explains why this stop is impossible; `None` if the stop is possible.
+    ///
+    /// If no release of the stop's minor version is available, the field `version` holds the `.0`
+    /// release as a placeholder.
     missing: Option<Refusal>,
-    /// The etcd release of this stop, if it upgrades only etcd.
+    /// The etcd release of this stop, if the stop upgrades only etcd.
     etcd: Option<EtcdRelease>,
     /// The number of the stop, counted from 1.
     number: usize,
@@ -310,12 +315,13 @@ impl Approach<'_> {
     fn says(&self, message: String) -> String {
         match self.number {
             1 => message,
-            number => format!("at stop {number} of {}, {}: {message}", self.of, self.version),
+            number => format!("at stop {number} of {} ({}): {message}", self.of, self.version),
         }
     }
 }
 
-/// The stops on the way to a target. If a stop is impossible, the list ends with that stop.
+/// Returns the stops on the way to `target`. If the upgrade to a stop is impossible, the list ends
+/// with that stop.
 fn approaches<'a>(
     report: &ClusterReport,
     target: KubernetesVersion,
@@ -421,7 +427,8 @@ fn lags(node: &NodeReport, present: KubernetesVersion) -> bool {
         || node.kubelet_version().is_some_and(|version| is_too_old(version, next))
 }
 
-/// Whether a component of the node is older than the control plane's version.
+/// Whether the node's kubelet or its control plane components are older than `present`, the version
+/// of the cluster's control plane.
 fn is_behind(node: &NodeReport, present: KubernetesVersion) -> bool {
     let control_plane = node.agent.as_ref().and_then(|agent| agent.control_plane_version);
     control_plane.into_iter().chain(node.kubelet_version()).any(|version| version < present)
@@ -433,8 +440,8 @@ impl Halt {
         matches!(self, Self::At(version) if catalogue.requires(version))
     }
 
-    /// Returns the stop's version. If only the stop's minor version is known so far, returns the
-    /// first release of that minor version.
+    /// Returns the stop's version. If the stop's patch version is not known yet, returns the first
+    /// release of the stop's minor version.
     fn minor(self) -> KubernetesVersion {
         let (Self::At(version) | Self::Within(version)) = self;
         version
@@ -464,7 +471,8 @@ impl Halt {
             let minor = minor.minor_name();
             refusal!(
                 rule,
-                "kubeadm upgrades one minor at a time, so {minor} is a stop on the way to {target}, but {why}"
+                "kubeadm upgrades one minor version at a time, so the upgrade to {target} must stop at \
+                 {minor}, but {why}"
             )
         })
     }
@@ -493,8 +501,8 @@ fn offers<'a>(
     })
 }
 
-/// Explains why no release of this minor version is available from the package repositories of all
-/// nodes, and says what to do.
+/// Explains why the nodes' package repositories have no release of this minor version in common,
+/// and says what to do.
 fn not_offered(offers: &[Offer<'_>], minor: KubernetesVersion) -> String {
     let minor_name = minor.minor_name();
     let without = offers.iter().filter(|(_, offered)| offered.is_empty());
@@ -513,9 +521,9 @@ fn not_offered(offers: &[Offer<'_>], minor: KubernetesVersion) -> String {
     )
 }
 
-/// Returns the message for a stop that the catalogue does not allow. `for_all` contains the
-/// releases of the stop's minor version `minor` that are available on every node. The catalogue
-/// approves none of them.
+/// Returns the error message to show if the catalogue approves no available release of the minor
+/// version `minor`. `for_all` contains the releases of this minor version that every node can
+/// install.
 fn not_approved(
     for_all: &BTreeSet<KubernetesVersion>,
     catalogue: &Catalogue,
@@ -539,7 +547,8 @@ fn not_approved(
 }
 
 /// Changes `report` as if every node except those in `spared` had been upgraded. Facts that cannot
-/// be predicted keep their present values. They are checked again right before the next stop.
+/// be predicted keep their current values. The coordinator checks these facts again right before
+/// the next stop.
 fn raise(report: &mut ClusterReport, version: KubernetesVersion, spared: &BTreeSet<NodeName>) {
     if let Some(cluster) = &mut report.cluster {
         cluster.kubeadm_config_version = version;
@@ -556,8 +565,8 @@ fn raise(report: &mut ClusterReport, version: KubernetesVersion, spared: &BTreeS
         }
         if let Some(agent) = node.agent.as_mut().filter(|_| control_plane) {
             agent.control_plane_version = Some(version);
-            // Manual edits of the manifests are gone after the upgrade, because kubeadm overwrites
-            // the manifests.
+            // kubeadm overwrites the manifests during the upgrade. Of the manual edits, only those
+            // marked `Fate::Kept` remain.
             agent.drift = Ok(Vec::new());
             if let Some(Ok(edits)) = &mut agent.findings.edits {
                 edits.retain(|edit| edit.fate == Fate::Kept);

@@ -39,7 +39,7 @@ pub fn make_plan(
 }
 
 /// Makes the plan that upgrades the cluster to the target of `situation`. Unlike [`make_plan`],
-/// this function can leave some nodes at their present version.
+/// this function can leave some nodes at their current version.
 ///
 /// # Errors
 /// As [`make_plan`].
@@ -111,8 +111,8 @@ fn in_order<'s, 'a>(
     candidates.into_iter().enumerate().map(role).collect()
 }
 
-/// Creates the plan's entry for a node. If the node has one package repository for each minor, its
-/// steps also switch to the repository of the target's minor.
+/// Creates the plan's entry for a node. If the node has one package repository for each minor
+/// version, the node's steps include a switch to the repository for `version`.
 pub(super) fn planned_node(
     name: &NodeName,
     agent: Option<&AgentReport>,
@@ -141,8 +141,8 @@ pub fn plan_for_etcd(
     let mut refusals: Vec<Refusal> =
         gates::GATES.into_iter().flat_map(|gate| gate.refusals(situation, policy, &mut causes)).collect();
     refusals.retain(|refusal| !refusal.is_accepted(policy));
-    // Refuse the plan if the agent does not report the etcd release that is set in kubeadm-config.
-    // Such an agent is too old to run the steps of this plan.
+    // Refuse the plan if the agent does not report which etcd version kubeadm-config sets. An agent
+    // that does not report this is too old to run the plan's steps.
     if let Some(Err(why)) = situation.cluster().map(|cluster| &cluster.findings.etcd_pin) {
         refusals.push(refusal!(
             "etcd-version",
@@ -164,8 +164,8 @@ pub fn plan_for_etcd(
     seal(version, version, planned.collect(), policy, Vec::new())
 }
 
-/// Whether the plan's hash and ID match its content. This check prevents the start of a plan that
-/// was changed in transit.
+/// Whether the plan's hash and ID match its content. This check ensures that a plan cannot be
+/// started if it was changed in transit.
 pub fn is_sealed(plan: &Plan) -> bool {
     seal(plan.from_version, plan.to_version, plan.nodes.clone(), &plan.policy, plan.pools.clone())
         .is_ok_and(|sealed| sealed.hash == plan.hash && sealed.id == plan.id)
@@ -203,7 +203,8 @@ pub(in crate::core) fn seal(
     Ok(Plan { id, hash, from_version, to_version, nodes, policy: policy.clone(), pools })
 }
 
-/// The command that replaces a node's operating system, or why the system cannot be replaced.
+/// Returns the command that replaces a node's operating system. If the system cannot be replaced,
+/// the error gives the reason.
 fn replacement<'a>(node: &Candidate<'a>) -> Result<&'a [String], Refusal> {
     let name = node.name;
     match node.agent().and_then(|agent| agent.redeploy.as_ref()) {
@@ -245,8 +246,8 @@ fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     refusals
 }
 
-/// Refuses each name in `policy.accepted` that is not a gate, or that is a gate whose findings
-/// cannot be accepted.
+/// Returns a refusal for each name in `policy.accepted` that `--accept` does not allow. Such a name
+/// is unknown, or it names a gate that cannot be accepted.
 pub fn unknown_consents(policy: &Policy) -> impl Iterator<Item = Refusal> {
     let consents: Vec<&str> = gates::consents().collect();
     let is_known = |name: &str| consents.iter().any(|gate| gate.eq_ignore_ascii_case(name));
@@ -288,9 +289,9 @@ fn version_rules(cluster: &ControlPlaneReport, situation: &Situation<'_>) -> Vec
     refusals
 }
 
-/// The version that the plan starts from. It is the lowest of these versions: the version in
-/// kubeadm-config, and the version of each kubelet. If the plan upgrades a control plane, the
-/// workers' kubelets are ignored, because a worker may be several minors behind.
+/// The version that the plan starts from. This is the lowest kubelet version, or the version in
+/// kubeadm-config if that is lower. If the plan upgrades a control plane, the workers' kubelets are
+/// ignored, because a worker may be several minor versions behind.
 fn lowest_version(
     situation: &Situation<'_>,
     cluster: &ControlPlaneReport,

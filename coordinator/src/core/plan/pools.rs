@@ -1,10 +1,10 @@
-//! Assigns workers to pools and puts all nodes in order.
+//! Assigns workers to pools, and decides the order in which all nodes are upgraded.
 //!
 //! Label selectors define the pools. Within a pool, workers are upgraded zone by zone. If the
 //! policy has no settings for workers, there are no pools, and workers are ordered by name.
 //!
-//! A pool's `maxUnavailable` can be a percentage. The plan stores it as a number of nodes, so nodes
-//! that join or leave later do not change it.
+//! A pool's `maxUnavailable` can be a percentage. The plan converts the percentage to a number of
+//! nodes. This number stays the same if nodes join or leave later.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,8 +26,8 @@ pub const OTHERS: &str = "others";
 /// The maximum length of a pool's name.
 const LONGEST_NAME: usize = 63;
 
-/// Whether an operator can give a pool this name. The name has only lower-case letters, digits and
-/// dashes, and is not [`OTHERS`].
+/// Whether an operator can give a pool this name. A valid name has 1 to 63 characters, contains
+/// only lower-case letters, digits and dashes, and is not [`OTHERS`].
 pub fn is_pool_name(name: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     (1..=LONGEST_NAME).contains(&name.len()) && name.bytes().all(plain) && name != OTHERS
@@ -43,7 +43,7 @@ pub(super) struct Arrangement<'a> {
     ranks: BTreeMap<&'a NodeName, Rank<'a>>,
     places: BTreeMap<&'a NodeName, Place>,
     on_blocked: BTreeMap<&'a NodeName, OnBlocked>,
-    /// The pools that have a node to upgrade, in order.
+    /// The pools in the order of their upgrade. A pool is left out if it has no node to upgrade.
     pub(super) pools: Vec<PlannedPool>,
 }
 
@@ -55,8 +55,8 @@ pub(super) struct Rank<'a> {
     worker: bool,
     runs_the_coordinator: bool,
     pool: usize,
-    /// The sort key for the worker's zone. The flag is true if the worker has no zone, so such
-    /// workers come last in their pool. The second value is the zone's name.
+    /// The sort key for the worker's zone. The first value is true if the worker has no zone, so
+    /// such workers come last in their pool. The second value is the zone's name.
     zone: (bool, Option<&'a str>),
     name: &'a NodeName,
 }
@@ -153,7 +153,7 @@ impl<'a> Selectors<'a> {
         (0..self.pools.len()).find(|pool| self.selects(*pool, node)).unwrap_or(self.pools.len())
     }
 
-    /// Whether the selector of the pool at this position selects the worker.
+    /// Whether the worker matches the selector of a pool. `pool` is the pool's index.
     fn selects(&self, pool: usize, node: &Candidate<'_>) -> bool {
         let labels = node.object().and_then(|object| object.labels.as_ref());
         let selector = self.selectors.get(pool).and_then(Option::as_ref);
@@ -222,9 +222,9 @@ pub(super) fn cluster_rules(situation: &Situation<'_>, policy: &Policy) -> Vec<R
     refusals
 }
 
-/// Refuses a `maxUnavailable` that is so high that all schedulable nodes could be drained at once.
-/// The evicted pods would find no other node. Also, a drain refuses to start if no other node
-/// accepts pods.
+/// Refuses a `maxUnavailable` that would allow all schedulable nodes to be drained at once. The
+/// evicted pods would then have nowhere to run. Such a drain could also fail, because a drain
+/// refuses to start if no other node accepts pods.
 fn nowhere_to_go(situation: &Situation<'_>, workers: &Workers) -> Option<Refusal> {
     let takers = situation.nodes().filter(|node| node.object().is_some_and(NodeObject::takes_pods));
     let takers: Vec<&Candidate<'_>> = takers.collect();
@@ -268,7 +268,8 @@ fn pool_rules(situation: &Situation<'_>, workers: &Workers) -> Vec<Refusal> {
     let empty = workers.pools.iter().enumerate().filter(|(position, _)| !taken.contains(position));
     let refusal = |(position, Pool { name, selector, .. }): (usize, &Pool)| {
         let why = if candidates().any(|node| selectors.selects(position, node)) {
-            "selects only workers that earlier pools select: move this pool up in the list of pools, or remove it"
+            "selects only workers that already belong to earlier pools: move this pool up in the list of \
+             pools, or remove it"
         } else {
             "selects no worker of this cluster: see the labels with `kubectl get nodes --show-labels` and \
              fix the selector, or remove the pool"

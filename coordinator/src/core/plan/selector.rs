@@ -13,7 +13,7 @@ use crate::core::cluster::Labels;
 /// (<https://kubernetes.io/docs/concepts/overview/working-with-objects/labels/#syntax-and-character-set>).
 const LONGEST: usize = 63;
 
-/// The maximum length of the prefix of a label's key, which is the part before the slash.
+/// The maximum length of a label key's prefix. The prefix is the part before the slash.
 const LONGEST_PREFIX: usize = 253;
 
 /// A label selector.
@@ -106,7 +106,9 @@ fn requirement(text: &str) -> Result<Requirement, String> {
             (Some("in"), None) => Rule::In(values),
             (Some("notin"), None) => Rule::NotIn(values),
             _ => {
-                return Err(format!("the list in \"{text}\" must follow \"KEY in\" or \"KEY notin\""));
+                return Err(format!(
+                    "\"{text}\" is not valid: write \"KEY in\" or \"KEY notin\" before the list"
+                ));
             }
         };
         return Ok(Requirement { key: checked_key(key)?, rule });
@@ -149,8 +151,8 @@ fn value(text: &str) -> Result<String, String> {
     }
 }
 
-/// Whether the text has at most 63 characters, and starts and ends with a letter or digit. The
-/// other characters may also be dashes, underscores or dots.
+/// Whether the text has at most 63 characters, all of them letters, digits, dashes, underscores or
+/// dots. The first and the last character must be a letter or digit.
 fn is_word(text: &str) -> bool {
     let ends = |byte: Option<u8>| byte.is_some_and(|byte| byte.is_ascii_alphanumeric());
     text.len() <= LONGEST
@@ -201,7 +203,7 @@ mod tests {
             ("pool in (a", "is not closed"),
             ("pool in a)", "has no opening one"),
             ("pool in ((a))", "cannot be nested"),
-            ("pool among (a)", "must follow \"KEY in\""),
+            ("pool among (a)", "write \"KEY in\""),
             ("po ol=a", "\"po ol\" is not a valid label key"),
             ("pool=a b", "\"a b\" is not a valid label value"),
             ("Example.com/pool", "is not a valid label key"),

@@ -11,8 +11,8 @@ use liftlock_proto::version::KubernetesVersion;
 /// unavailable, for example because etcd has only one or two members. An operator can accept this
 /// gate.
 pub const API_OUTAGE: &str = "api-outage";
-/// The gate that is closed if the only schedulable node would be drained. An operator can accept
-/// it.
+/// The name of the gate that is closed if the only schedulable node would be drained. An operator
+/// can accept this gate.
 pub const DRAIN_ONLY_NODE: &str = "drain-only-node";
 
 /// The steps that prepare a node before it gets its lease. All nodes run these steps at the same
@@ -26,12 +26,12 @@ pub fn prepare(role: Role, version: KubernetesVersion) -> Vec<Step> {
     ]
 }
 
-/// Adds the step that switches the node to the package repository for the minor release of
-/// `version`. A node needs this step only if it uses a separate repository for each minor release.
-/// If no step installs a package, nothing is added.
+/// Adds a step that switches the node to another package repository: the repository for the minor
+/// release of `version`. A node needs this step only if it uses a separate repository for each
+/// minor release. If no step installs a package, nothing is added.
 ///
-/// The step comes right before the first package is installed. A rollback undoes steps in reverse
-/// order, so it restores all packages before it switches the repository back.
+/// The new step comes right before the first step that installs a package. A rollback undoes steps
+/// in reverse order, so it restores all packages before it switches the repository back.
 pub fn with_switched_repository(mut steps: Vec<Step>, version: KubernetesVersion) -> Vec<Step> {
     if let Some(first) = steps.iter().position(|step| matches!(step, Step::InstallKubeadm { .. })) {
         steps.insert(first, Step::SwitchRepository { version });
@@ -152,8 +152,8 @@ pub fn prepare_to_join(version: KubernetesVersion) -> Vec<Step> {
 pub fn join(role: Role, version: KubernetesVersion, policy: &Policy) -> Vec<Step> {
     let ignore_preflight_errors = policy.ignore_preflight_errors.clone();
     let mut steps = vec![
-        // Back up the machine as a worker, even if it joins as a control plane, because it is not a
-        // control plane yet.
+        // The machine is not a control plane yet, even if it will join as one. So back it up as a
+        // worker.
         Step::BackUpNode { role: Role::Worker },
         Step::InstallKubeadm { version },
         Step::InstallKubelet { version },
@@ -166,8 +166,8 @@ pub fn join(role: Role, version: KubernetesVersion, policy: &Policy) -> Vec<Step
     steps
 }
 
-/// The steps of a node that leaves: back it up, drain it and reset it. A control plane first checks
-/// that etcd keeps its quorum.
+/// Returns the steps for a node that leaves the cluster: the node is backed up, drained and reset.
+/// A control plane first checks that etcd keeps its quorum, and takes a snapshot of etcd.
 pub fn leave(role: Role, policy: &Policy) -> Vec<Step> {
     let mut steps = Vec::new();
     if role.is_control_plane() {
@@ -190,8 +190,8 @@ pub fn empty(policy: &Policy) -> Vec<Step> {
     vec![Step::BackUpNode { role: Role::Worker }, drain(policy)]
 }
 
-/// The steps that take a snapshot of etcd and back up a control plane, before new machines join the
-/// cluster.
+/// The steps that take a snapshot of etcd and back up a control plane. They run before new machines
+/// join the cluster.
 pub fn keep_a_snapshot() -> Vec<Step> {
     vec![Step::EtcdSnapshot {}, Step::BackUpNode { role: Role::ControlPlane }]
 }
@@ -200,8 +200,8 @@ pub fn keep_a_snapshot() -> Vec<Step> {
 /// cluster. One of the remaining control planes runs these steps.
 ///
 /// If a control plane has left, it is the only entry in `leavers`, and the steps also remove its
-/// etcd member. If it could not make its own backup before it left (`answered` is false), the steps
-/// first take a snapshot of etcd.
+/// etcd member. `answered` is false if that control plane could not make its own backup before it
+/// left. In that case, the steps first take a snapshot of etcd.
 pub fn end_memberships(leavers: &[NodeName], role: Role, answered: bool) -> Vec<Step> {
     let Some((node, also)) = leavers.split_first() else { return Vec::new() };
     let mut steps = Vec::new();

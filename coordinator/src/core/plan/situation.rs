@@ -1,5 +1,5 @@
-//! The input of a plan and of its gates: the cluster, as the agents report it, and the target of the
-//! upgrade.
+//! The input for planning and for the gates. It consists of the upgrade's target version and the
+//! cluster state that the agents report.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +23,7 @@ pub struct Situation<'a> {
 pub struct Candidate<'a> {
     /// The node's name.
     pub name: &'a NodeName,
-    /// Whether the plan leaves this node at its present version.
+    /// Whether the plan leaves this node at its current version.
     pub spared: bool,
     /// Whether the rollout itself may have made the node unavailable. If so, the gates ignore the
     /// state of this node.
@@ -32,7 +32,7 @@ pub struct Candidate<'a> {
 }
 
 impl<'a> Situation<'a> {
-    /// Combines the present state of the cluster with a target version.
+    /// Combines the current state of the cluster with a target version.
     pub fn new(report: &'a ClusterReport, target: KubernetesVersion) -> Self {
         let nodes = report.nodes.iter().filter(|(_, node)| !node.is_fresh());
         let nodes = nodes.map(|(name, node)| {
@@ -102,8 +102,8 @@ impl<'a> Situation<'a> {
         self.nodes.iter()
     }
 
-    /// The nodes to upgrade: those that do not run the target version yet, except for nodes that
-    /// the plan leaves at their version.
+    /// The nodes to upgrade. A node is excluded if it already runs the target version, or if the
+    /// plan leaves it at its current version.
     pub fn to_raise(&self) -> impl Iterator<Item = &Candidate<'a>> {
         self.nodes().filter(|node| self.raises(node))
     }
@@ -162,8 +162,8 @@ impl<'a> Candidate<'a> {
         self.kubelet_version().map_or(0, |version| version.minor)
     }
 
-    /// Whether the node's kubelet runs the target version. On a control plane, the API server must
-    /// run it too.
+    /// Whether the node runs the version `target`. On a worker, the kubelet must have this version.
+    /// On a control plane, both the kubelet and the API server must have it.
     pub fn runs(&self, target: KubernetesVersion) -> bool {
         let control_plane = !self.control_plane()
             || self.agent().and_then(|agent| agent.control_plane_version) == Some(target);

@@ -10,8 +10,8 @@ use liftlock_proto::version::KubernetesVersion;
 
 use crate::core::plan::refusal::Refusal;
 
-/// The name of the gate that checks the strategy for replacing nodes, such as `surge`. The gate
-/// refuses an unsuitable strategy.
+/// The name of the gate that refuses an unsuitable strategy for replacing nodes. `surge` is an
+/// example of a replacement strategy.
 pub(super) const RULE: &str = "strategy";
 
 /// Whether workers are replaced instead of upgraded.
@@ -24,9 +24,9 @@ pub(super) fn replaces_control_planes(policy: &Policy) -> bool {
     !policy.control_planes.strategy.is_in_place()
 }
 
-/// Returns the refusal for a path on which workers would miss a required stop. The catalogue can
-/// require that every node is upgraded to `version` on the way. Workers that are replaced cannot
-/// meet this requirement, because they are replaced only after the last stop.
+/// Returns the refusal for a path on which workers would skip the stop at `version`. The catalogue
+/// requires this stop for every node. Workers skip the stop if the strategy replaces them with new
+/// machines, because the replacement happens only after the last stop.
 pub(super) fn passes_a_required_stop(version: KubernetesVersion, policy: &Policy) -> Refusal {
     refusal!(
         RULE,
@@ -135,8 +135,8 @@ fn control_plane_rules(policy: &Policy) -> Vec<Refusal> {
              it from one of them"
         ));
     }
-    // Require an explicit list of the machines that join as workers. Otherwise a control plane that
-    // leaves the cluster could join it again as a worker.
+    // Require an explicit list of the machines that join as workers. Otherwise a replaced control
+    // plane could rejoin the cluster as a worker.
     if strategy == Strategy::Surge && replaces_workers(policy) && workers.with.is_empty() {
         refuse(&format!(
             "controlPlanes.strategy is surge and workers.strategy is {}, but workers.with is empty: list the \

@@ -1,5 +1,5 @@
-//! Decides how to run etcd's tools on a node. Few nodes have them installed, but every node has
-//! them in etcd's image.
+//! Decides how to run etcd's tools on a node. The tools are rarely installed on the node itself,
+//! but etcd's container image contains them.
 
 use liftlock_proto::argv::{self, Argv};
 use liftlock_proto::etcd_release::EtcdRelease;
@@ -7,15 +7,15 @@ use liftlock_proto::image::{repository, tag};
 
 use super::{Instruction, run};
 
-/// The tag of an etcd image that contains etcdutl. The images 3.6.0 to 3.6.4 lack etcdutl, and
-/// 3.6.6 is the next version that kubeadm uses.
+/// The tag of an etcd image that contains etcdutl. The images from 3.6.0 to 3.6.4 lack etcdutl. Of
+/// the later images, 3.6.6 is the first that kubeadm uses.
 const WITH_ETCDUTL: &str = "3.6.6-0";
 
 /// The place where etcd's tools are found on a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Tools {
-    /// The tools are installed on the node. The text is the name and version of the program that
-    /// restores snapshots: `etcdctl 3.4.23`.
+    /// The tools are installed on the node. The string is the name and version of the program that
+    /// restores snapshots, such as `etcdctl 3.4.23`.
     Installed(String),
     /// The tools are in a container image on the node. The text is the image's name, such as
     /// `k8s.gcr.io/etcd:3.4.13-0`.
@@ -30,8 +30,8 @@ impl Tools {
     /// the image support `--bump-revision` and the installed tools do not, chooses the image.
     ///
     /// `program` is the installed program that restores snapshots, `image` is the node's etcd
-    /// image, and `etcd` is the node's etcd version. An argument is empty if the node lacks that
-    /// item.
+    /// image, and `etcd` is the node's etcd version. Pass an empty string for any of these that the
+    /// node does not have.
     pub fn of(program: String, image: String, etcd: String) -> Self {
         let installed = Some(program).filter(|program| !program.is_empty()).map(Self::Installed);
         let image = Some(image).filter(|image| !image.is_empty()).map(Self::Image);
@@ -139,8 +139,7 @@ fn restorer(release: EtcdRelease) -> &'static str {
     if release.minor >= 6 { "etcdutl" } else { "etcdctl" }
 }
 
-/// Whether the program that restores snapshots in this etcd release supports `--bump-revision` and
-/// `--mark-compacted`.
+/// Whether this etcd release can restore a snapshot with `--bump-revision` and `--mark-compacted`.
 fn skips_revisions(release: EtcdRelease) -> bool {
     match release.minor {
         ..4 => false,
@@ -150,7 +149,8 @@ fn skips_revisions(release: EtcdRelease) -> bool {
     }
 }
 
-/// Whether Kubernetes' image of this etcd release contains the program that restores snapshots.
+/// Whether the Kubernetes project's container image for this etcd release contains the snapshot
+/// restore tool.
 fn is_whole_image(release: EtcdRelease) -> bool {
     release.minor != 6 || release.patch >= 5
 }
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn etcd_image_without_etcdutl_is_replaced_by_a_newer_image() {
+    fn etcd_restore_uses_a_newer_image_if_the_current_image_lacks_etcdutl() {
         for tag in ["3.6.0-0", "3.6.4-0", "3.6.4-0@sha256:ab"] {
             let newer = "registry.k8s.io/etcd:3.6.6-0";
             assert!(restores(&image(tag)).ends_with(&format!("{newer} liftlock-etcd etcdutl")));
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn etcdctl_in_a_container_sees_folders_at_their_host_paths() {
+    fn etcdctl_container_mounts_each_folder_at_the_same_path_as_on_the_host() {
         let tools = Tools::Image("k8s.gcr.io/etcd:3.4.13-0".to_owned());
         let list = argv::etcdctl_local("https://[::1]:2379", "/etc/kubernetes/ssl", &["member", "list"]);
         assert_eq!(

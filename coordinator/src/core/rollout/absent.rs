@@ -14,10 +14,12 @@ use crate::core::rollout::{NodeState, Phase, Rollout, TransitionError};
 const NAMED: usize = 3;
 
 impl Rollout {
-    /// Explains why the rollout waits for disconnected agents; `None` if it does not wait for any.
+    /// Explains why the rollout waits for disconnected agents. Returns `None` if the rollout does
+    /// not wait for a disconnected agent.
     ///
-    /// The rollout waits for a disconnected agent whose node holds a lease or must still prepare.
-    /// It also waits if all nodes that may get the next lease are disconnected.
+    /// The rollout waits for a disconnected agent if the agent's node holds a lease or has not
+    /// finished its preparations. The rollout also waits if every candidate for the next lease is
+    /// disconnected.
     ///
     /// `is_revoked` says whether the certificate of a node's agent was revoked. `now_ms` is in
     /// milliseconds since the Unix epoch.
@@ -69,7 +71,7 @@ impl Rollout {
     /// lease may still be changing something.
     ///
     /// Returns false if the node is a control plane, or if the plan replaces nodes. In these cases,
-    /// the rollout would not reach the planned result without the node.
+    /// the rollout needs the node to reach the planned result.
     pub fn can_do_without(&self, node: &NodeName) -> bool {
         let Some((planned, state)) = self.node(node) else { return false };
         let nothing_to_wait_for = state.lease().is_some() || state.is_raised() || *state == NodeState::Gone;
@@ -128,7 +130,8 @@ fn said<'a>(
     ))
 }
 
-/// The names of the first few nodes and the number of the others; `None` if there are no nodes.
+/// Lists the first few nodes by name, followed by "and N more" if there are others. `None` if
+/// `names` is empty.
 fn named(names: &[&NodeName]) -> Option<String> {
     let first = listed_if_any(names.iter().take(NAMED))?;
     match names.len().saturating_sub(NAMED) {

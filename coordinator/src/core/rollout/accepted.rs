@@ -25,8 +25,8 @@ pub struct AcceptedOrders {
 }
 
 impl Rollout {
-    /// Returns the operator's commands that would work now. A rollout that is neither paused nor
-    /// halted can only be paused or aborted.
+    /// Returns the operator commands that the rollout would accept now. If the rollout is neither
+    /// paused nor halted, the only possible commands are `pause` and `abort`.
     pub fn accepted_orders(&self) -> AcceptedOrders {
         let abort = self.check_intent(Intent::Abort).is_ok();
         if !matches!(self.phase(), Phase::Paused | Phase::Halted { .. }) {
@@ -47,8 +47,9 @@ impl Rollout {
     /// Checks whether an operator may now resume, pause or abort the rollout.
     ///
     /// # Errors
+    ///
     /// If the rollout has ended or is being aborted. A pause or an abort is also refused during a
-    /// rollback, because it would leave the nodes at different versions.
+    /// rollback, because a half-finished rollback would leave the nodes at different versions.
     pub(super) fn check_intent(&self, wanted: Intent) -> Result<(), TransitionError> {
         self.refuse_final()?;
         let what = match wanted {
@@ -72,7 +73,7 @@ impl Rollout {
         self.after(&Event::Resumed).is_ok_and(|resumed| resumed.continues())
     }
 
-    /// Whether this node can be rolled back alone.
+    /// Whether `node` can be rolled back without rolling back the other nodes.
     pub(super) fn accepts_rollback(&self, node: &NodeName) -> bool {
         self.after(&Event::RollbackOrdered { node: Some(node.clone()) }).is_ok()
     }
@@ -83,7 +84,7 @@ impl Rollout {
             && self.after(&Event::RollbackOrdered { node: None }).is_ok()
     }
 
-    /// Whether the rollout continues without an operator.
+    /// Whether the rollout can continue without any action by an operator.
     pub(super) fn continues(&self) -> bool {
         // A halted rollout can still have work to do: it rolls back any worker that could not be
         // drained.
@@ -106,8 +107,9 @@ impl Rollout {
         }
     }
 
-    /// Returns words to append to a message, such as " with `liftlock resume`". They name the
-    /// command that continues the upgrade. The text is empty if no command is needed.
+    /// Returns a phrase such as " with `liftlock resume`", for use at the end of a message. The
+    /// phrase names the command that continues the upgrade. Returns an empty string if no command
+    /// is needed.
     pub(super) fn with_command(&self) -> String {
         match (self.phase(), self.to_retry()) {
             (_, Some((node, _))) => format!(" with `liftlock retry {node}`"),
@@ -116,7 +118,7 @@ impl Rollout {
         }
     }
 
-    /// The node that must be retried first, and what happened to it.
+    /// The first node that the operator must retry, with the reason: `failed` or `was rolled back`.
     fn to_retry(&self) -> Option<(&NodeName, &'static str)> {
         let first = |wanted: fn(&NodeState) -> bool| {
             self.nodes().find(|(_, state)| wanted(state)).map(|(planned, _)| &planned.name)
@@ -183,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn error_for_resuming_after_a_node_failure_says_which_node_to_retry() {
+    fn resume_is_refused_after_a_node_failure_and_the_error_says_which_node_to_retry() {
         let start = prepared(&[("cp1", Role::FirstControlPlane), ("w1", Role::Worker)]);
         let refusal = |rollout: &Rollout| rollout.after(&Event::Resumed).unwrap_err().to_string();
         assert!(refusal(&start).contains("it is not paused"));

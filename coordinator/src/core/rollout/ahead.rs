@@ -8,13 +8,13 @@ use crate::core::plan::path::Path;
 use crate::core::plan::pools::pool_of;
 
 impl Rollout {
-    /// Returns a copy of the upgrade path. The copy contains only the nodes that are still waiting
-    /// for a lease.
+    /// Returns the current plan as a path with one stop. The returned plan contains only the nodes
+    /// that are still waiting for a lease.
     pub fn not_started(&self) -> Path {
         let Plan { id, hash, from_version, to_version, nodes: _, policy, pools } = &*self.plan;
         let nodes = self.nodes().filter(|(_, state)| waits(state)).map(|(planned, _)| planned.clone());
         // If a pool's upgrade has already started, the returned path omits the pool's `canary`
-        // setting, which includes the soak time.
+        // setting. The soak time is part of this setting, so it is omitted too.
         let has_started = |pool: &PlannedPool| {
             let mut states = self.nodes().filter(|(planned, _)| pool_of(planned) == Some(pool.name.as_str()));
             states.any(|(_, state)| !waits(state) && *state != NodeState::Gone)

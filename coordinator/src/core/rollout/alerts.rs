@@ -8,8 +8,9 @@ use serde::{Deserialize, Serialize};
 use crate::core::lists::{listed, listed_if_any};
 use crate::core::plan::gates::alerts::CONSENT;
 
-/// The severity of alerts that always fire to prove that alerting works, such as `Watchdog` of
-/// kube-prometheus (<https://runbooks.prometheus-operator.dev/runbooks/general/watchdog/>).
+/// Some alerts fire all the time, to prove that alerting works. This is their severity. An example
+/// is `Watchdog` of kube-prometheus
+/// (<https://runbooks.prometheus-operator.dev/runbooks/general/watchdog/>).
 const NOBODY: &str = "none";
 
 /// The value of the label `component` in alerts about Liftlock itself (deploy/prometheus). These
@@ -44,7 +45,7 @@ pub struct Alert {
     pub labels: BTreeMap<String, String>,
 }
 
-/// The alerts that delay a rollout now, or the reason why they are unknown.
+/// The alerts that currently delay a rollout, or the reason why Prometheus could not be queried.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Alarm {
     /// At least one alert fires.
@@ -54,7 +55,7 @@ pub enum Alarm {
         /// The number of firing alerts that are not listed in `named`.
         more: usize,
     },
-    /// Prometheus could not be queried, for this reason.
+    /// Prometheus could not be queried. The text gives the reason.
     Unknown(String),
 }
 
@@ -70,7 +71,7 @@ pub enum AnswerError {
     #[error("Prometheus answered with the status {0:?} instead of \"success\"")]
     Status(String),
     /// The answer reports success but has no data.
-    #[error("the answer of Prometheus' /api/v1/alerts has no data")]
+    #[error("the response from Prometheus to /api/v1/alerts contains no data")]
     NoData,
 }
 
@@ -109,7 +110,8 @@ impl AlertFilter {
             && self.only_matching.iter().all(|(name, values)| values.iter().any(|value| value == label(name)))
     }
 
-    /// The alerts that delay the rollout, according to the last answer of Prometheus.
+    /// Returns the firing alerts in `answer` that delay the rollout, or `None` if there are none.
+    /// If the query to Prometheus failed, returns [`Alarm::Unknown`].
     pub fn alarm(&self, answer: &Result<Vec<Alert>, String>) -> Option<Alarm> {
         match answer {
             Ok(alerts) => {

@@ -39,8 +39,8 @@ pub enum Wait {
     /// The new machines have joined, and all pods now run on them. The old nodes leave only after
     /// the soak time.
     #[error(
-        "the soak time of the new nodes ends in {}, and then the old nodes leave; until then, you can go \
-         back to the old nodes with `liftlock rollback --cluster`",
+        "the soak time of the new nodes ends in {}, and then the old nodes leave the cluster; until then, \
+         you can go back to the old nodes with `liftlock rollback --cluster`",
         span(*.left_ms)
     )]
     LookingAtNewNodes {
@@ -66,7 +66,7 @@ fn span(ms: u64) -> String {
 }
 
 impl NodeState {
-    /// Whether this rollout may have made the node unavailable.
+    /// Whether the node might be unavailable because of this rollout.
     fn may_be_away(&self) -> bool {
         matches!(self, Self::Leased { .. } | Self::Failed { .. } | Self::ToRetry { .. })
     }
@@ -90,17 +90,18 @@ impl NodeState {
 
 impl Rollout {
     /// Returns the nodes that can get a lease now, in order, each with the lease's purpose. Nodes
-    /// that already hold a lease are not included. A rollback starts with the last node. `now_ms`
-    /// is in milliseconds since the Unix epoch.
+    /// that already hold a lease are not included. A rollback handles one node at a time, normally
+    /// in the reverse order of the upgrade. `now_ms` is in milliseconds since the Unix epoch.
     ///
     /// # Errors
+    ///
     /// The reason why no node can get a lease now.
     pub fn due(&self, now_ms: u64) -> Result<Vec<(&PlannedNode, Purpose)>, Wait> {
         match self.phase() {
             Phase::Running => {}
             Phase::RollingBack => return Ok(vec![(self.next_to_roll_back()?, Purpose::RollBack)]),
-            // If a worker's drain fails, the worker is left partly upgraded. Its rollback must
-            // therefore finish even if the rollout is paused or halted.
+            // A failed drain leaves a worker partly upgraded. Roll back such a worker even if the
+            // rollout is paused or halted.
             Phase::Paused | Phase::Halted { .. }
                 if self.dismissed.is_empty() && self.quarantined_to_put_back().next().is_some() =>
             {
@@ -153,10 +154,11 @@ impl Rollout {
         if let Some((planned, lease)) = self.leased().next() {
             return Err(format!("node {} holds lease {}", planned.name, lease.token).into());
         }
-        // First roll back the workers that could not be drained. No other node depends on them, and
-        // all other nodes wait until they are rolled back. The last lease goes to the control plane
-        // that removes Nodes and etcd members, because it can remove them only after their machines
-        // have left the cluster.
+        // Workers that could not be drained are rolled back first, and all other nodes wait for
+        // them. These workers can go first because no other node depends on them.
+        //
+        // The last lease goes to the control plane that removes Nodes and etcd members. It can
+        // remove a Node or member only after the corresponding machine has left the cluster.
         let ends = |planned: &PlannedNode| planned.part() == Part::End;
         let next = self.quarantined_to_put_back().last();
         let next = next.or_else(|| self.to_put_back().filter(|planned| !ends(planned)).last());
@@ -197,13 +199,13 @@ impl Rollout {
         if due.is_empty() { Err(no_more(&self.away_of_the_pool(first), limit)) } else { Ok(due) }
     }
 
-    /// Finds a node that waits for a retry and may get its lease before `planned`. The node must be
-    /// in the same pool as `planned`, but may be in another zone. It must be in the same zone as
-    /// every node that holds a lease.
+    /// Finds a node that waits for a retry and may get its lease before `planned`. The retry node
+    /// must be in the same pool as `planned`, but may be in another zone. If any nodes hold leases,
+    /// the retry node must be in their zone.
     ///
-    /// A node that waits for a retry is already unavailable, so it counts against the pool's
-    /// `maxUnavailable` and can block `planned`. If it also had to wait for `planned`, the rollout
-    /// would deadlock. Retrying it first does not increase the number of unavailable nodes.
+    /// The retry node is already unavailable, so it counts against the pool's `maxUnavailable` and
+    /// can block `planned`. If the retry node also had to wait for `planned`, the rollout would
+    /// deadlock. Retrying it first does not increase the number of unavailable nodes.
     fn away_elsewhere(&self, planned: &PlannedNode) -> Option<&PlannedNode> {
         let waits = |(other, state): &(&PlannedNode, &NodeState)| {
             matches!(state, NodeState::ToRetry { .. })
@@ -213,8 +215,7 @@ impl Rollout {
         self.nodes().find(waits).map(|(other, _)| other)
     }
 
-    /// The nodes that are in the same pool as `planned` and may be unavailable because of this
-    /// rollout.
+    /// The nodes in the pool of `planned` that this rollout may have made unavailable.
     fn away_of_the_pool(&self, planned: &PlannedNode) -> BTreeSet<&NodeName> {
         let is_of_it = |other: &PlannedNode| pool_of(other) == pool_of(planned);
         let away = self.nodes().filter(|(other, state)| state.may_be_away() && is_of_it(other));
@@ -226,8 +227,9 @@ impl Rollout {
         self.plan.pools.iter().find(|pool| pool.name == name)
     }
 
-    /// The canaries of a pool: its first nodes, in order. Nodes that could not be drained or no
-    /// longer exist do not count, because they prove nothing about the upgrade.
+    /// The canaries of a pool: the pool's first nodes, in the order of the plan. Nodes that could
+    /// not be drained or no longer exist are left out, because they prove nothing about the
+    /// upgrade.
     fn canaries(&self, pool: &PlannedPool) -> impl Iterator<Item = (&PlannedNode, &NodeState)> {
         let count = pool.canary.map_or(0, |canary| canary.nodes);
         let of_the_pool = self.nodes().filter(move |(node, _)| pool_of(node) == Some(&pool.name));
@@ -241,17 +243,17 @@ impl Rollout {
         pool.is_some_and(|pool| self.canaries(pool).any(|(canary, _)| canary.name == planned.name))
     }
 
-    /// Returns the remaining soak time if the next nodes (`due`) must wait because the canaries of
-    /// their pool were upgraded too recently.
+    /// Returns the remaining soak time of the canaries in the pool of `due`. `due` lists the nodes
+    /// that are upgraded next. Returns `None` if these nodes need not wait.
     fn soaking(&self, due: &[&PlannedNode], now_ms: u64) -> Option<Wait> {
         let (pool, Canary { soak_seconds, .. }, ended_at_ms) = self.looked_at(due.first()?)?;
         let left_ms = left_ms(ended_at_ms, soak_seconds, now_ms)?;
         Some(Wait::Soaking { pool: pool.name.clone(), left_ms })
     }
 
-    /// Returns the pool of the node `first`, the pool's canary settings, and the time at which its
-    /// last canary was upgraded. Returns `None` if `first` is a canary itself, or if its pool has
-    /// no upgraded canary.
+    /// Returns three values: the pool of the node `first`, the pool's canary settings, and the time
+    /// at which the pool's most recent canary upgrade ended. Returns `None` if `first` is itself a
+    /// canary, or if no canary of the pool has been upgraded.
     fn looked_at(&self, first: &PlannedNode) -> Option<(&PlannedPool, Canary, u64)> {
         let pool = self.pool(first)?;
         let canary = pool.canary?;
@@ -279,7 +281,7 @@ impl Rollout {
     }
 
     /// Returns the remaining soak time of the new nodes. The soak time starts when all pods have
-    /// moved to the new nodes. Until it ends, everything can be rolled back.
+    /// moved to the new nodes. During the soak time, everything can still be rolled back.
     pub fn looking_at_new_nodes(&self, now_ms: u64) -> Option<Wait> {
         let soak = self.plan.policy.workers.soak_seconds.unwrap_or(SOAK_SECONDS);
         let left_ms = left_ms(self.new_nodes_since_ms()?, soak, now_ms)?;
@@ -318,9 +320,8 @@ impl Rollout {
             && !self.dismissed.contains(&planned.name)
     }
 
-    /// Returns a reason to halt the rollout if some workers have failed and no other node can get a
-    /// lease. Otherwise returns `None`. Only failures that the failure budget tolerates count here.
-    /// The rollout continues despite such failures, but only as long as other nodes can get leases.
+    /// Returns a reason to halt the rollout if the failed workers exceed the failure budget and no
+    /// other node can get a lease. Otherwise returns `None`.
     pub(super) fn at_the_end_of_the_failure_budget(&self) -> Option<String> {
         let mut failures: Vec<String> =
             self.bearable().map(|(planned, failure)| format!("{}: {failure}", planned.name)).collect();
@@ -343,10 +344,11 @@ impl Rollout {
         *state == NodeState::Gone || state.is_rolled_back() && self.quarantined.contains_key(&planned.name)
     }
 
-    /// Returns the name of this node's pool if the rollout must pause now. The rollout must pause
-    /// if three conditions hold. The plan asks for a pause after this pool. All nodes of the pool
-    /// are done. And some work remains: another node waits for its upgrade, or the path has another
-    /// stop.
+    /// Returns the name of this node's pool if the rollout must pause now. That is the case if all
+    /// of the following are true:
+    /// - The plan asks for a pause after this pool.
+    /// - All nodes of the pool are done.
+    /// - Another node waits for its upgrade, or the path has another stop.
     pub(super) fn to_pause_after(&self, node: &NodeName) -> Option<String> {
         let (planned, _) = self.node(node)?;
         let pool = self.pool(planned).filter(|pool| pool.pause_after)?;
@@ -361,8 +363,8 @@ impl Rollout {
         (done && goes_on).then(|| pool.name.clone())
     }
 
-    /// The workers that this rollout may have made unavailable. The gates ignore the state of these
-    /// workers.
+    /// The workers that may be unavailable because of this rollout. The gates ignore the state of
+    /// these workers.
     pub fn taken_away(&self) -> BTreeSet<NodeName> {
         let away = self.nodes().filter(|(planned, state)| planned.place.is_some() && state.may_be_away());
         away.map(|(planned, _)| planned.name.clone()).collect()

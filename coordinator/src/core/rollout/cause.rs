@@ -35,7 +35,7 @@ named! {
         Gate = "gate",
         /// Too many nodes of the pool are unavailable.
         Budget = "budget",
-        /// A hook has not succeeded.
+        /// The rollout waits for a hook that has not succeeded yet.
         Hook = "hook",
         /// Another reason.
         Other = "other",

@@ -1,9 +1,9 @@
 //! The windows, alerts and hooks of a rollout. These settings decide when the upgrade of a node may
 //! start.
 //!
-//! These settings are not part of the plan or its hash. An operator approves a plan because it
-//! determines what is done to each node. These settings only delay nodes, so an operator may change
-//! them while the rollout runs.
+//! These settings are not part of the plan or its hash. The plan determines what is done to each
+//! node, and that is what an operator approves. The settings can only delay a node's upgrade, so an
+//! operator may change them while the rollout runs.
 
 use serde::{Deserialize, Serialize};
 
@@ -23,7 +23,8 @@ pub struct Conduct {
     /// a Prometheus server.
     #[serde(skip_serializing_if = "AlertFilter::is_default")]
     pub alerts: AlertFilter,
-    /// Hooks that the coordinator calls before and after plans, pools and nodes.
+    /// The hooks that the coordinator calls. A hook can run before or after a plan, a pool's
+    /// upgrade, or a node's upgrade.
     #[serde(skip_serializing_if = "Hooks::is_default")]
     pub hooks: Hooks,
 }

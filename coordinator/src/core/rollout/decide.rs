@@ -7,8 +7,8 @@ use liftlock_proto::plan::Purpose;
 
 use crate::core::rollout::{Lease, NodeState, Phase, Rollout};
 
-/// Something that an agent must do now. [`decide`] returns it again and again until the agent has
-/// done it. The keeper sends it only once per connection.
+/// Something that an agent must do now. [`decide`] returns the same decision until the agent has
+/// carried it out. The keeper sends each decision only once per connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
     /// The node downloads packages and images. This does not disturb the node.

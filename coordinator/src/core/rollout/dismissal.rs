@@ -33,16 +33,18 @@ impl Rollout {
     /// Returns the error message for a node whose certificate is revoked while the node holds the
     /// lease `token`. The message suggests only commands that will work.
     pub fn dismissal(&self, node: &NodeName, token: FencingToken) -> String {
-        let what =
-            format!("its certificate was revoked while it held lease {token}, and its progress is unknown");
+        let what = format!(
+            "its certificate was revoked while it held lease {token}, and the progress of its \
+                work is unknown"
+        );
         if self.intent == Intent::Abort {
             return what;
         }
         let mut later = self.clone();
         later.dismissed.insert(node.clone());
-        // End the lease in a copy of the rollout, to see which commands will work afterwards. An
-        // error only means that the node does not hold the lease. Ignore it, because there is then
-        // no lease to end.
+        // End the lease in a copy of the rollout, to see which commands will work afterwards.
+        // Ignore an error: it only means that the node does not hold the lease, so there is no
+        // lease to end.
         let _ = later.end_lease(node, token, Some(&what), Timings::default(), 0);
         let or_back = if later.accepts_rollback(node) {
             format!(" or `liftlock rollback {node}`")
@@ -114,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn revocation_is_refused_if_it_names_a_lease_that_the_node_does_not_hold() {
+    fn revoking_a_lease_holder_fails_if_the_node_name_or_fencing_token_is_wrong() {
         let held = after(&pooled(&["w1@gpu"], vec![pool("gpu", 1)], 0), &[granted("w1", 2)]);
         assert!(held.after(&dismissed("w1", 1)).is_err());
         assert!(held.after(&dismissed("w7", 2)).is_err());

@@ -16,7 +16,7 @@ use crate::core::rollout::{NodeState, Rollout};
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Durations {
     /// The expected duration of a lease, for each combination of node role and kind of work that
-    /// the path needs. A combination has no entry if it has never run in this cluster.
+    /// the path needs. A combination is missing if no such lease has run in this cluster yet.
     pub roles: Vec<RoleDuration>,
     /// The expected duration of the whole path, including all soak times, in milliseconds. The
     /// estimate assumes that each pool runs as many leases at a time as its budget allows. `None`
@@ -31,17 +31,17 @@ pub struct RoleDuration {
     pub role: Role,
     /// The kind of work that is done on the node during the lease.
     pub part: Part,
-    /// The median duration of earlier leases with the same role and the same kind of work, in
-    /// milliseconds.
+    /// The median duration of earlier leases, in milliseconds. Only leases with the same node role
+    /// and the same kind of work count.
     pub lease_ms: u64,
     /// The number of earlier leases with the same node role and the same kind of work.
     pub leases: u32,
 }
 
 /// The assumed duration of a lease in milliseconds, not counting the drain. It is used if no node
-/// with the same role has been upgraded yet. The value is deliberately longer than any lease that
-/// has been observed, so that the first node's upgrade does not start in a maintenance window that
-/// is too short for it.
+/// with the same role has been upgraded yet. The value is deliberately longer than any observed
+/// lease. This keeps the first node's upgrade from starting in a maintenance window that is too
+/// short.
 const ASSUMED_MS: u64 = 30 * 60 * 1000;
 
 /// How long the next lease of a node is expected to take, for each node role.
@@ -52,16 +52,17 @@ pub struct Expected {
 }
 
 impl Expected {
-    /// Estimates the duration of leases from earlier rollouts. Uses only rollouts that have the
-    /// same `redeploy` setting as `policy`, because a lease takes longer if it replaces the whole
-    /// system.
+    /// Uses earlier rollouts to estimate how long a lease will take. A rollout counts only if its
+    /// `redeploy` setting is the same as in `policy`, because replacing a node's whole system takes
+    /// longer.
     pub fn of<'a>(policy: &Policy, earlier: impl IntoIterator<Item = &'a Rollout>) -> Self {
         let drain_ms = u64::from(policy.drain_timeout_seconds).saturating_mul(1000);
         Self { medians: medians(policy, earlier), assumed_ms: drain_ms.saturating_add(ASSUMED_MS) }
     }
 
-    /// The expected duration of an upgrade of a node with this role, in milliseconds: the median of
-    /// the earlier upgrades. If there were none, returns the drain's time limit plus half an hour.
+    /// How long the upgrade of a node with this role is expected to take, in milliseconds. This is
+    /// the median duration of earlier upgrades. Without earlier upgrades, it is the drain's time
+    /// limit plus half an hour.
     pub fn lease_ms(&self, role: Role) -> u64 {
         self.medians.get(&(role, Part::Raise)).map_or(self.assumed_ms, |median| median.lease_ms)
     }
@@ -94,7 +95,8 @@ pub fn durations<'a>(path: &Path, earlier: impl IntoIterator<Item = &'a Rollout>
     Durations { roles: known, total_ms }
 }
 
-/// The soak time after a plan that moves all pods to new nodes, in milliseconds.
+/// If the plan moves all pods to new nodes, returns the soak time that follows the plan, in
+/// milliseconds. Otherwise returns 0.
 fn new_nodes_ms(plan: &Plan) -> u64 {
     let soak_seconds = plan.policy.workers.soak_seconds.unwrap_or(SOAK_SECONDS);
     if moves_pods_first(plan) { u64::from(soak_seconds).saturating_mul(1000) } else { 0 }
@@ -154,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn path_duration_is_estimated_from_the_median_of_earlier_leases() {
+    fn estimated_duration_of_a_path_is_based_on_the_median_duration_of_earlier_leases() {
         let raised = |node: &str, lease_ms| ended(&path(&[node], pool("w", 1)).first, &[lease_ms]);
         let mut all = [9000, 60_000, 70_000].map(|lease_ms| raised("w1@w", lease_ms)).to_vec();
         let one_by_one = path(&["cp1", "w1@w", "w2@w"], pool("w", 1));

@@ -118,13 +118,13 @@ pub enum Event {
         /// The time at which the rollback ended, in milliseconds since the Unix epoch.
         at_ms: u64,
     },
-    /// An operator ordered another lease for a failed node.
+    /// An operator ordered a retry of a failed node. The node will get another lease.
     Retried {
         /// The node's name.
         node: NodeName,
     },
-    /// An operator changed settings on a node after the rollout had started, and has now accepted
-    /// that the node's upgrade will overwrite these settings.
+    /// Settings were changed on a node after the rollout started. An operator has agreed that the
+    /// node's upgrade may overwrite them.
     LossAccepted {
         /// The node's name.
         node: NodeName,
@@ -134,8 +134,8 @@ pub enum Event {
         /// The node to roll back, or `None` for every changed node.
         node: Option<NodeName>,
     },
-    /// The rollout to the next stop starts. The store saves this event and the new rollout
-    /// together.
+    /// The next rollout of a multi-version upgrade starts. The store saves this event and the new
+    /// rollout together.
     NextStopBegun {
         /// The time at which the next rollout starts, in milliseconds since the Unix epoch.
         at_ms: u64,
@@ -156,7 +156,8 @@ pub enum Event {
     },
     /// A hook ended.
     HookEnded {
-        /// The point in the rollout at which the hook was due, such as before a certain node.
+        /// The point in the rollout at which the hook was due, for example before the upgrade of a
+        /// certain node.
         moment: Moment,
         /// The command or URL that the hook calls.
         target: Target,
@@ -165,8 +166,8 @@ pub enum Event {
         /// The time at which the hook ended, in milliseconds since the Unix epoch.
         at_ms: u64,
     },
-    /// The next stop cannot start, because the cluster is not in the state that its plan expects.
-    /// An operator must decide how to continue.
+    /// The rollout to the next stop cannot start, because the cluster is not in the state that the
+    /// stop's plan expects. An operator must decide how to continue.
     NextStopRefused {
         /// A message that says how the cluster differs from the expected state, and what to do.
         why: String,
@@ -208,8 +209,8 @@ pub enum TransitionError {
     },
     /// The Node no longer exists, but the rollout cannot continue without it.
     #[error(
-        "the Node {node} was deleted, but the rollout cannot continue without this node, whose state is \
-         {state}: see `liftlock status`"
+        "the Node {node} was deleted, but the rollout cannot continue without it. The node's state in the \
+         rollout is {state}: see `liftlock status`"
     )]
     Needed {
         /// The node's name.
@@ -237,13 +238,13 @@ pub enum TransitionError {
         /// Why the rollback is impossible, and what to do.
         why: String,
     },
-    /// The rollout is final and accepts no more events.
+    /// The rollout has ended and accepts no more events.
     #[error("the rollout of plan {plan} has ended: start another with `liftlock apply`")]
     Final {
         /// The plan's ID.
         plan: String,
     },
-    /// The present state of the rollout does not allow this event. For example, a rollout cannot
+    /// The current state of the rollout does not allow this event. For example, a rollout cannot
     /// resume if it is not paused.
     #[error("cannot {what} this rollout: {why}")]
     NotNow {

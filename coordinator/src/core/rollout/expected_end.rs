@@ -5,13 +5,14 @@ use crate::core::rollout::duration::Expected;
 use crate::core::rollout::{NodeState, Phase, Rollout};
 
 impl Rollout {
-    /// The expected time at which the upgrade of the last node ends, in milliseconds since the Unix
-    /// epoch. The estimate assumes that each lease takes as long as earlier leases of its kind.
-    /// `progressed_at_ms` is the time when the rollout last made progress or got a command from an
-    /// operator.
+    /// Estimates when the upgrade of the last node will end, in milliseconds since the Unix epoch.
+    /// The estimate assumes that each lease takes as long as earlier leases with the same node role
+    /// and the same kind of work. `progressed_at_ms` is the time when the rollout last made
+    /// progress or got a command from an operator.
     ///
     /// Returns `None` before the first lease, and in every phase except `Running`. Also returns
-    /// `None` if this cluster had no earlier lease of a kind that the estimate needs.
+    /// `None` if the duration of a lease cannot be estimated because the cluster has had no such
+    /// lease before.
     pub fn expected_end_ms(&self, expected: &Expected, progressed_at_ms: u64) -> Option<u64> {
         if self.phase() != Phase::Running || !self.nodes.iter().any(NodeState::is_begun) {
             return None;
@@ -27,16 +28,17 @@ impl Rollout {
             });
         }
         if self.nodes.iter().any(waits) {
-            // A waiting node starts no earlier than `progressed_at_ms`. That is when the rollout
-            // last made progress or got an operator's command, such as a `liftlock resume` that
-            // ended a pause.
+            // The upgrade of a waiting node cannot start before `progressed_at_ms`. At that time,
+            // the rollout last made progress or last got an operator's command, such as `liftlock
+            // resume`.
             end_ms = end_ms.max(progressed_at_ms);
         }
         let mut states = self.nodes.iter();
         for batch in batches(&self.plan) {
             let batch: Vec<_> = batch.iter().zip(states.by_ref()).collect();
-            // The nodes of a batch are upgraded at the same time. If one of them already holds a
-            // lease, the batch has started, and its duration is not added to the estimate.
+            // The nodes of a batch are upgraded at the same time. If one of these nodes already
+            // holds a lease, the batch has started. This loop adds only the durations of batches
+            // that have not started.
             let has_started = batch.iter().any(|(_, state)| state.lease().is_some());
             if let Some((planned, _)) = batch.iter().find(|(_, state)| waits(state))
                 && !has_started
@@ -64,7 +66,7 @@ mod tests {
     use crate::core::fixtures::{after, ended_at, granted, pool, pooled};
 
     #[test]
-    fn expected_end_is_computed_from_the_current_and_remaining_leases() {
+    fn expected_end_time_of_a_rollout_is_estimated_from_the_durations_of_earlier_leases() {
         let first = [granted("cp1", 1), ended_at("cp1", 1, None, 100)];
         let second = [granted("w1", 2), ended_at("w1", 2, None, 40)];
         let without_workers = after(&pooled(&["cp1", "w1@w"], vec![pool("w", 1)], 0), &first);
@@ -86,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn expected_end_after_a_pause_is_not_in_the_past() {
+    fn estimated_end_of_a_rollout_is_not_in_the_past_after_a_pause() {
         let upgraded = [granted("w1", 1), ended_at("w1", 1, None, 40)];
         let rollout = after(&pooled(&["w1@w", "w2@w"], vec![pool("w", 1)], 0), &upgraded);
         let expected = Expected::of(&rollout.plan.policy, [&rollout]);

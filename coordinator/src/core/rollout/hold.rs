@@ -48,15 +48,15 @@ pub enum Hold {
     NodeGone(NodeName),
     /// The agent of this node is being upgraded.
     AgentUpgrade(NodeName),
-    /// The agent cannot read files that the upgrade of this node overwrites.
+    /// The upgrade of this node would overwrite files that the agent cannot read.
     UnreadableFiles {
         /// The node's name.
         node: NodeName,
         /// The errors, each with the path of its file.
         errors: Vec<String>,
     },
-    /// The upgrade of this node would lose settings that were changed after the rollout had
-    /// started.
+    /// Settings were changed after the rollout had started. The upgrade of this node would discard
+    /// these changes.
     LateEdits {
         /// The node's name.
         node: NodeName,
@@ -79,8 +79,8 @@ pub enum Hold {
 }
 
 impl Hold {
-    /// Returns a hold unless a maintenance window is open now and stays open long enough for a
-    /// lease. `lease_ms` is the expected duration of the lease.
+    /// Returns `None` if a maintenance window is open now and stays open long enough for a lease.
+    /// Otherwise returns a hold. `lease_ms` is the expected duration of the lease.
     pub fn by_windows(conduct: &Conduct, now: Timestamp, lease_ms: u64) -> Option<Self> {
         shut(&conduct.windows, now, duration(lease_ms)).map(Self::Window)
     }
@@ -90,8 +90,8 @@ impl Hold {
         closed_before(role, situation, policy).map(|(name, found)| Self::Gate { name, found })
     }
 
-    /// Checks whether the Node still exists. It may have been deleted since the plan was made, and
-    /// the lease would then fail at the drain.
+    /// Checks whether the Node object still exists. If the object was deleted after the plan was
+    /// made, the drain of the node would fail.
     pub fn by_node(planned: &PlannedNode, situation: &Situation<'_>) -> Option<Self> {
         let is_there = |node: &Candidate<'_>| *node.name == planned.name && node.object().is_some();
         let gone = situation.cluster().is_some() && !situation.nodes().any(is_there);
@@ -99,8 +99,8 @@ impl Hold {
     }
 
     /// Checks the files that the upgrade of this node overwrites. The node must wait if its agent
-    /// cannot read them, or if the upgrade would lose settings that an operator has changed since
-    /// the rollout started.
+    /// cannot read them. It must also wait if the upgrade would discard changes that an operator
+    /// has made since the rollout started.
     pub fn by_files(rollout: &Rollout, planned: &PlannedNode, report: &ClusterReport) -> Option<Self> {
         let node = planned.name.clone();
         let is_upgraded = matches!(planned.part(), Part::Raise | Part::UpgradeEtcd);
@@ -182,8 +182,9 @@ impl fmt::Display for Hold {
             Self::Silent(names) => write!(
                 f,
                 "no other node is upgraded until every connected control plane reports the state of the \
-                 cluster, and for more than a minute no report came from {}: `journalctl -u liftlock-agent` \
-                 there shows why. To make the agent report again, run `systemctl restart liftlock-agent`",
+                 cluster. No report has come from {} for more than a minute: run `journalctl -u \
+                 liftlock-agent` there to see why. To make the agent report again, run `systemctl restart \
+                 liftlock-agent`",
                 listed(names)
             ),
             Self::Replacement(found) => {
@@ -224,17 +225,17 @@ pub fn refusals(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expec
         );
         refusal!(
             "window-too-short",
-            "the upgrade of a node with the role {name} is expected to take {} ({known}), which is longer \
-             than every window of spec.windows: {longest}; set a longer window",
+            "the upgrade of a node with the role {name} is expected to take {} ({known}), but no window \
+             in spec.windows is that long: {longest}; set a longer window",
             minutes(duration(expected.lease_ms(role)))
         )
     };
     roles.into_iter().map(refusal).collect()
 }
 
-/// Estimates when an upgrade path would start and end if its leases run one after the other, and
-/// only within the maintenance windows. Returns `None` if there are no windows, or if a lease does
-/// not fit into any window.
+/// Estimates when an upgrade path would start and end. Assumes that its leases run one after the
+/// other, and only within the maintenance windows. Returns `None` if there are no windows, or if a
+/// lease does not fit into any window.
 pub fn fit(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expected) -> Option<String> {
     let (mut at, mut first, mut used) = (now, None, Vec::new());
     for planned in path.plans().flat_map(|plan| &plan.nodes) {

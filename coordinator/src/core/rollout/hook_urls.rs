@@ -7,8 +7,9 @@ use serde::Deserialize;
 
 use super::hooks::origin;
 
-/// The setting `hook-urls` in the coordinator's configuration, which lists the URLs that hooks may
-/// call. An entry allows its own URL and all URLs below its path. By default no URL is allowed.
+/// The setting `hook-urls` in the coordinator's configuration. This setting lists the URLs that
+/// hooks may call. Each entry allows one URL and all URLs below that URL's path. By default no URL
+/// is allowed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "Words")]
 pub struct HookUrls(Vec<Uri>);
@@ -47,8 +48,8 @@ impl HookUrls {
             return Ok(());
         }
         Err(format!(
-            "the coordinator's configuration does not allow this URL (at {}): add the URL or a prefix of it \
-             to hook-urls in /etc/liftlock/coordinator.toml and restart liftlock",
+            "the coordinator's configuration does not allow this URL, which starts with {}: add the URL \
+             or a prefix of it to hook-urls in /etc/liftlock/coordinator.toml and restart liftlock",
             origin(url)
         ))
     }
@@ -56,8 +57,8 @@ impl HookUrls {
 
 fn is_below(url: &Uri, allowed: &Uri) -> bool {
     let rest = url.path().strip_prefix(allowed.path().trim_end_matches('/'));
-    // Refuse `..` and its disguised forms, such as `%2e%2e`. A server would resolve them to a path
-    // outside of the allowed one.
+    // Refuse `..` and its disguised forms, such as `%2e%2e`. A server would resolve such a URL to a
+    // path outside the allowed path.
     let stays = |rest: &str| {
         let rest = rest.to_ascii_lowercase();
         ["..", "%2e", "%25", "\\"].iter().all(|escape| !rest.contains(escape))
@@ -72,7 +73,7 @@ mod tests {
 
     // Invariant: HOOK-5
     #[test]
-    fn hook_url_is_allowed_only_if_it_is_below_a_configured_url() {
+    fn hook_url_must_equal_a_configured_url_or_be_a_subpath_of_it() {
         let urls = HookUrls::of(["https://chat.example/hooks/", "http://10.0.0.9:8080"]).unwrap();
         for url in
             ["https://chat.example/hooks", "https://CHAT.example/hooks/a/b?c=..", "http://10.0.0.9:8080/x"]

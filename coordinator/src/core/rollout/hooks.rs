@@ -1,13 +1,15 @@
-//! Hooks that the coordinator calls before and after plans, pools and nodes.
+//! Hooks that the coordinator calls before and after it upgrades a node, upgrades a pool or runs a
+//! plan.
 //!
-//! A hook is either a name or a URL. A name stands for a command or a URL in the coordinator's own
-//! configuration. A URL is called over HTTP. The coordinator stores the start of a call before it
-//! makes the call, and the result before it acts on the result. If the coordinator crashes during a
-//! call, it calls the hook again, so a hook must tolerate a second call. A hook that succeeded is
-//! not called again.
+//! Each hook is specified either as a name or as a URL. A name refers to a command or a URL in the
+//! coordinator's own configuration. A URL is called over HTTP.
 //!
-//! No other node is upgraded until every hook that is due has succeeded. Rollbacks, and nodes that
-//! had a lease before, do not wait for hooks.
+//! Before the coordinator calls a hook, it stores that the call has started. It stores the result
+//! before it acts on the result. If the coordinator crashes during a call, it calls the hook again,
+//! so a hook must tolerate a second call. A hook that succeeded is not called again.
+//!
+//! The next node is upgraded only after every hook that is due has succeeded. Rollbacks do not wait
+//! for hooks, and neither do nodes that have already had a lease.
 
 use std::fmt;
 use std::str::FromStr;
@@ -19,8 +21,9 @@ use serde::{Deserialize, Serialize};
 use crate::core::plan::pools::pool_of;
 use crate::core::rollout::{NodeState, Phase, Rollout, TransitionError};
 
-/// The number of calls after which the coordinator stops retrying a hook. This limit applies only
-/// after the rollout has ended, when nothing waits for the hook.
+/// After a rollout has ended, the coordinator calls a hook at most this many times. It then stops
+/// retrying, because nothing waits for the hook's result. Until the rollout ends, the number of
+/// calls is unlimited.
 const CALLS_AFTER_THE_END: u32 = 60;
 
 /// The hooks of a rollout, grouped by when they are called.
@@ -36,7 +39,7 @@ pub struct Hooks {
     /// Called before the first node of each pool is upgraded.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub before_pool: Vec<Hook>,
-    /// Called when no node of a pool is left to upgrade.
+    /// The hooks to call when a pool has no more nodes to upgrade.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub after_pool: Vec<Hook>,
     /// Called before each node is upgraded.
@@ -47,7 +50,7 @@ pub struct Hooks {
     pub after_node: Vec<Hook>,
 }
 
-/// One hook.
+/// A hook: a command or URL to call, and a time limit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Hook {
@@ -62,7 +65,7 @@ pub struct Hook {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Target {
-    /// The command or URL with this name in the coordinator's configuration.
+    /// The name of a command or URL that is defined in the coordinator's configuration.
     Name(String),
     /// A URL, called with POST. The part after the host may contain a secret and is never shown.
     Url(String),
@@ -82,14 +85,15 @@ pub enum Moment {
     AfterNode(NodeName),
 }
 
-/// The progress of the hooks for one [`Moment`] of the rollout, such as before a certain node.
+/// The progress of the hooks that run at one [`Moment`] of the rollout, for example before the
+/// upgrade of a particular node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Progress {
     /// The hooks that will not be called again, because they have succeeded or the coordinator has
     /// stopped retrying them.
     pub settled: Vec<Target>,
-    /// The most recent call of the hook that the rollout is waiting for.
+    /// The record of the calls made so far to the hook that the rollout is waiting for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<Run>,
 }
@@ -105,8 +109,8 @@ pub struct Run {
     /// The time at which the hook's last call started or failed, in milliseconds since the Unix
     /// epoch.
     pub at_ms: u64,
-    /// The error of the hook's last failed call. It is kept while the hook is called again. `None`
-    /// if no call has failed.
+    /// The error from the most recent call of the hook that failed. The error stays here during a
+    /// retry. `None` if no call has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
     /// The number of the hook's failed calls.
@@ -126,7 +130,7 @@ pub struct Call {
     pub moment: Moment,
     /// The hook.
     pub hook: Hook,
-    /// The calls of this hook so far, if there were any.
+    /// The record of this hook's earlier calls. `None` if the hook has not been called yet.
     pub last: Option<Run>,
 }
 
@@ -256,7 +260,7 @@ impl fmt::Display for Target {
     }
 }
 
-/// Removes the part of a URL that may contain a secret.
+/// Shortens a URL to its scheme and host, because the rest may contain a secret.
 pub fn origin(url: &str) -> String {
     let (scheme, rest) = url.split_once("://").unwrap_or(("https", ""));
     let host = rest.split(['/', '?', '#']).next().unwrap_or_default();
@@ -390,8 +394,8 @@ impl Rollout {
         Ok(())
     }
 
-    /// Records the result of the call of a hook. If an operator has removed the hook since the call
-    /// started, nothing changes.
+    /// Records the result of a hook call. Does nothing if an operator has removed the hook since
+    /// the call started.
     pub(super) fn end_hook(&mut self, moment: &Moment, target: &Target, failure: Option<&str>, at_ms: u64) {
         let is_final = self.is_final();
         let Some(progress) = self.hooks.get_mut(moment) else { return };
@@ -434,7 +438,8 @@ impl Rollout {
     }
 }
 
-/// The moments at which hooks are called before the upgrade of a node, in order.
+/// Returns, in order, the hook moments that come before this node's upgrade: before the plan,
+/// before the node's pool (if any), and before the node.
 fn begun_moments(planned: &PlannedNode) -> Vec<Moment> {
     let pool = pool_of(planned).map(|pool| Moment::BeforePool(pool.to_owned()));
     let node = Moment::BeforeNode(planned.name.clone());

@@ -1,10 +1,9 @@
-//! Settings that an operator changes on a node after the rollout has started and before the node is
-//! upgraded.
+//! Detects settings that an operator changes on a node between the start of the rollout and the
+//! node's upgrade.
 //!
 //! The plan lists the settings that the upgrade would lose, and the gate `drift` refuses the plan
-//! if there are any. But the plan and the gate miss changes that an operator makes after the
-//! rollout has started. So when the rollout starts, it records the state of each file that the
-//! upgrade will rewrite. With this record, it can detect such changes.
+//! if there are any. But the plan and the gate do not cover changes after the start of the rollout.
+//! So when the rollout starts, it records the state of each file that the upgrade will rewrite.
 
 use std::sync::Arc;
 
@@ -24,8 +23,8 @@ impl Rollout {
     /// detected.
     ///
     /// `earlier` is the rollout of the path's previous stop, if there is one. The new rollout also
-    /// reports edits that were made during `earlier`, because no plan has shown them to an
-    /// operator.
+    /// reports edits that were made during that earlier rollout, because the operator has not seen
+    /// these edits in any plan.
     #[must_use]
     pub fn knowing_files(self, report: &ClusterReport, earlier: Option<&Self>) -> Self {
         let known = |planned: &PlannedNode| {
@@ -48,9 +47,9 @@ impl Rollout {
         Self { known_files, ..self }
     }
 
-    /// Lists the settings that an operator has changed on a node since the rollout started and that
-    /// the node's upgrade would lose. Each entry names the setting and its file: `--controllers=*
-    /// in /etc/kubernetes/manifests/…`.
+    /// Lists the settings that the node's upgrade would lose. Includes only settings that an
+    /// operator has changed since the rollout started. Each entry names the setting and its file:
+    /// `--controllers=* in /etc/kubernetes/manifests/…`.
     pub fn late_edits(&self, planned: &PlannedNode, report: &ClusterReport) -> Vec<String> {
         let Some(known) = self.known_files.get(&planned.name) else { return Vec::new() };
         let none = RewrittenFiles::new();
@@ -127,7 +126,7 @@ mod tests {
 
     // Invariant: HOLD-7
     #[test]
-    fn setting_added_during_a_rollout_is_reported_if_the_upgrade_would_lose_it() {
+    fn setting_that_was_added_during_a_rollout_is_reported_if_the_upgrade_would_overwrite_it() {
         let mut report = cluster();
         let rollout = ready(upgrade(31)).knowing_files(&report, None);
         assert_eq!(late(&rollout, &report, "cp3"), [""; 0], "the operator knows this setting");
@@ -151,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn kube_proxy_edit_delays_a_control_plane_only_if_its_upgrade_would_overwrite_the_edit() {
+    fn control_plane_waits_only_if_its_upgrade_would_overwrite_a_new_edit_of_kube_proxy() {
         for (minor, blocked) in [(27, ["cp1"].as_slice()), (31, &["cp1", "cp3"])] {
             let mut report = cluster();
             let rollout = ready(upgrade(minor)).knowing_files(&report, None);
@@ -176,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn no_change_is_reported_if_the_original_files_are_unknown() {
+    fn file_is_not_reported_as_edited_during_a_rollout_if_its_initial_state_is_unknown() {
         let mut report = cluster_at(30);
         let rollout = ready(upgrade(31)).knowing_files(&report, None);
         edited(&mut report, "cp3", MANIFEST, "a", &["--v=4"]);

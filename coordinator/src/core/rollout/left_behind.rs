@@ -104,8 +104,8 @@ impl Rollout {
             (true, false) => None,
             (true, true) if !replaces => None,
             (true, true) => Some(format!(
-                "{name} has joined but the node that it replaces has not left, so etcd has one member more \
-                 than before, and more members may have to be healthy for a quorum; {leave}"
+                "{name} has joined, but the node that it replaces has not left. So etcd has one member \
+                 more than before, and its quorum may need more healthy members; {leave}"
             )),
             (false, true) => Some(format!(
                 "{name} may have joined only partly: etcd may have a member {name} that counts for the \
@@ -129,8 +129,8 @@ impl Rollout {
         })
     }
 
-    /// Describes the unfinished work on a node whose removal from the cluster had started when the
-    /// rollout was aborted.
+    /// Describes the unfinished work on a node that was leaving the cluster when the rollout was
+    /// aborted.
     fn half_left(&self, planned: &PlannedNode, state: &NodeState, certificates: &str) -> Option<String> {
         let PlannedNode { name, role, .. } = planned;
         if state.is_raised() || !state.is_begun() {
@@ -287,7 +287,7 @@ mod tests {
 
     // Invariant: BACK-3
     #[test]
-    fn abort_reports_the_cleanup_that_a_removed_node_still_needs() {
+    fn aborted_rollout_lists_the_manual_cleanup_for_a_node_that_has_left_the_cluster() {
         let left = replaces_cp2(raised(), raised(), NodeState::Prepared);
         all_said(
             &left,
@@ -307,7 +307,7 @@ mod tests {
 
     // Invariant: BACK-3
     #[test]
-    fn abort_reports_cordoned_workers() {
+    fn aborted_rollout_lists_the_workers_that_may_still_be_cordoned() {
         let steps = || under_lease(Role::Worker, version(31), &Policy::default(), None);
         let waits = NodeState::ToRollBack { lease: lease(7), progress: Progress::default() };
         let mut rollout =

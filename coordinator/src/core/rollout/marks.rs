@@ -1,14 +1,14 @@
-//! Decides which nodes have Liftlock's taint, which marks nodes that are not upgraded yet.
+//! Decides which nodes get Liftlock's taint. The taint marks the nodes that are not upgraded yet.
 //!
 //! The state of the rollout determines which nodes have the taint. The agent of a control plane
-//! sets the taints. The coordinator sends this agent the complete list of nodes to taint whenever
-//! the rollout changes, the coordinator starts, or the agent connects. So if one list is lost, the
-//! next list repairs the taints.
+//! sets the taints. The coordinator always sends this agent the complete list of nodes to taint. So
+//! if one list is lost, the next list repairs the taints. A list is sent whenever the rollout
+//! changes, the coordinator starts, or the agent connects.
 //!
-//! In a blue-green upgrade, all old nodes have this taint, but each node is cordoned only when its
-//! own drain starts. If all old nodes were cordoned at once, evicted pods that find no room on the
-//! new nodes would stay pending. Besides, a cordon does not show whether Liftlock or an operator
-//! has set it.
+//! In a blue-green upgrade, all old nodes have the taint, but each node is cordoned only when its
+//! own drain starts. There are two reasons not to cordon all old nodes at once. Evicted pods would
+//! stay pending if the new nodes had no room for them. And a cordon does not show whether Liftlock
+//! or an operator has set it.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +27,7 @@ pub fn to_mark(rollout: &Rollout) -> BTreeSet<NodeName> {
     if let Some(membership) = Membership::of(&rollout.plan) {
         return still_to_go(rollout, &membership);
     }
-    // A plan that upgrades only etcd moves no pods.
+    // Taint no node if the plan upgrades only etcd, because such a plan moves no pods.
     if etcd_minors::upgraded_by(&rollout.plan).is_some() {
         return BTreeSet::new();
     }
@@ -42,9 +42,10 @@ pub fn to_mark(rollout: &Rollout) -> BTreeSet<NodeName> {
     waiting.map(|(planned, _)| planned.name.clone()).collect()
 }
 
-/// The nodes that must still be drained or removed during an upgrade that replaces nodes, either in
-/// this plan or in a later plan of the path. These nodes get Liftlock's taint, because a pod that
-/// moved to one of them would have to move again. They keep the taint between two stops.
+/// Returns the nodes that still have to be drained or removed in an upgrade that replaces nodes.
+/// This covers the current plan and all later plans of the path. These nodes get Liftlock's taint,
+/// because a pod that is scheduled on one of them would have to move again. The taint also stays on
+/// them between two stops.
 fn still_to_go(rollout: &Rollout, membership: &Membership) -> BTreeSet<NodeName> {
     if matches!(rollout.phase(), Phase::Raised | Phase::Aborted | Phase::RollingBack | Phase::RolledBack) {
         return BTreeSet::new();

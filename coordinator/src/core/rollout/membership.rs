@@ -1,11 +1,13 @@
-//! Handles plans that replace nodes: decides the order of their leases, and how to roll them back.
+//! Handles plans that replace nodes. Decides the order of the leases, and how the nodes are rolled
+//! back.
 //!
-//! In a rollback, a machine that joined leaves again: its agent drains and resets it, and a control
-//! plane removes its Node and its etcd member. If a node was only drained, its agent uncordons it.
-//! A node cannot be rolled back after it was reset, or after its Node or etcd member was removed.
+//! In a rollback, a machine that has joined the cluster leaves it again. The machine's agent drains
+//! and resets it. A control plane removes the machine's Node and etcd member. If a node was only
+//! drained, its agent uncordons it. A node cannot be rolled back after it was reset, or after its
+//! Node or etcd member was removed.
 //!
-//! The rollback of a join does not simply undo the steps in the agent's journal. If it did, the
-//! node would not be drained by the plan's rules, and the Node and the etcd member would stay in
+//! To roll back a join, it is not enough to undo the steps in the agent's journal. That would not
+//! drain the node according to the plan's rules, and it would leave the Node and the etcd member in
 //! the cluster.
 
 use liftlock_proto::name::NodeName;
@@ -24,8 +26,8 @@ fn final_step<'a>(planned: &'a PlannedNode, state: &NodeState) -> Option<&'a Ste
     state.begun_steps(planned).find(|step| is_final(step))
 }
 
-/// Returns the steps to run for a rollback of this node. Returns `None` if the rollback needs no
-/// steps of its own, because the agent undoes the steps in its journal.
+/// Returns the steps to run for a rollback of this node. Returns `None` if the agent only has to
+/// undo the steps in its journal.
 pub fn steps_back(plan: &Plan, planned: &PlannedNode) -> Option<Vec<Step>> {
     match planned.part() {
         Part::Join => Some(leave_again(planned.role, &plan.policy)),
@@ -41,8 +43,8 @@ pub fn steps_back(plan: &Plan, planned: &PlannedNode) -> Option<Vec<Step>> {
 
 /// Returns the steps and the purpose to send to a node's agent with its lease. Usually an agent
 /// rolls back by undoing the steps in its journal. But some rollbacks need a separate list of
-/// steps. They are sent with `Purpose::Raise` instead of `Purpose::RollBack`, so that the agent
-/// runs these steps instead of undoing them.
+/// steps. Such a list is sent with `Purpose::Raise` instead of `Purpose::RollBack`, so that the
+/// agent runs the steps instead of undoing them.
 pub fn under_lease(plan: &Plan, planned: &PlannedNode, purpose: Purpose) -> (Vec<Step>, Purpose) {
     match steps_back(plan, planned).filter(|_| purpose == Purpose::RollBack) {
         Some(steps) => (steps, Purpose::Raise),
@@ -51,24 +53,28 @@ pub fn under_lease(plan: &Plan, planned: &PlannedNode, purpose: Purpose) -> (Vec
 }
 
 impl Rollout {
-    /// Whether the rollback still has to delete the Nodes and etcd members of newly joined machines
-    /// that it has reset. A control plane deletes them.
+    /// Whether a control plane must still clean up after a rollback. The rollback has reset
+    /// machines that had joined the cluster. The cleanup deletes their Nodes and their etcd
+    /// members.
     pub(super) fn owes_an_end(&self) -> bool {
         let parts = || self.nodes().map(|(planned, state)| (planned.part(), state.is_rolled_back()));
         parts().any(|part| part == (Part::Join, true)) && parts().any(|part| part == (Part::End, false))
     }
 
-    /// Whether this node waits for a retry and must still move its pods to newly joined machines.
-    /// Returns false if the node has already started an irreversible step.
+    /// Returns true if both conditions hold: this node waits for a retry, and the plan still has to
+    /// move the node's pods to newly joined machines. Always returns false if the node has already
+    /// started an irreversible step.
     pub fn goes_on_again(&self, node: &NodeName) -> bool {
         let Some((planned, state @ NodeState::ToRetry { .. })) = self.node(node) else { return false };
         matches!(planned.part(), Part::Empty | Part::Leave) && final_step(planned, state).is_none()
     }
 
-    /// Lists the nodes that this plan has drained and that the next plan will remove. They would
-    /// stay in the cluster, cordoned, if an operator started a different upgrade instead of the
-    /// next plan. Returns `None` if there are no such nodes, or if the rollout is not between two
-    /// plans.
+    /// Lists the nodes that the current plan has drained. The next plan will remove these nodes
+    /// from the cluster. Returns `None` if there are no such nodes. Also returns `None` unless the
+    /// current plan is complete and the next plan has not started.
+    ///
+    /// If an operator starts a different upgrade instead of the next plan, these nodes stay in the
+    /// cluster and remain cordoned.
     pub fn nodes_that_wait_emptied(&self) -> Option<String> {
         let waits = matches!(self.phase(), Phase::BetweenStops | Phase::Paused) && self.is_raised();
         let emptied = Membership::of(&self.plan).filter(|_| waits)?.empties;
@@ -123,8 +129,8 @@ impl Rollout {
             match part {
                 None => return Err(self.unknown(node)),
                 Some(Part::Join | Part::End) => {
-                    let why = "only a rollback of the whole plan removes a machine that has joined: run \
-                               `liftlock rollback --cluster`";
+                    let why = "a machine that has joined the cluster can be removed only by rolling back \
+                        the whole plan: run `liftlock rollback --cluster`";
                     return refused(why.to_owned());
                 }
                 Some(Part::Raise | Part::Empty | Part::Leave | Part::UpgradeEtcd) => {}

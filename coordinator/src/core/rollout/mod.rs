@@ -1,5 +1,5 @@
-//! A rollout is a plan that was applied, with its progress. [`Rollout::after`] applies events to
-//! it.
+//! A rollout is a plan that was applied, with its progress. [`Rollout::after`] computes the
+//! rollout's state after an event.
 
 pub mod absent;
 pub mod accepted;

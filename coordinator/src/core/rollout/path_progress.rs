@@ -1,10 +1,9 @@
-//! The progress of a rollout on its path: the stop that its plan leads to, and the stops that
-//! follow.
+//! The progress of a rollout on its path: the current stop and the later stops.
 //!
 //! The store does not keep the plans of later stops. It keeps only the hashes of these plans and
 //! the names and roles of their nodes. This is enough to recognise the next plan and to describe
-//! how it has changed. Each stop keeps the exact version that was planned, so a patch release that
-//! is published later changes nothing.
+//! how that plan has changed. Each stop keeps the exact version that was planned, so a newly
+//! published patch release does not change the path.
 
 use std::collections::BTreeSet;
 
@@ -23,8 +22,8 @@ use crate::core::plan::membership::Membership;
 /// nodes. It only has to detect accidental changes, and need not resist attacks.
 const SEAL: usize = 16;
 
-/// The position of a rollout on its path, and the stops that follow. Only the field `next` changes
-/// during the rollout.
+/// The current stop of an upgrade path, and the stops that follow. Only the field `next` changes
+/// during a rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PathProgress {
@@ -36,8 +35,9 @@ pub struct PathProgress {
     pub next: Next,
 }
 
-/// A later stop of a path, with a summary of the plan that was made in advance for this stop. The
-/// summary is enough to tell whether a new plan differs from that plan, and how.
+/// A stop that an upgrade path has not reached yet. The stop's plan was made in advance, and this
+/// struct holds a summary of that plan. If the stop is planned again, the summary is enough to tell
+/// whether and how the two plans differ.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Stop {
@@ -59,7 +59,7 @@ pub struct Stop {
 pub struct Passing {
     /// The Kubernetes Node's name.
     pub name: NodeName,
-    /// The node's role in the plan for the later stop.
+    /// The node's role in the plan of a stop that has not started yet.
     pub role: Role,
     /// The kind of work that this plan does on the node.
     #[serde(default, skip_serializing_if = "Part::is_raise")]
@@ -99,7 +99,7 @@ impl PathProgress {
         Self { onward: onward.iter().map(Stop::of).collect(), ..Self::default() }
     }
 
-    /// Returns the progress with which the next rollout starts: one stop further along the path.
+    /// Returns the path progress with which the rollout to the next stop starts.
     #[must_use]
     pub fn following(&self) -> Self {
         Self {

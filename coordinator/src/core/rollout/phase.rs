@@ -31,7 +31,7 @@ pub enum Phase {
     Raised,
     /// Final: an operator ended the rollout before every node was upgraded.
     Aborted,
-    /// Nodes are rolled back one at a time, the last one first.
+    /// Nodes are rolled back one at a time, in the reverse order of the plan.
     RollingBack,
     /// Final: every changed node was rolled back.
     RolledBack,
@@ -79,8 +79,8 @@ impl Rollout {
         nodes.map(|(_, state)| state)
     }
 
-    /// Whether a rollback was started and has not ended. This is also true if the rollback of a node
-    /// failed and an operator must decide.
+    /// Whether a rollback was started and has not ended. Also returns true while the rollout waits
+    /// for an operator's decision because the rollback of a node has failed.
     pub(super) fn is_rolling_back(&self) -> bool {
         self.intent != Intent::Abort
             && (self.owes_an_end() || self.not_quarantined().any(NodeState::is_rolling_back))
@@ -117,8 +117,8 @@ impl Rollout {
         Some(Phase::Halted { reason })
     }
 
-    /// Returns the phase `Halted` if all nodes are upgraded except for those that could not be
-    /// drained.
+    /// Returns the phase `Halted` if some nodes could not be drained and all other nodes are
+    /// upgraded.
     fn raised_but_for_some(&self) -> Option<Phase> {
         let is_done = |(planned, state): (&PlannedNode, &NodeState)| {
             state.is_raised() || self.is_passed_over(planned, state)

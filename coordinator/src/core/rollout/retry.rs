@@ -1,4 +1,5 @@
-//! Decides what continues when a node is retried: its preparation, its upgrade or its rollback.
+//! Decides where a node continues when it is retried: with its preparation, its upgrade or its
+//! rollback.
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{PlannedNode, Purpose};
@@ -15,9 +16,9 @@ impl Rollout {
         let is_rolled_back = state.is_rolled_back();
         let next = match state {
             NodeState::Unprepared { .. } | NodeState::Gone => NodeState::Pending,
-            // If the node's rollback has failed, the retry continues this rollback. The node still
-            // has the changes of the upgrade, and nodes are rolled back in reverse order. So this
-            // node's rollback must finish before those of the nodes that precede it in the plan.
+            // If the node's rollback has failed, the retry continues this rollback, because the
+            // node still has the changes of the upgrade. Nodes are rolled back in reverse order, so
+            // the nodes that come earlier in the plan must wait until this node is rolled back.
             NodeState::Failed { lease, progress, earlier, purpose: Purpose::RollBack, .. }
                 if !may_be_replaced(planned, state) =>
             {
@@ -30,8 +31,7 @@ impl Rollout {
                 NodeState::ToRetry { lease: *lease, progress: *progress.max(earlier) }
             }
             // Refuse to retry a rolled-back node while other nodes are still being rolled back. The
-            // node would have to wait for the end of the rollback, and by then the rollout may have
-            // ended too.
+            // retry could start only after the rollback, and by then the rollout may have ended.
             NodeState::RolledBack { .. } if self.is_rolling_back() => {
                 let why = "the rollback has not ended yet; `liftlock status` shows its progress".into();
                 return Err(TransitionError::NotNow { what: "retry a node of", why });

@@ -1,8 +1,7 @@
-//! Decides how far a rollout can be rolled back.
+//! Decides up to which step a rollout can still be rolled back.
 //!
 //! kubeadm cannot undo a finished minor upgrade, and etcd's data is never downgraded. A failed node
-//! can be rolled back as long as the API servers of the earlier version understand the stored
-//! objects.
+//! can be rolled back as long as API servers of the earlier version can read the stored objects.
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{Plan, PlannedNode, Role};
@@ -36,15 +35,16 @@ pub enum PointOfNoReturn {
 /// Why a rollback is impossible.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
-    /// The upgrade changes the minor version of etcd. After the new etcd has run, the earlier etcd
-    /// refuses the data. A rollback is impossible as soon as the step starts.
+    /// The upgrade changes the minor version of etcd. After the new etcd version has run, the old
+    /// version can no longer use the data. A rollback is impossible as soon as the step
+    /// `kubeadm-upgrade-apply` starts.
     EtcdMinor,
-    /// The upgrade changes the minor version of the API servers, which then store objects
-    /// differently. After the step `verify-control-plane` has ended on the first control plane, a
-    /// rollback still works, but kubeadm does not support it.
+    /// The upgrade changes the minor version of the API servers, and the new version stores objects
+    /// differently. kubeadm no longer supports a rollback once the first control plane has finished
+    /// the step `verify-control-plane`, although a rollback still works.
     ApiMinor,
-    /// The operating system is replaced as a whole, and the earlier one no longer exists. A
-    /// rollback is impossible as soon as the step starts.
+    /// The step replaces the whole operating system and does not keep the old one. A rollback is
+    /// impossible as soon as the step starts.
     Replaced,
     /// The step removes a node from the cluster. The node can return only by joining again, so a
     /// rollback is impossible as soon as the step starts.
@@ -64,7 +64,8 @@ pub fn point_of_no_return(plan: &Plan) -> PointOfNoReturn {
         (Cause::ApiMinor, |step| matches!(step, Step::VerifyControlPlane { .. }))
     };
     let by_minor = matches!(cause, Cause::EtcdMinor | Cause::ApiMinor);
-    // Only the first control plane changes the minor version of the cluster.
+    // The cluster's minor version changes only when the first control plane runs `kubeadm upgrade
+    // apply`.
     let applies =
         |node: &PlannedNode| node.steps.iter().any(|step| matches!(step, Step::KubeadmUpgradeApply { .. }));
     let mut nodes = plan.nodes.iter().filter(|node| !by_minor || applies(node));
@@ -75,8 +76,8 @@ pub fn point_of_no_return(plan: &Plan) -> PointOfNoReturn {
     }
 }
 
-/// Explains why the whole cluster cannot be rolled back, if the point of no return was passed
-/// before this plan started. Otherwise returns `None`.
+/// If the cluster passed the point of no return before this plan started, returns a message that
+/// explains why the whole cluster cannot be rolled back. Otherwise returns `None`.
 pub fn why_not_the_cluster(plan: &Plan) -> Option<String> {
     (point_of_no_return(plan) == PointOfNoReturn::Behind).then(|| {
         format!(
@@ -101,12 +102,12 @@ pub fn changes_etcd_minor(plan: &Plan) -> bool {
     differs && !is_for_external_etcd(plan)
 }
 
-/// Whether the node's operating system is known to be replaced. No rollback can undo a replacement.
-/// `reached` is the position of the last step that was started, counted from 0.
+/// Whether it is certain that the node's operating system has been replaced. No rollback can undo a
+/// replacement. `reached` is the position of the last step that was started, counted from 0.
 ///
-/// Returns false if the last started step is the replacement itself. In this case only the node's
-/// agent knows whether the system was replaced. The agent reports that when it is asked to roll
-/// back.
+/// Returns false if the step at `reached` is the replacement itself. In this case only the node's
+/// agent knows whether the system was replaced. The agent reports the answer when it is asked to
+/// roll back.
 pub fn is_replaced(node: &PlannedNode, reached: usize) -> bool {
     let redeploy = node.steps.iter().position(|step| matches!(step, Step::Redeploy { .. }));
     redeploy.is_some_and(|redeploy| reached > redeploy)
@@ -182,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn new_etcd_minor_prevents_the_rollback_of_control_planes_but_not_of_workers() {
+    fn etcd_minor_upgrade_prevents_the_rollback_of_control_planes_but_not_of_workers() {
         let moved_on = |from, to, node: usize, step| {
             let plan = plan(from, to, &WHOLE);
             let node = &plan.nodes[node];

@@ -22,10 +22,10 @@ const ORDERED: &str =
 impl Rollout {
     /// Starts the rollback of one node, or of all changed nodes if `node` is `None`.
     ///
-    /// A control plane can be rolled back only if no later node in the plan was changed. Later
-    /// nodes depend on it: an old control plane does not support newer kubelets, and kubeadm-config
-    /// has one version for all control planes. Workers have no such limit, because no node depends
-    /// on a worker.
+    /// A control plane can be rolled back only if all nodes after it in the plan are unchanged.
+    /// Those nodes depend on the control plane: an old control plane does not support newer
+    /// kubelets, and kubeadm-config has one version for all control planes. Workers have no such
+    /// restriction, because no node depends on a worker.
     pub(super) fn order_rollback(&mut self, node: Option<&NodeName>) -> Result<(), TransitionError> {
         if let Some(node) = node
             && self.node(node).is_none()
@@ -71,7 +71,7 @@ impl Rollout {
         }
         if let Some((holder, lease)) = self.leased().next() {
             let wait = match self.phase() {
-                Phase::RollingBack => "wait until the present rollback has ended (`liftlock status --watch`)",
+                Phase::RollingBack => "wait until the current rollback has ended (`liftlock status --watch`)",
                 Phase::Paused | Phase::Halted { .. } => {
                     "wait until the lease ends (`liftlock status --watch`)"
                 }
@@ -110,9 +110,9 @@ impl Rollout {
             begun.iter().find(|(planned, at)| etcd_has_moved_on(&self.plan, planned, *at))
         {
             return refused(format!(
-                "{} already runs etcd of another minor version, and the earlier etcd cannot read the new \
-                 data: continue the upgrade{}, or restore the etcd snapshot and lose all changes made since \
-                 the snapshot",
+                "{} already runs another minor version of etcd, and the earlier version cannot read the \
+                 new data: continue the upgrade{}, or restore the etcd snapshot and lose all changes made \
+                 since the snapshot",
                 planned.name,
                 self.with_command()
             ));
@@ -128,7 +128,8 @@ impl Rollout {
         self.mark_to_roll_back(node)
     }
 
-    /// Marks the changed nodes for a rollback: all of them, or only `node`.
+    /// Marks changed nodes for a rollback. If `node` is given, marks only that node. Otherwise
+    /// marks all changed nodes.
     pub(super) fn mark_to_roll_back(&mut self, node: Option<&NodeName>) -> Result<(), TransitionError> {
         let mut any = false;
         let nodes = self.plan.nodes.iter().zip(&mut self.nodes);
@@ -161,9 +162,11 @@ impl Rollout {
         }
     }
 
-    /// Applies the plan's failure policy to the nodes whose upgrade failed, as soon as no node
-    /// holds a lease. Does nothing if a rollback has failed, or if a node's certificate was revoked
-    /// during its lease. In these cases an operator must decide.
+    /// If the upgrade of a node has failed, applies the plan's failure policy. Does nothing while
+    /// any node holds a lease.
+    ///
+    /// Also does nothing if a rollback has failed, or if a node's certificate was revoked during
+    /// the node's lease. In these two cases an operator must decide.
     pub(super) fn answer(&mut self) {
         if self.intent == Intent::Abort || self.leased().next().is_some() || !self.dismissed.is_empty() {
             return;
@@ -194,15 +197,15 @@ impl Rollout {
     }
 }
 
-/// Builds the error that says that `node` cannot be rolled back. If `node` is `None`, the error is
-/// about the whole cluster.
+/// Builds the error for a refused rollback of `node`. If `node` is `None`, the error is about a
+/// rollback of the whole cluster.
 pub(super) fn not_to_roll_back(node: Option<&NodeName>, why: String) -> TransitionError {
     let what = node.map_or_else(|| "the cluster".to_owned(), |node| format!("node {node}"));
     TransitionError::NotToRollBack { what, why }
 }
 
-/// Joins the messages of the first few failures into one text, and adds the number of the other
-/// failures. Each message is shortened to the same maximum length.
+/// Joins the messages of the first few failures into one text. The text ends by saying how many
+/// more nodes failed, if any. Each message is shortened to the same maximum length.
 pub(super) fn in_short(failures: &[String]) -> String {
     let (room, most) = ANSWERED;
     let share = room / failures.len().clamp(1, most);

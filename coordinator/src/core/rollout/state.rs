@@ -31,16 +31,15 @@ pub struct Rollout {
     pub started_by: String,
     /// The time at which the rollout ended, in milliseconds since the Unix epoch.
     pub ended_at_ms: Option<u64>,
-    /// If a failure caused an automatic rollback, the name of the failed node and its error
-    /// message.
+    /// If a node's failure caused an automatic rollback: the node's name and its error message.
+    /// Otherwise `None`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answered: Option<String>,
-    /// The rollout's position in its path: the stop that this plan reaches, and the stops that
-    /// follow.
+    /// The rollout's position in its path: the current stop and the later stops.
     #[serde(rename = "leg", default)]
     pub path: PathProgress,
-    /// If the plan has paused the rollout after a pool, the name of that pool. An operator must
-    /// resume the rollout.
+    /// A plan can require a pause after a pool. This is the name of that pool while the rollout
+    /// waits for an operator to resume it. `None` if there is no such pause.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused_after: Option<String>,
     /// The windows, alerts and hooks that decide when the upgrade of a node may start.
@@ -61,11 +60,11 @@ pub struct Rollout {
     /// a name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub document: Option<String>,
-    /// For each node, the files that kubeadm will overwrite, as they were at the start of the
-    /// rollout. A node has no entry if its agent did not report the files.
+    /// For each node, the state of the files that kubeadm will overwrite. This state was recorded
+    /// at the start of the rollout. A node has no entry if its agent did not report the files.
     ///
-    /// If these files change after the start, the upgrade may lose the changes. When an operator
-    /// accepts this loss, the node's entry is removed.
+    /// If somebody edits these files during the rollout, the upgrade may overwrite the edits. When
+    /// an operator accepts the loss of these edits, the node's entry is removed.
     #[serde(default)]
     pub known_files: Arc<BTreeMap<NodeName, RewrittenFiles>>,
 }
@@ -76,9 +75,9 @@ pub struct Rollout {
 pub enum Intent {
     /// Continue the rollout to its end.
     Run,
-    /// Finish the nodes that hold a lease, then wait.
+    /// Let the nodes that hold a lease finish their work, then wait.
     Pause,
-    /// Finish the nodes that hold a lease, then end.
+    /// Let the nodes that hold a lease finish, then end the rollout.
     Abort,
 }
 
@@ -101,15 +100,16 @@ pub enum NodeState {
         lease: Lease,
         /// The step that the node reported last.
         progress: Progress,
-        /// The furthest step that was started under an earlier lease of this node. Only a retry or
-        /// a rollback has earlier leases.
+        /// The furthest step that was started under an earlier lease of this node. A node has
+        /// earlier leases only if it is being retried or rolled back.
         #[serde(default)]
         earlier: Progress,
         /// The purpose of the lease.
         purpose: Purpose,
-        /// The files that kubeadm will overwrite, as they were when the lease was granted. If an
-        /// operator changes a setting after that time and the upgrade would lose the change, the
-        /// agent refuses the upgrade. If this map is empty, the agent skips this check.
+        /// The files that kubeadm will overwrite, as they were when the lease was granted. An
+        /// operator may change a setting in these files later. If the upgrade would lose that
+        /// change, the agent refuses the upgrade. If this map is empty, the agent does not check
+        /// for such changes.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         files_before: RewrittenFiles,
     },
@@ -134,8 +134,8 @@ pub enum NodeState {
         timings: Timings,
         /// The step that failed.
         progress: Progress,
-        /// The furthest step that was started under an earlier lease of this node. Only a retry or
-        /// a rollback has earlier leases.
+        /// The furthest step that was started under an earlier lease of this node. A node has
+        /// earlier leases only if it is being retried or rolled back.
         #[serde(default)]
         earlier: Progress,
         /// What failed, why, and what to do.
@@ -144,9 +144,9 @@ pub enum NodeState {
         #[serde(default, skip_serializing_if = "is_to_raise")]
         purpose: Purpose,
     },
-    /// The node waits for another lease and keeps the changes from its last lease. Either an
-    /// operator retried the node after a failure, or its agent reported a lease that was missing
-    /// from the store.
+    /// The node waits for another lease and keeps the changes from its last lease. This happens if
+    /// an operator retries the node after a failure, or if the node's agent reports a lease that is
+    /// missing from the store.
     ToRetry {
         /// The node's last lease.
         lease: Lease,
@@ -158,8 +158,8 @@ pub enum NodeState {
     ToRollBack {
         /// The node's last lease.
         lease: Lease,
-        /// How far the node's earlier leases got: the last step that is known to have started. Zero
-        /// if the node's upgrade had finished.
+        /// The last step that is known to have started under the node's earlier leases. This field
+        /// is zero if the node's upgrade had finished before the rollback was ordered.
         #[serde(default)]
         progress: Progress,
     },
@@ -267,7 +267,7 @@ impl NodeState {
         !matches!(self, Self::Pending | Self::Prepared | Self::Unprepared { .. } | Self::Gone)
     }
 
-    /// Whether a lease may have changed the node and the changes are still in place.
+    /// Whether the node may still have changes that were made under a lease.
     pub(super) fn may_be_changed(&self) -> bool {
         matches!(
             self,
@@ -279,8 +279,8 @@ impl NodeState {
         )
     }
 
-    /// The index of the furthest step that has started on the node, in the node's list of planned
-    /// steps; `None` if it is unknown. For an upgraded node, this is the index of the last step.
+    /// How far the node has got: the index of the furthest planned step that has started. `None` if
+    /// this is unknown. For an upgraded node, returns the index of the last step.
     pub(super) fn reached(&self, planned: &PlannedNode) -> Option<usize> {
         let furthest = match self {
             Self::Raised { .. } => return planned.steps.len().checked_sub(1),
@@ -342,7 +342,7 @@ impl Rollout {
         Self { path, ..self }
     }
 
-    /// Sets the windows, alerts and hooks.
+    /// Sets the rollout's maintenance windows, alert settings and hooks.
     #[must_use]
     pub fn conducted(self, conduct: Conduct) -> Self {
         Self { conduct, ..self }

@@ -147,7 +147,7 @@ fn failed_preparation_halts_the_rollout_before_any_change() {
 }
 
 #[test]
-fn retried_node_gets_a_lease_without_preparing_again() {
+fn retried_node_gets_a_lease_without_being_prepared_again() {
     let failed = after(&ready(1), &[granted("n0", 1), ended("n0", 1, Some("no disk"))]);
     let retried = after(&failed, &[retry("n0")]);
     assert_eq!(orders(&retried), [grant("n0", Purpose::Raise)]);
@@ -200,7 +200,7 @@ fn failed_under(policy: OnFailure, step: &str) -> Rollout {
 }
 
 #[test]
-fn policy_can_roll_back_the_failed_node_and_halt_the_rollout() {
+fn if_the_policy_rolls_back_only_the_failed_node_the_rollout_halts_afterwards() {
     let failed = failed_under(OnFailure::RollBackNode, "drain");
     assert_eq!(failed.phase(), Phase::RollingBack);
     assert_eq!(orders(&failed), [grant("n1", Purpose::RollBack)]);
@@ -210,7 +210,7 @@ fn policy_can_roll_back_the_failed_node_and_halt_the_rollout() {
 }
 
 #[test]
-fn policy_can_roll_back_the_whole_cluster_after_a_failure() {
+fn failure_rolls_back_the_whole_cluster_if_the_policy_says_so() {
     let failed = failed_under(OnFailure::RollBackCluster, "drain");
     let events = [granted_back("n1", 3), ended("n1", 3, None), granted_back("n0", 4), ended("n0", 4, None)];
     let back = after(&failed, &events);
@@ -237,8 +237,8 @@ fn control_plane_is_not_rolled_back_after_an_etcd_minor_upgrade() {
     assert_eq!(failed.phase(), Phase::Halted { reason: "n0: no disk".to_owned() });
     let Err(TransitionError::NotToRollBack { why, .. }) = failed.after(&rollback("n0")) else { panic!() };
     assert!(why.contains("etcd") && why.contains("liftlock retry"), "{why}");
-    // The first attempt may have started the new etcd. So a rollback stays impossible even if a
-    // retry fails before it reaches kubeadm.
+    // The first attempt may have started the new etcd. So a rollback stays impossible, even if the
+    // second attempt fails before it runs kubeadm.
     let again = after(&failed, &[retry("n0"), granted("n0", 2)]);
     for failed_early in [again.clone(), after(&again, &[reached(&again, "n0", 2, "etcd-quorum-gate")])] {
         let failed = after(&failed_early, &[ended("n0", 2, Some("no disk"))]);
@@ -249,7 +249,7 @@ fn control_plane_is_not_rolled_back_after_an_etcd_minor_upgrade() {
 
 // Invariant: HOST-7
 #[test]
-fn node_is_not_rolled_back_after_its_system_was_replaced() {
+fn node_is_not_rolled_back_after_its_operating_system_was_replaced() {
     let mut plan = plan(2);
     plan.policy.on_failure = OnFailure::RollBackNode;
     for node in &mut plan.nodes {
@@ -275,7 +275,7 @@ fn node_is_not_rolled_back_after_its_system_was_replaced() {
 
 // Invariant: BACK-4
 #[test]
-fn rollback_cannot_be_paused_or_aborted() {
+fn rollback_that_is_not_stuck_cannot_be_paused_or_aborted() {
     let ordered = after(&failed_in_the_middle(), &[ROLL_BACK_ALL]);
     let leased = after(&ordered, &[granted_back("n1", 3)]);
     let half_way = after(&leased, &[ended("n1", 3, None)]);
@@ -290,12 +290,12 @@ fn rollback_cannot_be_paused_or_aborted() {
         assert_eq!(rollout.accepted_orders(), AcceptedOrders::default());
     }
     let refused = leased.after(&ROLL_BACK_ALL).unwrap_err().to_string();
-    assert!(refused.contains("holds lease 3: wait until the present rollback"), "{refused}");
+    assert!(refused.contains("holds lease 3: wait until the current rollback"), "{refused}");
 }
 
 // Invariant: BACK-4, CRASH-8
 #[test]
-fn rollback_can_be_aborted_if_it_waits_for_a_lost_node() {
+fn rollback_can_be_aborted_if_the_next_node_is_unreachable() {
     let ordered = after(&failed_in_the_middle(), &[ROLL_BACK_ALL]);
     let lost = |rollout: &Rollout, lost: &str| rollout.rollback_is_stuck(|node| node.as_str() == lost);
     assert!(lost(&ordered, "n1") && !lost(&ordered, "n0"), "n1 is next");
@@ -352,7 +352,7 @@ fn rolled_back_node_cannot_be_retried_during_a_cluster_rollback() {
 }
 
 #[test]
-fn refusal_to_roll_back_a_finished_rollout_suggests_another_command() {
+fn error_suggests_another_command_if_the_operator_tries_to_roll_back_a_finished_rollout() {
     let raised = after(&ready(1), &[granted("n0", 1), ended("n0", 1, None)]);
     let aborted = after(&ready(1), &[Event::Aborted { at_ms: 5 }]);
     for (rollout, command) in [(raised, "`liftlock etcd restore --cluster`"), (aborted, "`liftlock status`")]
@@ -377,10 +377,11 @@ fn failed_rollback_halts_the_rollout_until_an_operator_decides() {
 }
 
 // Invariant: BACK-1
-/// A control plane cannot be rolled back while a node that comes later in the plan has changes that
-/// were not rolled back. A rollback is also refused while any node holds a lease.
+/// A control plane can be rolled back only after all changed nodes that come later in the plan have
+/// been rolled back. A rollback is also refused if the node was not changed, or while any node
+/// holds a lease.
 #[test]
-fn rollback_is_refused_if_the_order_or_the_state_of_the_nodes_forbids_it() {
+fn rollback_requires_a_changed_node_and_reverse_plan_order_and_no_active_lease() {
     let failed = failed_in_the_middle();
     for (event, word) in
         [(rollback("n0"), "n1 comes later in the plan"), (rollback("n2"), "nothing was changed")]
@@ -397,7 +398,7 @@ fn rollback_is_refused_if_the_order_or_the_state_of_the_nodes_forbids_it() {
 /// If the rollout is already paused or is being aborted, the refusal of a rollback does not suggest
 /// `liftlock pause`.
 #[test]
-fn refused_rollback_does_not_suggest_pausing_an_already_paused_rollout() {
+fn rollback_refusal_does_not_suggest_pausing_if_the_rollout_is_already_paused() {
     let held = after(&ready(2), &[granted("n0", 1)]);
     for (event, words) in [
         (Event::Aborted { at_ms: 9 }, "the rollout to v1.20.2 is being aborted"),
@@ -430,10 +431,10 @@ fn retry_is_refused_if_the_node_holds_a_lease_or_is_unknown() {
 }
 
 // Invariant: BACK-1
-/// An agent reports a lease that is missing from the store. Its node must then be either upgraded
-/// again or rolled back.
+/// An agent reports a lease that is missing from the store. The agent's node must then be either
+/// upgraded again or rolled back.
 #[test]
-fn node_is_treated_as_modified_if_its_agent_reports_an_unknown_lease() {
+fn node_counts_as_changed_if_its_agent_reports_a_lease_that_the_coordinator_does_not_know() {
     let lost = after(&ready(2), &[granted("n0", 1), found("n1", 3)]);
     let raised = after(&lost, &[ended("n0", 1, None)]);
     assert_eq!(orders(&raised), [grant("n1", Purpose::Raise)]);
@@ -446,7 +447,7 @@ fn node_is_treated_as_modified_if_its_agent_reports_an_unknown_lease() {
     assert!(matches!(lost.after(&found("n7", 2)), Err(TransitionError::UnknownNode { .. })));
 }
 
-/// A rollout to the first of two stops.
+/// Returns a rollout whose path has two stops. The rollout is on its way to the first stop.
 fn on_the_way(nodes: usize) -> Rollout {
     ready(nodes).on(PathProgress::first(&[plan(nodes)]))
 }
@@ -460,7 +461,7 @@ fn at_the_stop() -> Rollout {
 }
 
 #[test]
-fn rollout_of_a_stop_has_ended_for_good_once_the_next_rollout_begins() {
+fn rollout_of_the_previous_stop_ends_when_the_next_stop_begins() {
     let begun = after(&at_the_stop(), &[Event::NextStopBegun { at_ms: 12 }]);
     assert_eq!((begun.phase(), begun.ended_at_ms), (Phase::Raised, Some(12)));
     assert!(matches!(begun.after(&Event::NextStopBegun { at_ms: 13 }), Err(TransitionError::Final { .. })));
@@ -493,7 +494,7 @@ fn rollback_is_refused_once_every_node_runs_the_version_of_the_current_stop() {
     assert!(refused.contains("only an incomplete upgrade can be rolled back"), "{refused}");
     let failed = after(&on_the_way(1), &[granted("n0", 1), ended("n0", 1, Some("no disk"))]);
     let back = after(&failed, &[ROLL_BACK_ALL, granted_back("n0", 2), ended("n0", 2, None)]);
-    assert_eq!(back.phase(), Phase::RolledBack, "the present stop is rolled back, and the path ends");
+    assert_eq!(back.phase(), Phase::RolledBack, "the current stop is rolled back, and the path ends");
 }
 
 fn any_event() -> impl Strategy<Value = Event> {

@@ -13,8 +13,8 @@ const REASON: usize = 500;
 
 impl Rollout {
     /// Returns the rollout after the event. Every event is either applied or refused with a reason.
-    /// An event that was recorded before, such as a report that an agent sends again after a lost
-    /// connection, changes nothing.
+    /// An event that is already recorded changes nothing. For example, an agent may send a report
+    /// again after a lost connection.
     pub fn after(&self, event: &Event) -> Result<Self, TransitionError> {
         let mut next = self.clone();
         match event {
@@ -39,8 +39,8 @@ impl Rollout {
                 }
                 let (lease, purpose, files_before) = (*lease, *purpose, files.clone());
                 let state = next.state_mut(node)?;
-                // Remember the progress of the node's earlier leases. The steps that they started
-                // are still in effect under the new lease.
+                // Remember the progress of the node's earlier leases. The changes made under those
+                // leases are still in effect under the new lease.
                 let earlier = match state {
                     NodeState::ToRetry { progress, .. } | NodeState::ToRollBack { progress, .. } => *progress,
                     _ => Progress::default(),
@@ -63,9 +63,10 @@ impl Rollout {
             Event::DrainBlocked { node, token, failure, timings, at_ms } => {
                 next.quarantine(node, *token, failure, *timings, *at_ms)?;
             }
-            // The store has no record of this lease, so any step may have changed the node. The
-            // state `ToRetry` gives the node another lease, in which its agent checks which steps
-            // are done. This state also makes a rollback include the node.
+            // The store has no record of this lease, so it is unknown which steps have changed the
+            // node. Put the node into the state `ToRetry`. It then gets another lease, and its
+            // agent checks which steps are done. If the rollout is rolled back instead, the
+            // rollback includes the node.
             Event::LeaseFound { node, lease } => {
                 let (planned, state) = self.node(node).ok_or_else(|| self.unknown(node))?;
                 if !state.may_be_changed() && !self.is_final() {
@@ -78,8 +79,8 @@ impl Rollout {
             Event::NodeGone { node, at_ms } => next.go_on_without(node, *at_ms)?,
             Event::Paused => next.change_intent(Intent::Pause)?,
             Event::Resumed => {
-                // If the path has halted before its next stop, the reason for the halt may no
-                // longer exist. So the keeper checks that stop again when the rollout is resumed.
+                // If the upgrade path has halted before its next stop, the keeper checks that stop
+                // again when the rollout is resumed. The cause of the halt may be gone by then.
                 let refused = matches!(self.path.next, Next::Halted { .. });
                 if refused {
                     next.path.next = Next::Awaited;
@@ -210,7 +211,8 @@ impl Rollout {
 
     /// Skips a worker that could not be drained: ends its lease and marks the worker for a
     /// rollback. Workers can be skipped because no other node depends on them. If the node is a
-    /// control plane or the rollout was aborted, the lease counts as failed instead.
+    /// control plane, or if the rollout was aborted, the node is not skipped and its lease counts
+    /// as failed.
     fn quarantine(
         &mut self,
         node: &NodeName,

@@ -19,8 +19,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::lists::listed;
 
-/// How many days ahead to search for the next window. Windows repeat weekly, but one week is not
-/// enough: a daylight saving change can make next week's window too short.
+/// How many days ahead to search for the next window. Windows repeat weekly, but searching one week
+/// is not enough: a change to daylight saving time can make next week's window too short to use.
 const DAYS_AHEAD: i64 = 16;
 
 /// The time zones that are compiled into this program. They are the same on every machine.
@@ -81,16 +81,17 @@ pub struct Opening {
     pub zone: Zone,
 }
 
-/// The maintenance windows do not allow a node's upgrade to start now. The fields give the details.
+/// Describes why the maintenance windows do not allow a node's upgrade to start now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shut {
     /// How long the upgrade of the next node is expected to take.
     pub takes: SignedDuration,
-    /// The current maintenance window, which closes too soon for the next node's upgrade. `None` if
-    /// no window is open now, or if `next` is `None`.
+    /// The maintenance window that is open now. This window closes too early for the next node's
+    /// upgrade. `None` if no window is open now, or if no later window is long enough (`next` is
+    /// then `None` too).
     pub ending: Option<Opening>,
-    /// The next period in which a window is open long enough to upgrade the next node; `None` if
-    /// there is none.
+    /// The next occurrence of a maintenance window that is long enough to upgrade the next node;
+    /// `None` if there is none.
     pub next: Option<Opening>,
 }
 
@@ -249,8 +250,8 @@ pub fn openings(windows: &[Window], now: Timestamp) -> Vec<Opening> {
     merged
 }
 
-/// Returns the next moment at which the upgrade of a node can start, and the period that this
-/// moment is in. Without windows, the upgrade can start now.
+/// Returns the earliest time at which the upgrade of a node can start. Also returns the [`Opening`]
+/// that contains this time. If no maintenance windows are set, the upgrade can start now.
 ///
 /// # Errors
 /// If no window in the next 16 days is long enough.
@@ -295,7 +296,7 @@ impl fmt::Display for Shut {
             (Some(ending), Some(next)) => write!(
                 f,
                 "waits for the next window: the upgrade of the next node is expected to take {takes}, and \
-                 the present window closes {}; the next window opens {}",
+                 the current window closes {}; the next window opens {}",
                 ending.zone.say(ending.closes),
                 next.zone.say(next.opens)
             ),

@@ -44,7 +44,7 @@ pub(super) struct World {
 
 impl World {
     /// Applies the event to the rollout and returns the event. Returns `None` if the event is not
-    /// possible in the rollout's present state.
+    /// possible in the rollout's current state.
     pub(super) fn takes(&mut self, happens: Happens) -> Option<Event> {
         self.now_ms += 1;
         let event = self.event(happens)?;

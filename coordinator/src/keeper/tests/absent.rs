@@ -70,7 +70,7 @@ fn revoking_the_certificate_of_a_lease_holder_requires_confirmation() {
     let (coordinator, mut agents) = running();
     let token = coordinator.enrolled("cp1");
     let refused = |coordinator: &Coordinator, heard: &str| {
-        let parts = ["cp1 holds lease 1", heard, "--fenced", "the rollout is halted", "liftlock pause"];
+        let parts = ["cp1 holds lease 1", heard, "--fenced", "the rollout halts", "liftlock pause"];
         assert_fails(coordinator.keeper.revoke_token(&token, false, "alice"), &parts);
     };
     refused(&coordinator, "its agent is connected");
@@ -84,8 +84,8 @@ fn revoking_the_certificate_of_a_lease_holder_requires_confirmation() {
 
     let coordinator = coordinator.restarted();
     let early = coordinator.keeper.revoke_token(&token, false, "alice").unwrap_err().to_string();
-    assert_has(&early, &["cp1 holds lease 1", "expected back within 60 s"]);
-    assert!(!early.contains("Switch the machine off"), "{early}");
+    assert_has(&early, &["cp1 holds lease 1", "when the coordinator has run for 60 s"]);
+    assert!(!early.contains("switch the machine off"), "{early}");
     coordinator.clock.pass(60_000);
     refused(&coordinator, "has not connected since this coordinator started");
     let unheard = coordinator.enrolled("cp2");
@@ -119,7 +119,7 @@ fn rollout_halts_if_the_certificate_of_a_lease_holder_is_revoked() {
 
 // Invariant: BACK-4, CRASH-8
 #[test]
-fn rollback_that_waits_for_a_node_can_be_aborted_only_once_the_node_is_lost() {
+fn operator_can_abort_a_rollback_only_when_it_is_stuck_on_a_disconnected_agent() {
     let (coordinator, mut agents) = prepared(Coordinator::with_clock(&Watch::at("2026-01-01T03:00:00Z")));
     agents[0].ends(&coordinator, 1, "");
     agents[1].ends(&coordinator, 2, "kubeadm failed");
@@ -205,7 +205,8 @@ fn deleted_worker_that_returns_during_the_rollout_is_upgraded_too() {
 }
 
 // Invariant: WORKER-5
-/// The test deletes two control planes: one that waits for its lease, and one that holds a lease.
+/// The test deletes the Node objects of two control planes: one waits for its lease, and the other
+/// holds a lease.
 #[test]
 fn rollout_keeps_waiting_for_a_control_plane_whose_node_object_was_deleted() {
     let (coordinator, mut agents) = running();

@@ -10,7 +10,7 @@ fn upgrade_agent(coordinator: &Coordinator, node: &str) -> Result<()> {
 }
 
 #[test]
-fn node_gets_no_lease_until_its_new_agent_has_connected() {
+fn node_gets_no_lease_while_its_agent_is_being_upgraded() {
     let coordinator = Coordinator::new();
     let mut agents = coordinator.connect_all();
     upgrade_agent(&coordinator, "cp1").unwrap();
@@ -30,7 +30,7 @@ fn node_gets_no_lease_until_its_new_agent_has_connected() {
 }
 
 #[test]
-fn node_still_gets_its_lease_if_the_upgrade_of_its_agent_failed() {
+fn failed_agent_upgrade_does_not_prevent_the_kubernetes_upgrade_of_the_node() {
     let coordinator = Coordinator::new();
     let mut agents = coordinator.connect_all();
     drop(agents[0].received());
@@ -50,7 +50,7 @@ fn start_upgrade(coordinator: &Coordinator, node: &str) -> Result<()> {
 /// After one agent is upgraded, the next agent's upgrade is refused until the first agent has
 /// reconnected or an operator has revoked its certificate.
 #[test]
-fn next_agent_upgrade_is_refused_until_the_previous_agent_reconnects() {
+fn only_one_agent_is_upgraded_at_a_time_and_it_must_reconnect_before_the_next_upgrade() {
     let coordinator = Coordinator::new();
     let token = coordinator.enrolled("cp1");
     let cp1 = coordinator.connect("cp1");

@@ -132,7 +132,7 @@ fn path_halts_if_the_catalogue_now_lists_the_next_stop_as_bad() {
     journey.coordinator.apply();
     journey.coordinator.write_catalogue(SECOND_IS_BAD);
     journey.goes_on();
-    assert_eq!(journey.phase(), (1, v1::RolloutPhase::BetweenStops), "the present stop is complete");
+    assert_eq!(journey.phase(), (1, v1::RolloutPhase::BetweenStops), "the current stop is complete");
     journey.time_passes(TOO_LONG);
     assert_eq!(journey.phase(), (1, v1::RolloutPhase::Halted));
     assert_has(&journey.coordinator.reason(), &["lists v1.31.2 as bad: it loses pods"]);

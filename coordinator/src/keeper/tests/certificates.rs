@@ -8,8 +8,8 @@ use crate::core::approval::Terms;
 
 const NOON: &str = "2026-11-28T12:00:00Z";
 
-/// Enrols a machine. Returns the request that its agent can send to replace the certificate after
-/// it has expired.
+/// Enrols a machine. Returns a request for a new certificate. The machine's agent can send this
+/// request after its first certificate has expired.
 fn enrol_machine(coordinator: &Coordinator, node: &str) -> v1::EnrollRequest {
     let (token, key) = (coordinator.token(node), request());
     let certified = coordinator.keeper.enroll(&enrolment(&token.id, &token.secret, node, &key.csr_der));
@@ -18,7 +18,7 @@ fn enrol_machine(coordinator: &Coordinator, node: &str) -> v1::EnrollRequest {
 }
 
 #[test]
-fn expired_certificate_is_replaced_for_a_machine_yet_to_join_but_not_for_a_deleted_node() {
+fn spare_machine_can_enrol_again_after_its_certificate_expires_but_a_deleted_node_cannot() {
     let coordinator = Coordinator::with_clock(&Watch::at(NOON));
     let control_plane = coordinator.connect("cp1");
     let (spare, deleted) = (enrol_machine(&coordinator, "w7"), enrol_machine(&coordinator, "w1"));
@@ -31,15 +31,15 @@ fn expired_certificate_is_replaced_for_a_machine_yet_to_join_but_not_for_a_delet
 }
 
 #[test]
-fn enrolment_error_mentions_the_clock_if_the_node_has_a_revocation_date_in_the_future() {
+fn enrolment_error_mentions_the_clock_if_the_revocation_date_of_the_node_is_in_the_future() {
     let coordinator = Coordinator::with_clock(&Watch::at("2027-11-28T12:00:00Z"));
     coordinator.keeper.revoke_token(&coordinator.enrolled("w1"), false, "alice").unwrap();
     coordinator.clock.set(NOON);
-    assert_fails(coordinator.enroll(&coordinator.token("w1"), "w1"), &["before 2027-11-28", "clock"]);
+    assert_fails(coordinator.enroll(&coordinator.token("w1"), "w1"), &["revoked at 2027-11-28", "clock"]);
 }
 
 #[test]
-fn first_signature_of_a_plan_is_refused_if_the_signers_clock_is_ahead_of_the_coordinators() {
+fn new_plan_cannot_be_approved_if_the_signers_clock_is_ahead() {
     let (coordinator, _agents) = prepared(Coordinator::with_clock(&Watch::at(NOON)));
     let terms = Terms { proposed_at_ms: coordinator.clock.unix_ms() + 3_600_000, ..Terms::default() };
     let signature = Signature { purpose: Purpose::Raise, expires_at_ms: u64::MAX, pem: String::new() };
@@ -47,7 +47,7 @@ fn first_signature_of_a_plan_is_refused_if_the_signers_clock_is_ahead_of_the_coo
 }
 
 #[test]
-fn certificate_becomes_valid_a_second_late_if_it_is_issued_right_after_a_revocation() {
+fn new_certificate_is_valid_only_after_one_second_if_the_old_one_was_just_revoked() {
     let coordinator = Coordinator::with_clock(&Watch::at(NOON));
     let valid_in = |token| coordinator.enroll(&token, "w1").unwrap().valid_in.as_millis();
     let first = coordinator.token("w1");
@@ -57,7 +57,7 @@ fn certificate_becomes_valid_a_second_late_if_it_is_issued_right_after_a_revocat
 }
 
 #[test]
-fn revoking_an_operator_names_the_users_that_this_operator_has_let_in() {
+fn tokens_created_by_a_revoked_operator_are_listed_if_they_still_give_access() {
     let coordinator = Coordinator::with_clock(&Watch::at(NOON));
     let token = |name: &str, creator| {
         let user = Subject::requested(v1::Subject::Operator, name).unwrap();

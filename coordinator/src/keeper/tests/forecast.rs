@@ -1,4 +1,5 @@
-//! Tests which agents the coordinator asks for the data that a forecast needs.
+//! To make a forecast, the coordinator requests data from agents. These tests check which agents it
+//! asks.
 
 use super::*;
 use crate::core::plan::forecast::Workloads;
@@ -54,7 +55,7 @@ async fn forecast_uses_the_workloads_from_the_first_control_plane_that_answers()
 }
 
 #[tokio::test]
-async fn forecast_leaves_out_machines_of_unknown_size() {
+async fn forecast_leaves_out_machines_whose_cpus_and_memory_are_unknown() {
     let coordinator = Coordinator::new();
     let agents = coordinator.connect_all();
     let untold = "what the kernel says in /proc/meminfo is malformed: it is not there";

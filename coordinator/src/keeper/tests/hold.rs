@@ -88,7 +88,7 @@ fn plan_is_refused_if_every_maintenance_window_is_too_short() {
     let refused = coordinator.keeper.plan_conducted(TARGET, &Policy::default(), &conduct).unwrap_err();
     assert!(refused.iter().all(|refusal| refusal.rule == "window-too-short"), "{refused:?}");
     let applied = coordinator.keeper.apply_conducted(&coordinator.plan(), &conduct, None, "alice");
-    assert_fails(applied, &["longer than every window of spec.windows"]);
+    assert_fails(applied, &["no window in spec.windows is that long"]);
     assert!(coordinator.keeper.rollout(None).is_err(), "no rollout was started");
 }
 
@@ -113,7 +113,7 @@ pub(super) fn alert(name: &str) -> Alert {
     Alert { labels: [("alertname".to_owned(), name.to_owned())].into() }
 }
 
-/// A rollout whose first lease waits for an answer of Prometheus.
+/// A rollout whose first lease waits for an answer from Prometheus.
 pub(super) fn alarmed(conduct: &Conduct, policy: &Policy) -> (Coordinator, Vec<Agent>) {
     let coordinator = Coordinator::with_clock(&Watch::at("2026-11-28T12:00:00Z"));
     prepared_with(coordinator.with(Keeper::asking_for_alerts), policy, conduct)
@@ -138,7 +138,8 @@ fn next_node_waits_while_an_alert_fires() {
     assert_eq!(agents[0].grants().len(), 1);
     assert_eq!(coordinator.reason(), "");
 
-    // Alerts are checked before each node, even if the last answer is recent.
+    // The coordinator asks Prometheus for alerts again before each node, even if the last answer is
+    // recent.
     agents[0].ends(&coordinator, 1, "");
     assert_eq!(agents[1].grants(), []);
     assert!(coordinator.keeper.wants_alerts());

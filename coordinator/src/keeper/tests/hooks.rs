@@ -21,8 +21,8 @@ impl Coordinator {
         self.with(|keeper| keeper.with_hooks(["before", "after"].map(str::to_owned).into()))
     }
 
-    /// Simulates the next call of a hook, which must be the call `wanted`. The hook succeeds, or
-    /// fails with the error `failure`.
+    /// Simulates the next hook call, and asserts that its description equals `wanted`. If `failure`
+    /// is `None`, the hook succeeds. Otherwise the hook fails with that error.
     fn calls(&self, wanted: &str, failure: Option<&str>) {
         let order = self.keeper.wanted_hook().unwrap();
         assert_eq!(order.call.to_string(), wanted);
@@ -31,7 +31,7 @@ impl Coordinator {
     }
 }
 
-/// A rollout with these hooks that is ready for its first lease.
+/// Creates a rollout that uses `hooks`. The rollout is ready for its first lease.
 fn ready(hooks: Hooks) -> (Coordinator, Vec<Agent>) {
     let conduct = Conduct { hooks, ..Conduct::default() };
     prepared_with(Coordinator::new().calling_hooks(), &Policy::default(), &conduct)
@@ -95,7 +95,7 @@ fn interrupted_hook_is_called_again_after_a_restart() {
 
 // Invariant: HOOK-1
 #[test]
-fn start_of_a_hook_is_stored_before_the_call() {
+fn coordinator_records_the_start_of_a_hook_before_it_calls_the_hook() {
     let (coordinator, _) = ready(before_and_after());
     let order = coordinator.keeper.wanted_hook().unwrap();
     coordinator.keeper.hook_begins(&order).unwrap();
@@ -107,7 +107,7 @@ fn start_of_a_hook_is_stored_before_the_call() {
 
 /// The hook for the next node is not called during the pause.
 #[test]
-fn paused_rollout_still_calls_the_hook_for_the_finished_node() {
+fn paused_rollout_still_calls_the_after_node_hook_when_a_node_finishes() {
     let (coordinator, agents) = ready(before_and_after());
     coordinator.calls("the hook before before cp1", None);
     coordinator.order(&Order::Pause);
@@ -142,7 +142,7 @@ fn error_about_an_unknown_hook_lists_the_allowed_hooks() {
 }
 
 #[test]
-fn rollout_continues_after_a_failed_hook_was_removed_from_the_document() {
+fn removing_a_failed_hook_from_the_upgrade_plan_lets_the_rollout_continue() {
     let (coordinator, mut agents) = ready(before_and_after());
     coordinator.calls("the hook before before cp1", Some("exit status 7"));
     let document = UpgradePlan::new(TARGET, Policy::default());
@@ -152,7 +152,7 @@ fn rollout_continues_after_a_failed_hook_was_removed_from_the_document() {
 
 // Invariant: HOOK-2
 #[test]
-fn new_plan_is_refused_until_the_previous_plan_finishes_its_hooks() {
+fn new_plan_is_refused_until_the_hooks_of_the_previous_plan_have_finished() {
     for failure in [None, Some("exit status 7")] {
         let (coordinator, agents) = ready(after_the_plan());
         agents[0].ends(&coordinator, 1, "kubeadm broke");

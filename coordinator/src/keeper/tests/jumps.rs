@@ -7,8 +7,8 @@ use super::budget::{two_at_a_time, workers_are_due};
 use super::hold::{alarmed, alert, in_windows};
 use super::*;
 
-/// Starts a rollout in which the canary worker was upgraded at noon and has begun its soak time of
-/// one minute. Returns the coordinator and all agents.
+/// Starts a rollout and lets the canary worker finish its upgrade at noon. The canary's soak time
+/// of one minute begins then. Returns the coordinator and all agents.
 fn soaking() -> (Coordinator, Vec<Agent>) {
     let coordinator = Coordinator::with_clock(&Watch::at("2026-11-28T12:00:00Z"));
     let canary = Some(Canary { nodes: 1, soak_seconds: 60 });
@@ -21,7 +21,7 @@ fn soaking() -> (Coordinator, Vec<Agent>) {
 
 // Invariant: WORKER-4
 #[test]
-fn soak_time_keeps_its_length_if_the_system_time_changes() {
+fn changing_the_system_clock_does_not_change_the_soak_time() {
     for time in ["2026-11-28T12:00:10Z", "2026-11-29T12:00:00Z", "2026-11-28T11:00:00Z"] {
         let (coordinator, mut agents) = soaking();
         coordinator.clock.pass(10_000);
@@ -39,7 +39,7 @@ fn soak_time_keeps_its_length_if_the_system_time_changes() {
 
 // Invariant: WORKER-4
 #[test]
-fn soak_time_continues_while_the_coordinator_is_down() {
+fn coordinator_downtime_counts_towards_the_soak_time() {
     for (back, left_ms) in [("2026-11-28T12:00:40Z", 20_000), ("2026-11-28T11:00:00Z", 60_000)] {
         let (coordinator, _agents) = soaking();
         coordinator.clock.set(back);
@@ -70,12 +70,12 @@ fn cached_answer_from_prometheus_expires_even_if_the_clock_was_set_back() {
 #[test]
 fn maintenance_windows_use_the_new_time_after_the_system_clock_is_changed() {
     let (coordinator, mut agents) = in_windows("2026-11-28T12:00:00Z");
-    // Set the clock forward by a day, past the whole window.
+    // Set the clock forward by a day, so that it skips the whole maintenance window.
     coordinator.look_at("2026-11-29T12:00:00Z");
     assert_eq!(agents[0].grants(), []);
     assert_eq!(coordinator.held_until(), "2026-12-05T21:00:00Z");
-    // Shortly after the window's end, set the clock back by an hour. Then a lease of 40 minutes
-    // fits into the window again.
+    // Shortly after the maintenance window has ended, set the clock back by an hour. The window is
+    // then open again, with enough time left for a lease of 40 minutes.
     coordinator.look_at("2026-11-29T03:10:00Z");
     assert_eq!(agents[0].grants(), []);
     coordinator.look_at("2026-11-29T02:10:00Z");
@@ -86,7 +86,7 @@ fn maintenance_windows_use_the_new_time_after_the_system_clock_is_changed() {
 /// The maintenance window closes while cp1 holds a lease, and then the coordinator restarts. cp1
 /// keeps its lease, but the next node must wait until the window opens again.
 #[test]
-fn node_keeps_its_lease_if_the_coordinator_restarts_after_the_maintenance_window_closed() {
+fn running_lease_survives_a_coordinator_restart_outside_the_maintenance_window() {
     let (coordinator, mut agents) = in_windows("2026-11-28T21:00:00Z");
     assert_eq!(agents[0].grants().len(), 1);
     coordinator.clock.set("2026-11-29T12:00:00Z");

@@ -51,7 +51,7 @@ fn operator_can_allow_an_upgrade_to_overwrite_a_changed_setting() {
 // Invariant: HOLD-7
 /// The node keeps waiting even after a restart of the coordinator.
 #[test]
-fn node_waits_until_a_setting_that_was_changed_during_the_rollout_is_reverted() {
+fn setting_edited_during_a_rollout_blocks_the_nodes_upgrade_until_the_edit_is_reverted() {
     let (coordinator, mut agents) = reporting();
     report_file(&coordinator, &agents, &["maxPods=250"]);
     assert_eq!(agents[0].grants(), []);
@@ -86,10 +86,10 @@ fn lease_waits_until_the_worker_reports_which_files_kubeadm_would_overwrite() {
 }
 
 // Invariant: HOLD-7
-/// A lease includes the worker's report about the files that kubeadm will overwrite. If the worker
-/// sends no new report, the lease includes the worker's earlier report.
+/// The lease contains the worker's report on the files that kubeadm will overwrite. If no new
+/// report arrives, the lease contains the worker's previous report.
 #[test]
-fn lease_is_granted_after_a_minute_if_the_worker_sends_no_new_facts() {
+fn workers_lease_is_delayed_by_at_most_a_minute_if_the_worker_sends_no_new_facts() {
     let (coordinator, mut agents) = reporting();
     for token in 1..=3 {
         report_file(&coordinator, &agents, &[]);
@@ -105,7 +105,7 @@ fn lease_is_granted_after_a_minute_if_the_worker_sends_no_new_facts() {
 
 // Invariant: HOLD-7
 #[test]
-fn operators_are_warned_of_an_edited_setting_before_its_node_is_upgraded() {
+fn warning_that_a_custom_setting_would_be_lost_appears_before_the_node_is_upgraded() {
     let (coordinator, mut agents) = reporting();
     let warnings = || coordinator.keeper.rollout(None).unwrap().warnings;
     report_file(&coordinator, &agents[..2], &[]);
@@ -117,13 +117,13 @@ fn operators_are_warned_of_an_edited_setting_before_its_node_is_upgraded() {
     assert_eq!((warnings().len(), coordinator.count("warning")), (1, 1), "it is reported once");
 
     let retry = coordinator.keeper.preview(&Order::Retry("cp3".parse().unwrap())).unwrap();
-    assert_has(&retry.warnings[0], &["cp3 will be upgraded and lose settings", &setting]);
+    assert_has(&retry.warnings[0], &["cp3 will be upgraded, and these settings will be lost", &setting]);
     report_file(&coordinator, &agents[2..3], &[]);
     assert_eq!(warnings(), [""; 0]);
 }
 
 #[test]
-fn warning_about_a_changed_setting_is_recorded_again_for_a_new_plan() {
+fn new_rollout_warns_about_an_edited_setting_even_if_an_earlier_rollout_already_did() {
     let (coordinator, agents) = reporting();
     report_file(&coordinator, &agents[2..3], &["maxPods=250"]);
     coordinator.order(&Order::Abort);

@@ -12,9 +12,8 @@ impl Agent {
         self.received().into_iter().filter_map(mark).collect()
     }
 
-    /// Answers the last order to update the taint. An empty `failure` means success. Returns the
-    /// nodes that the order names, and the time that the agent must wait before it updates the
-    /// taint.
+    /// Answers the last `MarkNodes` order. An empty `failure` means success. Returns the nodes that
+    /// the order names, and how long the agent must wait before it updates their taint.
     fn marked(&mut self, coordinator: &Coordinator, failure: &str) -> (Vec<String>, u32) {
         let order = self.marks().pop().expect("it got no order");
         let answer =
@@ -28,8 +27,9 @@ fn marking(coordinator: Coordinator) -> Coordinator {
     coordinator.with(|keeper| keeper.marking_nodes(true))
 }
 
-/// Starts a rollout and advances it until the first control plane holds lease 1. Every control
-/// plane has confirmed that no node has Liftlock's taint for nodes that are not upgraded yet.
+/// Starts a rollout that puts a taint on each node that still needs its upgrade. Advances the
+/// rollout until the first control plane holds lease 1. By then, every control plane has confirmed
+/// that no node has the taint yet.
 fn running_with_marks() -> (Coordinator, Vec<Agent>) {
     let coordinator = marking(Coordinator::new());
     let mut agents: Vec<Agent> = Vec::new();
@@ -99,8 +99,8 @@ fn another_agent_updates_the_taints_if_the_first_agent_disconnects() {
     let wanted = ["cp2", "cp3", "w1"].map(str::to_owned).to_vec();
     assert_eq!(agents[1].marked(&coordinator, ""), (wanted.clone(), 0), "cp2 is the next node");
     assert_eq!(agents[0].grants().len(), 1);
-    // cp1 may still be carrying out a taint order that it got before it disconnected. So when cp1
-    // reconnects, it gets a new order to update the taint.
+    // Before cp1 disconnected, it got an order to update the taint on the Nodes. cp1 may still be
+    // carrying out that old order. So when cp1 reconnects, it gets a new order to update the taint.
     let mut back = coordinator.connect("cp1");
     assert_eq!(back.marked(&coordinator, ""), (wanted, 0));
 }

@@ -44,8 +44,8 @@ impl Journey {
         journey
     }
 
-    /// Starts a path and runs it to its first stop. There the path waits for new facts from cp2,
-    /// which sends none.
+    /// Starts an upgrade path and runs it to its first stop. cp2 sends no new facts, so the upgrade
+    /// waits at that stop.
     fn waiting() -> Self {
         let mut journey = Self::new();
         journey.coordinator.apply();
@@ -173,13 +173,13 @@ impl Journey {
     }
 }
 
-/// After this many periodic checks, the keeper has given up waiting for the next stop and has
-/// halted the path. Time passes during these checks, because the test's clock advances by a second
-/// whenever it is read.
+/// A number of periodic checks that exceeds the keeper's time limit for starting the next stop.
+/// After these checks, the keeper has halted the path. Time passes during the checks, because the
+/// test's clock advances by a second whenever it is read.
 pub(super) const TOO_LONG: usize = 400;
 
 #[test]
-fn path_upgrades_every_node_at_each_stop_without_further_commands() {
+fn one_apply_command_upgrades_every_node_at_each_stop_of_a_path() {
     let mut journey = Journey::new();
     journey.coordinator.apply();
     journey.goes_on();
@@ -188,7 +188,7 @@ fn path_upgrades_every_node_at_each_stop_without_further_commands() {
     assert_eq!((rollout.started_by.as_str(), rollout.onward.len()), ("alice", 0));
     let history = journey.coordinator.keeper.history(None);
     let texts: Vec<&str> = history.iter().map(|(_, record)| record.text.as_str()).collect();
-    let reached = "reached stop 1 of 2, v1.30.4; next: v1.31.2 on 4 nodes";
+    let reached = "reached stop 1 of 2 (v1.30.4); next: v1.31.2 on 4 nodes";
     assert!(texts.contains(&reached), "{texts:#?}");
 }
 
@@ -226,7 +226,7 @@ fn temporary_problem_does_not_halt_a_path() {
 
 // Invariant: PATH-1
 #[test]
-fn path_halts_if_the_next_plan_has_changed() {
+fn multi_stop_upgrade_halts_if_the_plan_for_the_next_stop_has_changed() {
     let mut journey = Journey::waiting();
     // An operator upgrades a worker by hand.
     *journey.raised.get_mut("w1").unwrap() += 1;
@@ -235,7 +235,7 @@ fn path_halts_if_the_next_plan_has_changed() {
     journey.time_passes(TOO_LONG);
     assert_eq!(journey.phase(), (1, v1::RolloutPhase::Halted));
     let reason = journey.coordinator.reason();
-    assert_has(&reason, &["reached stop 1 of 2, v1.30.4", "w1"]);
+    assert_has(&reason, &["reached stop 1 of 2 (v1.30.4)", "w1"]);
     assert_has(&reason, &["`liftlock plan v1.31.2`", "`liftlock apply v1.31.2`"]);
     assert_eq!(journey.coordinator.kinds().last(), Some(&"path-halted"));
     journey.restarts();
@@ -293,7 +293,7 @@ fn pause_and_abort_also_work_between_two_stops() {
 }
 
 #[test]
-fn abort_during_the_last_lease_of_a_stop_ends_the_path() {
+fn abort_while_the_last_node_is_being_upgraded_cancels_the_remaining_stops_of_the_path() {
     let Journey { coordinator, mut agents, .. } = Journey::new();
     coordinator.apply();
     for agent in agents.values() {
@@ -313,7 +313,7 @@ fn abort_during_the_last_lease_of_a_stop_ends_the_path() {
 // Invariant: PATH-3
 /// Despite the crash, every node must be upgraded exactly once at each stop.
 #[test]
-fn path_completes_after_a_crash_at_any_commit() {
+fn multi_stop_upgrade_completes_after_a_coordinator_crash_at_any_store_commit() {
     for commits in 0.. {
         let mut journey = Journey::new();
         journey.coordinator.apply();

@@ -26,7 +26,7 @@ impl Coordinator {
 /// The test aborts the first rollout, restarts the coordinator, and then applies the same document
 /// again.
 #[test]
-fn unchanged_document_does_not_start_a_second_rollout() {
+fn applying_the_same_upgrade_plan_document_again_starts_no_second_rollout() {
     for (followed, operator) in [(file(), "plans:plan.yaml"), (object("1"), "upgradeplan:autumn")] {
         let coordinator = Coordinator::new();
         let _agents = coordinator.connect_all();
@@ -46,7 +46,7 @@ fn unchanged_document_does_not_start_a_second_rollout() {
 
 // Invariant: PLAN-3
 #[test]
-fn deleted_and_recreated_upgrade_plan_counts_as_a_new_one() {
+fn upgradeplan_that_is_deleted_and_created_again_counts_as_a_new_object() {
     let coordinator = Coordinator::new();
     let _agents = coordinator.connect_all();
     coordinator.apply_document(&object("1"), document()).unwrap();
@@ -55,8 +55,8 @@ fn deleted_and_recreated_upgrade_plan_counts_as_a_new_one() {
     let _agents = coordinator.connect_all();
     let phase = |uid: &str| coordinator.keeper.rollout_of(uid).unwrap().phase();
     assert_eq!(phase("1"), v1::RolloutPhase::Aborted);
-    // Only the object with the uid "1" counts as handled. Another `UpgradePlan` object with the
-    // same name does not, and neither does a file with the same content.
+    // The coordinator has acted only on the `UpgradePlan` object with the uid "1". It treats
+    // another object with the same name as new. It also treats a file with the same content as new.
     assert_eq!(coordinator.keeper.acted_on(&object("2")), None);
     assert_eq!(coordinator.keeper.acted_on(&file()), None);
     coordinator.apply_document(&object("2"), document()).unwrap();
@@ -68,7 +68,7 @@ fn deleted_and_recreated_upgrade_plan_counts_as_a_new_one() {
 // Invariant: PLAN-2
 /// The test also checks that the coordinator does not record the refused document as applied.
 #[test]
-fn document_is_refused_during_an_active_rollout() {
+fn plan_document_is_not_applied_while_a_rollout_is_active() {
     let coordinator = Coordinator::new();
     let _agents = coordinator.connect_all();
     let path = coordinator.plan();
@@ -94,7 +94,7 @@ fn status_says_why_an_upgrade_plan_document_is_refused() {
 }
 
 #[test]
-fn upgrade_plan_with_several_stops_reports_the_rollout_of_its_current_stop() {
+fn looking_up_an_upgradeplan_object_returns_the_rollout_of_its_current_stop() {
     let mut journey = Journey::new();
     journey.coordinator.apply_document(&object("1"), document()).unwrap();
     let version = |rollout: v1::Rollout| rollout.plan.unwrap().to_version;
@@ -102,15 +102,14 @@ fn upgrade_plan_with_several_stops_reports_the_rollout_of_its_current_stop() {
     journey.goes_on();
     let rollout = journey.coordinator.keeper.rollout_of("1").unwrap();
     assert_eq!((rollout.phase(), version(rollout)), (v1::RolloutPhase::Raised, "v1.31.2".to_owned()));
-    // If the cluster already has the version that an `UpgradePlan` object asks for, the object has
-    // no rollout.
+    // An `UpgradePlan` object starts no rollout if the cluster already has the requested version.
     journey.coordinator.keeper.fulfilled(&object("2"), document()).unwrap();
     assert_eq!(journey.coordinator.keeper.rollout_of("2"), None);
 }
 
 // Invariant: SIZE-2
 #[test]
-fn upgradeplan_does_not_start_a_second_rollout_after_the_first_was_pruned() {
+fn upgradeplan_resource_is_not_applied_again_after_its_rollout_was_pruned() {
     let coordinator = Coordinator::new();
     let _agents = coordinator.connect_all();
     coordinator.apply_document(&object("1"), document()).unwrap();

@@ -40,8 +40,8 @@ const LEFT_ALONE: Duration = Duration::from_mins(1);
 /// cluster, the status of an object has only a few thousand bytes.
 const MAX_BYTES: usize = 16 * 1024 * 1024;
 
-/// The number of Nodes that the API server sends in one page. A Node object has up to 50 KB, mostly
-/// names of images.
+/// The number of Nodes that the API server sends in one page. A Node object can be as large as 50
+/// KB. Most of that is image names.
 const NODES: usize = 100;
 
 /// The reason why a request has failed.
@@ -65,8 +65,8 @@ pub(super) enum ApiError {
 
 impl ApiError {
     /// Returns whether the error may be temporary, so that a later request can succeed without
-    /// anybody's help. For example, an API server does not answer, or is not ready, while it is
-    /// being upgraded.
+    /// anybody's help. For example, an API server that is being upgraded may not answer or may not
+    /// be ready.
     pub(super) fn may_pass(&self) -> bool {
         match self {
             Self::Kubeconfig(_) | Self::Key { .. } => false,
@@ -91,7 +91,7 @@ impl ApiError {
     }
 }
 
-/// A client for the API server that a kubeconfig names.
+/// A client for the API server. The server's address comes from a kubeconfig.
 pub(super) struct Api {
     client: HttpsClient,
     server: String,
@@ -128,7 +128,7 @@ struct NodeMetadata {
     name: String,
 }
 
-/// The error message in an answer.
+/// The body of an error response from the API server.
 #[derive(Deserialize)]
 struct Refusal {
     message: String,

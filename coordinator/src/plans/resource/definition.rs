@@ -1,5 +1,5 @@
-//! The definition of the custom resource. It is generated from the types with which the coordinator
-//! reads documents and writes their status.
+//! The `CustomResourceDefinition` of `UpgradePlan`. It is generated from the coordinator's Rust
+//! types for documents and their status.
 
 use schemars::generate::SchemaSettings;
 use serde_json::{Value, json};
@@ -24,8 +24,8 @@ pub fn definition() -> Value {
     let settings = SchemaSettings::draft2020_12().with(|settings| settings.inline_subschemas = true);
     let status = settings.into_generator().into_root_schema_for::<Status>().to_value();
     let mut status = structural(&status);
-    // Give new objects a default status. An object without `observedGeneration` would look complete
-    // to tools that read the status.
+    // Give new objects a default status. Without `observedGeneration` in the status, other tools
+    // would assume that the object's upgrade is complete.
     if let Some(fields) = status.as_object_mut() {
         let unseen = json!({ "observedGeneration": -1, "phase": "Waiting", "conditions": [] });
         fields.insert("default".to_owned(), unseen);

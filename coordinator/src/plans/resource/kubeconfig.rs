@@ -22,11 +22,13 @@ pub(super) enum KubeconfigError {
     #[error("{} does not exist; docs/objects.md says how to create it", .0.display())]
     Missing(PathBuf),
     #[error(
-        "{} has credentials, but users other than its owner can read it: run `chown liftlock: {}` and `chmod 0600 {}`",
+        "{} contains credentials, but users other than its owner can read it: run `chown liftlock: {}` \
+         and `chmod 0600 {}`",
         .0.display(), .0.display(), .0.display()
     )]
     Open(PathBuf),
-    /// The content is invalid or not supported. The text never contains a secret.
+    /// The kubeconfig's content is invalid or not supported. The error message never contains a
+    /// secret.
     #[error("cannot use the kubeconfig {}: {why}", path.display())]
     Unusable { path: PathBuf, why: String },
 }

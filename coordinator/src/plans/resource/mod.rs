@@ -1,17 +1,19 @@
-//! Follows the `UpgradePlan` objects in the cluster (`liftlock serve --plans-kubeconfig FILE`):
-//! starts the upgrade of each object once, and writes the result into the object's status.
+//! Follows the `UpgradePlan` objects in the cluster (`liftlock serve --plans-kubeconfig FILE`). For
+//! each object, the coordinator starts the upgrade once, and writes the result into the object's
+//! status.
 //!
-//! The kubeconfig is the coordinator's only access to the cluster. It allows only what this module
-//! needs (deploy/kubernetes/rbac.yaml), and no part of a rollout uses it.
+//! The kubeconfig is the coordinator's only access to the cluster. It grants only the permissions
+//! that this module needs (deploy/kubernetes/rbac.yaml). The rollout itself never uses the
+//! kubeconfig.
 //!
-//! The coordinator does not watch the objects, but lists them at every check. This costs little,
-//! because there are only a few of them. A watch would be less reliable: while API servers restart,
-//! a broken watch looks like a watch without changes. If an API server does not answer because it
-//! is being upgraded, the next check tries again.
+//! The coordinator polls the objects instead of using a Kubernetes watch. Polling costs little,
+//! because there are only a few objects. A watch would be less reliable: it can break while API
+//! servers restart, and the coordinator could not tell a broken watch from an idle one. If an API
+//! server does not answer because it is being upgraded, the next poll tries again.
 //!
-//! When an object starts a rollout, the coordinator stores the object's uid in the same batch as
-//! the rollout. The object's status shows the start too. So no upgrade starts twice, even if either
-//! the store or the status is lost.
+//! When the coordinator starts a rollout for an object, it stores the object's uid and the rollout
+//! in one atomic write. It also records the start in the object's status. Either record is enough
+//! to prevent a second start of the same upgrade.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -45,13 +47,13 @@ pub(crate) use nodes::nodes;
 use object::Object;
 use status::{Acceptance, Status};
 
-/// The time for which the API server must be unavailable before the coordinator reports this to
-/// operators. The upgrade of an API server takes less time, so it causes no report.
+/// How long the API server must be unavailable before the coordinator tells operators. The short
+/// outage during an upgrade of the API server is therefore not reported.
 const PATIENCE: Duration = Duration::from_mins(2);
 
-/// How long the coordinator waits before it writes an object's status again, after the API server
-/// has refused the status or another program has changed it. Without this pause, two coordinators
-/// that watch the same objects would keep overwriting each other's status.
+/// If the API server refuses an object's status, or another program changes the status, the
+/// coordinator waits this long before it writes the status again. Without this pause, two
+/// coordinators that watch the same objects would keep overwriting each other's status.
 const WRITE_AGAIN: Duration = Duration::from_mins(1);
 
 /// Watches the `UpgradePlan` objects of a cluster.
@@ -63,14 +65,14 @@ pub struct ResourceFollower {
     api: Option<Api>,
     /// The time at which the API server stopped answering; `None` while it answers.
     away: Option<Instant>,
-    /// The time at which the API server refused a status update, and a message about the refusal.
-    /// Operators see this message until the coordinator tries again.
+    /// When the API server refused a status update, and a message about this refusal. Operators see
+    /// the message until the coordinator retries the update.
     unwritten: Option<(Instant, String)>,
     /// For each object's uid: the status that the coordinator last wrote, and the time of that
     /// write.
     written: BTreeMap<String, (Status, Instant)>,
-    /// The end of a pause in requests that the API server has demanded. `None` if it has not
-    /// demanded a pause.
+    /// If the API server has demanded a pause in requests, the time at which this pause ends.
+    /// Otherwise `None`.
     left_alone_until: Option<Instant>,
     /// For each object's uid: the last failed attempt to start the object's upgrade.
     attempts: BTreeMap<String, Attempts>,
@@ -95,7 +97,7 @@ impl ResourceFollower {
         }
     }
 
-    /// Checks the objects regularly, and reports problems to operators.
+    /// Checks the `UpgradePlan` objects regularly, and reports problems to operators.
     pub async fn follow(mut self) {
         loop {
             self.said = self.look().await;
@@ -153,8 +155,9 @@ impl ResourceFollower {
             let path = self.kubeconfig.clone();
             blocking(move || Api::open(&path)).await?
         };
-        // The client is kept only if this request succeeds. After a failure, the next check creates
-        // a new client from the kubeconfig, because the token in that file may have been replaced.
+        // Keep the client only if this request succeeds. A failure may mean that the token in the
+        // kubeconfig has been replaced. So after a failure, the next check reads the kubeconfig
+        // again and creates a new client.
         let listed = api.list().await?;
         self.api = Some(api);
         Ok(listed)
@@ -190,11 +193,14 @@ impl ResourceFollower {
             return Acceptance::BegunElsewhere;
         }
         if object.is_deleted {
-            return Acceptance::Waiting("it is being deleted, so its upgrade does not start".to_owned());
+            return Acceptance::Waiting(
+                "this object is being deleted, so its upgrade does not start".to_owned(),
+            );
         }
         if let Some(plan) = self.keeper.unfinished() {
             let waits = format!("the rollout of plan {plan} has not ended yet");
-            // If this object started the active rollout, apply its changes to that rollout at once.
+            // If this `UpgradePlan` object started the active rollout, apply any changes in the
+            // object to that rollout at once.
             if self.keeper.rollout_of(&object.uid).is_some_and(|rollout| rollout.ended_at_ms == 0) {
                 return match attempt::edit(&self.keeper, &followed, document, hash).await {
                     Ok(()) => Acceptance::Begun,
@@ -221,8 +227,8 @@ impl ResourceFollower {
         self.keeper.acted_on(followed).filter(|acted_on| acted_on == hash)?;
         Some(match self.keeper.rollout_of(uid) {
             Some(_) => Acceptance::Begun,
-            // The store no longer has the rollout. The object's status already shows the result, so
-            // leave the status unchanged.
+            // The store no longer has the rollout. The status of the `UpgradePlan` object already
+            // shows the result, so leave the status unchanged.
             None if self.keeper.rollout_is_forgotten(uid) => Acceptance::BegunElsewhere,
             None => Acceptance::AlreadyThere,
         })
@@ -238,17 +244,17 @@ impl ResourceFollower {
         if elsewhere && object.before.ended() {
             return None;
         }
-        // The object's spec may have changed since its rollout started. In that case the status
-        // shows the rollout only while the rollout has not ended, because the rollout's result does
-        // not apply to the new spec.
+        // If the object's spec has changed since its rollout started, the rollout's result does not
+        // apply to the new spec. So after such a change, the status stops showing the rollout once
+        // the rollout has ended.
         let rollout = self.keeper.rollout_of(&object.uid);
         let rollout = rollout.filter(|rollout| *acceptance == Acceptance::Begun || rollout.ended_at_ms == 0);
         let now_ms = self.clock.unix_ms();
         let status = Status::of(acceptance, rollout.as_ref(), object.generation, &object.before, now_ms);
         let (Some(whole), Some(api)) = (object.with_status(&status), &self.api) else { return None };
         let earlier = self.written.get(&object.uid).filter(|(earlier, _)| earlier.says_the_same(&status));
-        // If another coordinator has started the rollout, that coordinator reports the progress.
-        // This coordinator then writes the status only once, and does not overwrite later changes.
+        // If another coordinator has started the rollout, the other coordinator reports the
+        // progress. In that case, write the status only once, and do not overwrite later changes.
         if earlier.is_some_and(|(_, at)| elsewhere || at.elapsed() < WRITE_AGAIN) {
             return Some(format!(
                 "another program keeps changing the status of upgradeplan {}: make sure that only one coordinator \
@@ -292,8 +298,8 @@ impl ResourceFollower {
     }
 }
 
-/// Returns [`Acceptance::Refused`] if a closed gate prevented the upgrade that an `UpgradePlan`
-/// object describes. Returns `None` if the upgrade did not start for another reason.
+/// Returns [`Acceptance::Refused`] if the upgrade of an `UpgradePlan` object did not start because
+/// a gate is closed. Returns `None` if something else prevented the start.
 fn refused(why: &NotBegun) -> Option<Acceptance> {
     let NotBegun::Refused(refusals) = why else { return None };
     let rule = refusals.first()?.rule.to_owned();

@@ -1,5 +1,5 @@
-//! Lists the Nodes of a cluster with the kubeconfig of an operator, for
-//! `liftlock token create --all-nodes`.
+//! Uses an operator's kubeconfig to list the cluster's Nodes. `liftlock token create --all-nodes`
+//! needs this list.
 
 use std::path::Path;
 

@@ -1,4 +1,5 @@
-//! An `UpgradePlan` object from the API: its document and its last status.
+//! An `UpgradePlan` object that was read from the Kubernetes API. It holds the upgrade's settings
+//! and the most recent status.
 
 use serde_json::{Map, Value, json};
 
@@ -19,7 +20,8 @@ pub(super) struct Object {
     /// The version number of the spec, from `metadata.generation`. It increases with each change of
     /// the spec.
     pub(super) generation: i64,
-    /// The creation time, RFC 3339. The upgrade of an older object starts first.
+    /// The object's creation time, in RFC 3339 format. The coordinator starts the upgrades of older
+    /// objects first.
     pub(super) created: String,
     /// True if the object was deleted and only waits for its finalizers.
     pub(super) is_deleted: bool,

@@ -6,8 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// A condition's message is cut after this many characters. A refusal can be longer in a large
-/// cluster, because it names every node.
+/// A condition's message is cut after this many characters. In a large cluster, the message of a
+/// refusal can exceed this limit, because it names every node.
 const LONGEST_MESSAGE: usize = 8192;
 
 /// The state of the upgrade.
@@ -18,7 +18,7 @@ pub(super) struct Status {
     observed_generation: i64,
     /// The state of the object or its rollout, for people. Programs should read the conditions.
     phase: Phase,
-    /// The id of the plan that is or was rolled out, for `liftlock get PLAN`.
+    /// The id of the plan that is or was rolled out. You can pass this id to `liftlock get`.
     #[serde(skip_serializing_if = "Option::is_none")]
     plan_id: Option<String>,
     /// The hash of the plan that `planId` names.
@@ -28,7 +28,7 @@ pub(super) struct Status {
     /// plan per minor version.
     #[serde(skip_serializing_if = "Option::is_none")]
     plan_version: Option<String>,
-    /// How many nodes are upgraded, and which node is being upgraded.
+    /// How many nodes have been upgraded, and which node is being upgraded now.
     #[serde(skip_serializing_if = "Option::is_none")]
     nodes: Option<Nodes>,
     /// When the rollout of the plan in `planId` started.
@@ -90,7 +90,7 @@ struct Condition {
     kind: Kind,
     /// Whether the condition holds.
     status: Is,
-    /// The reason in one word: a phase, or the gate that refuses the plan.
+    /// The reason in one word: the name of a phase, or the name of the gate that refuses the plan.
     reason: String,
     /// A message for people that explains the reason and says what to do.
     message: String,
@@ -112,7 +112,8 @@ enum Kind {
     Succeeded,
     /// The rollout needs an operator, or was rolled back after a failure.
     Degraded,
-    /// The same as `Succeeded`, but `False` while the result is unknown.
+    /// `True` if the condition `Succeeded` is `True`. `False` if `Succeeded` is `False` or
+    /// `Unknown`.
     Ready,
     /// The upgrade will continue on its own, or after an operator resumes it.
     Reconciling,
@@ -136,20 +137,21 @@ pub(super) enum Acceptance {
     /// Every node already ran the target version.
     AlreadyThere,
     /// The object's status says that its upgrade was started, but this coordinator's store has no
-    /// record of it.
+    /// record of that upgrade.
     BegunElsewhere,
     /// The object's upgrade cannot start yet. The text says why.
     Waiting(String),
     /// The document cannot be parsed, or gates refuse the upgrade.
     Refused {
-        /// The name of the first gate that prevents the upgrade, such as `api-outage` or `ApiOutage`.
+        /// The name of the first gate that prevents the upgrade, such as `api-outage`. If the name
+        /// was read from the object's status, it is in camel case, such as `ApiOutage`.
         rule: String,
         /// All reasons for the refusal.
         why: String,
     },
 }
 
-/// The previous status of an object.
+/// The previous status of an `UpgradePlan` object.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Before {
     observed_generation: i64,
@@ -159,11 +161,11 @@ pub(super) struct Before {
 /// A change of an object's state.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct News<'a> {
-    /// The reason in one word: a phase, or the gate that refuses the plan.
+    /// The reason in one word: the name of a phase, or the name of the gate that refuses the plan.
     pub(super) reason: &'a str,
     /// A description of the change, for people.
     pub(super) message: &'a str,
-    /// True if the upgrade needs an operator to continue.
+    /// True if the upgrade cannot continue until an operator acts.
     pub(super) is_warning: bool,
 }
 
@@ -195,7 +197,8 @@ impl Before {
             })
     }
 
-    /// Returns the refusal that the status shows for this generation of the object's spec.
+    /// Returns the refusal in this status, if the refusal applies to the given `generation` of the
+    /// object's spec.
     pub(super) fn refusal(&self, generation: i64) -> Option<Acceptance> {
         let accepted = self.condition(Kind::Accepted)?;
         (accepted.status == Is::False && accepted.observed_generation == generation)
@@ -337,16 +340,15 @@ fn accepted(acceptance: &Acceptance, plan: Option<&v1::Plan>) -> Verdict {
             let plan = plan.map(|plan| format!("plan {} was applied", plan.id));
             (Is::True, "Begun".to_owned(), plan.unwrap_or_else(|| "the upgrade has started".to_owned()))
         }
-        Acceptance::AlreadyThere => (
-            Is::True,
-            "AlreadyThere".to_owned(),
-            "every node already runs this version".to_owned(),
-        ),
+        Acceptance::AlreadyThere => {
+            (Is::True, "AlreadyThere".to_owned(), "every node already runs the target version".to_owned())
+        }
         Acceptance::BegunElsewhere => (
             Is::True,
             "BegunElsewhere".to_owned(),
-            "another coordinator has started it, or this one has lost its state: it starts again only after a change of its \
-             spec, or after it was deleted and created again"
+            "another coordinator has started this upgrade, or this coordinator has lost its state. The \
+             upgrade starts again only if you change the spec, or delete the UpgradePlan and create it \
+             again"
                 .to_owned(),
         ),
         Acceptance::Waiting(why) => (Is::Unknown, "Waiting".to_owned(), why.clone()),
@@ -362,7 +364,7 @@ fn progressing(phase: Phase, rollout: Option<&v1::Rollout>) -> Verdict {
         Phase::Unknown => Is::Unknown,
         _ => Is::False,
     };
-    let message = rollout.map_or_else(|| "no upgrade runs for it".to_owned(), progress);
+    let message = rollout.map_or_else(|| "no upgrade is running for this object".to_owned(), progress);
     (goes_on, word(phase), message)
 }
 
@@ -391,13 +393,13 @@ fn succeeded(acceptance: &Acceptance, phase: Phase) -> Verdict {
     // The upgrade of the current spec has not started. Any active rollout belongs to an earlier
     // spec, so ignore its result.
     if matches!(acceptance, Acceptance::Waiting(_) | Acceptance::Refused { .. }) {
-        return (Is::Unknown, word(phase), "it has not started".to_owned());
+        return (Is::Unknown, word(phase), "the upgrade has not started".to_owned());
     }
     let (is, message) = match phase {
-        Phase::Raised => (Is::True, "every node runs the version"),
+        Phase::Raised => (Is::True, "every node runs the target version"),
         Phase::Aborted => (Is::False, "an operator aborted the upgrade"),
         Phase::RolledBack => (Is::False, "every changed node was rolled back"),
-        _ => (Is::Unknown, "it has not ended"),
+        _ => (Is::Unknown, "the upgrade has not ended"),
     };
     (is, word(phase), message.to_owned())
 }
@@ -421,7 +423,7 @@ fn degraded(phase: Phase, rollout: Option<&v1::Rollout>) -> Verdict {
             (Is::True, word(phase), format!("{reason}; {todo}"))
         }
         Phase::RollingBack | Phase::RolledBack if !reason.is_empty() => (Is::True, word(phase), reason),
-        Phase::Unknown => (Is::Unknown, word(phase), "the state of its upgrade is unknown".to_owned()),
+        Phase::Unknown => (Is::Unknown, word(phase), "the state of the upgrade is unknown".to_owned()),
         _ => (Is::False, word(phase), "no operator is needed".to_owned()),
     }
 }
@@ -446,9 +448,11 @@ fn ready(acceptance: &Acceptance, phase: Phase, rollout: Option<&v1::Rollout>) -
 fn reconciling(acceptance: &Acceptance, phase: Phase, rollout: Option<&v1::Rollout>) -> Verdict {
     match (acceptance, phase) {
         (Acceptance::Waiting(why), _) => (Is::True, "Waiting".to_owned(), why.clone()),
-        (Acceptance::Refused { .. }, _) => (Is::False, "Refused".to_owned(), "it was refused".to_owned()),
+        (Acceptance::Refused { .. }, _) => {
+            (Is::False, "Refused".to_owned(), "the upgrade was refused".to_owned())
+        }
         (_, Phase::Paused) => {
-            let message = "it is paused: `liftlock resume` continues";
+            let message = "the rollout is paused: to continue it, run `liftlock resume`";
             (Is::True, word(phase), message.to_owned())
         }
         _ => {
@@ -469,7 +473,8 @@ fn stalled(acceptance: &Acceptance, phase: Phase, rollout: Option<&v1::Rollout>)
         (_, Phase::Aborted | Phase::RolledBack) => {
             let (_, reason, message) = succeeded(acceptance, phase);
             let message = format!(
-                "{message}; it starts again only after a change of its spec, or after it was deleted and created again"
+                "{message}; the upgrade starts again only if you change the spec, or delete the \
+                 UpgradePlan and create it again"
             );
             (Is::True, reason, message)
         }
@@ -477,13 +482,14 @@ fn stalled(acceptance: &Acceptance, phase: Phase, rollout: Option<&v1::Rollout>)
     }
 }
 
-/// The name of a phase as the reason of a condition, such as `BetweenStops`. Reasons must not have
-/// dashes.
+/// Converts a phase to the `reason` field of a Kubernetes condition, such as `BetweenStops`. This
+/// field must not contain dashes.
 fn word(phase: Phase) -> String {
     format!("{phase:?}")
 }
 
-/// The name of a gate as the reason of a condition: `api-outage` becomes `ApiOutage`.
+/// Converts a gate's name to the `reason` field of a Kubernetes condition: `api-outage` becomes
+/// `ApiOutage`.
 fn in_camel_case(rule: &str) -> String {
     rule.split('-')
         .flat_map(|part| {

@@ -83,7 +83,7 @@ fn conditions(status: &Value) -> Vec<String> {
 
 // Invariant: PLAN-4
 #[test]
-fn custom_resource_definition_in_deploy_matches_the_code() {
+fn checked_in_crd_file_matches_the_generated_crd() {
     let printed = serde_saphyr::to_string(&definition()).unwrap();
     let kept = include_str!("../../../../deploy/kubernetes/upgradeplans.yaml");
     assert_eq!(printed, kept, "liftlock schema --crd > deploy/kubernetes/upgradeplans.yaml");
@@ -138,8 +138,8 @@ fn custom_resource_definition_has_a_valid_structural_schema() {
         assert_eq!(schema.pointer(part).unwrap()["x-kubernetes-preserve-unknown-fields"], true, "{part}");
     }
     let status = schema.pointer("/properties/status").unwrap();
-    // The schema has only one default value: the status of a new object. This status says that the
-    // upgrade is not complete, and it has all required fields.
+    // The schema has only one default value: the status of a new object. The default status
+    // contains all required fields, and says that the upgrade is not complete.
     let unseen = json!({"observedGeneration": -1, "phase": "Waiting", "conditions": []});
     assert_eq!(status["default"], unseen);
     assert_eq!(status["required"], json!(["observedGeneration", "phase", "conditions"]));
@@ -162,7 +162,7 @@ fn labels_of_an_upgrade_plan_object_do_not_change_its_hash() {
 
 // Invariant: PLAN-4
 #[test]
-fn refusal_names_the_unknown_field_of_an_object() {
+fn error_names_the_unknown_field_in_an_upgradeplan_object() {
     let why = |spec: Value| object(&spec).document.unwrap_err();
     let error = why(json!({"toVersion": "v1.20.2", "policy": {"acepted": ["api-outage"]}}));
     assert!(error.starts_with("spec.policy.acepted: unknown field; known fields: "), "{error}");
@@ -175,7 +175,7 @@ fn refusal_names_the_unknown_field_of_an_object() {
 }
 
 #[test]
-fn object_with_invalid_metadata_is_refused() {
+fn upgradeplan_object_with_invalid_metadata_is_refused() {
     for (field, value, why) in [
         ("name", json!("../etcd"), "is not a valid name"),
         ("uid", json!("a/b"), "is not a valid uid"),
@@ -190,7 +190,7 @@ fn object_with_invalid_metadata_is_refused() {
 }
 
 #[test]
-fn status_of_a_refused_upgrade_plan_object_lists_all_reasons_for_the_refusal() {
+fn status_of_a_refused_upgradeplan_object_lists_all_reasons_for_the_refusal() {
     let refused = Acceptance::Refused {
         rule: "api-outage".to_owned(),
         why: "api-outage: one member; drain-only-node: one worker".to_owned(),
@@ -215,7 +215,7 @@ fn status_of_a_refused_upgrade_plan_object_lists_all_reasons_for_the_refusal() {
 }
 
 #[test]
-fn status_shows_the_progress_and_whether_an_operator_is_needed() {
+fn upgradeplan_status_shows_the_progress_and_whether_an_operator_must_act() {
     let of =
         |phase, reason| status(&Acceptance::Begun, Some(&rollout(phase, reason)), &Before::default(), NOW_MS);
     let running = of(v1::RolloutPhase::Running, "");
@@ -349,7 +349,7 @@ fn flux_and_argo_cd_report_success_only_when_every_node_is_upgraded() {
 }
 
 #[tokio::test]
-async fn no_upgrade_starts_for_an_object_that_is_being_deleted() {
+async fn upgradeplan_object_that_is_being_deleted_starts_no_upgrade() {
     let mut follower = unconnected(Path::new("/nowhere"));
     let mut deleted = listed(&json!({"toVersion": "v1.20.2"}));
     deleted["metadata"]["deletionTimestamp"] = json!("2026-01-01T12:00:00Z");
@@ -358,7 +358,8 @@ async fn no_upgrade_starts_for_an_object_that_is_being_deleted() {
     assert!(matches!(&acceptance, Acceptance::Waiting(why) if why.contains("deleted")), "{acceptance:?}");
 }
 
-/// While the new spec waits, the object's status must not report success.
+/// If the spec of an `UpgradePlan` changes during a rollout, the change waits until that rollout
+/// ends. Meanwhile the object's status must not report success.
 #[test]
 fn changed_upgradeplan_is_shown_as_waiting_while_the_previous_rollout_runs() {
     let waiting = Acceptance::Waiting("the rollout of plan p-0123456789ab has not ended yet".to_owned());
@@ -380,9 +381,9 @@ fn unchanged_status_is_not_written_again() {
     };
     let first = of(v1::RolloutPhase::Preparing, &Before::default(), NOW_MS);
     let written = object(&json!({"toVersion": "v1.20.2"})).with_status(&first).unwrap();
-    // The coordinator writes the object back with the metadata that it got from listing the
-    // objects. The API server then reports a conflict if another program has changed the object in
-    // the meantime.
+    // When the coordinator updates the object, it sends back the metadata that it read when it
+    // listed the objects. This lets the API server report a conflict if another program has changed
+    // the object in the meantime.
     assert_eq!(written["metadata"], listed(&json!({}))["metadata"]);
     let known = Object::read(written.clone()).unwrap();
     assert_eq!(known.with_status(&of(v1::RolloutPhase::Preparing, &known.before, NOW_MS + 60_000)), None);
@@ -414,7 +415,7 @@ fn invalid_parts_of_the_status_of_an_upgradeplan_are_ignored() {
 }
 
 #[test]
-fn long_message_is_shortened_to_fit_into_a_condition() {
+fn long_message_is_shortened_to_fit_into_a_status_condition() {
     let why = "é".repeat(100_000);
     let refused = Acceptance::Refused { rule: "downgrade".to_owned(), why };
     let status = status(&refused, None, &Before::default(), NOW_MS);
@@ -477,8 +478,8 @@ async fn upgrade_started_by_another_coordinator_is_not_started_again() {
             "Stalled False Unknown"
         ]
     );
-    // The coordinator does try to start the upgrade if the object's spec has changed, or if the
-    // object was never accepted.
+    // If the object's spec has changed, or if the object was never accepted, the coordinator tries
+    // to start the upgrade.
     let edited = Object { generation: 4, ..told.clone() };
     let tried =
         |acceptance| matches!(acceptance, Acceptance::Refused { rule, .. } if rule == "no-control-plane");

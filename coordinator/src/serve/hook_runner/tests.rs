@@ -87,7 +87,7 @@ async fn hook_command_does_not_inherit_the_coordinators_environment() {
 }
 
 #[tokio::test]
-async fn failed_command_is_reported_with_its_status_and_last_output() {
+async fn error_of_a_failed_hook_command_shows_the_exit_status_and_the_last_output_lines() {
     let folder = tempfile::tempdir().unwrap();
     let hooks = program(
         folder.path(),
@@ -180,8 +180,8 @@ fn invalid_hooks_in_the_configuration_are_refused_when_the_coordinator_starts() 
         ("[x]\ncommand = []", "must be the absolute path"),
         ("[x]\n", "either command or url"),
         ("[x]\ncommand = ['/x']\nurl = 'https://a/'", "either command or url"),
-        ("[x]\ncommand = ['/x']\nca-file = '/y'", "work only with url"),
-        ("[x]\nurl = 'ftp://a/s3cret'", "use https://"),
+        ("[x]\ncommand = ['/x']\nca-file = '/y'", "work only with `url`"),
+        ("[x]\nurl = 'ftp://a/s3cret'", "use an https://"),
         ("[x]\nurl = 'https://me:s3cret@a/'", "without a user name"),
         ("[x]\nurl = 'http://a/s3cret'\nbearer-token-file = '/y'", "would send the token unencrypted"),
         ("[X]\ncommand = ['/x']", "is not a hook name"),
@@ -192,7 +192,8 @@ fn invalid_hooks_in_the_configuration_are_refused_when_the_coordinator_starts() 
     assert!(toml::from_str::<HookTargets>("[x]\nshell = true").is_err());
 }
 
-/// Calls a hook on a server that gives this answer. The URL contains a secret.
+/// Calls an HTTP hook on a test server. The server responds with `answer`. The hook's URL contains
+/// a secret.
 async fn call_url(answer: String) -> Result<(), HookError> {
     let address = http(move |_| answer.clone()).await;
     let order = before_w1(Target::Url(format!("http://{address}/T0/s3cret")));
@@ -224,7 +225,7 @@ async fn hook_succeeds_with_status_2xx_even_if_the_answer_is_too_long() {
     }
 }
 
-/// In this test, the server repeats the secret in its answer.
+/// In this test, the HTTP server's error response quotes the secret part of the URL.
 #[tokio::test]
 async fn hook_error_never_shows_the_secret_part_of_the_url() {
     for words in ["Cannot POST /T0/s3cret", "no such hook: s3cret", "/T0/s3cret?"] {
@@ -237,7 +238,7 @@ async fn hook_error_never_shows_the_secret_part_of_the_url() {
 }
 
 #[test]
-fn hook_is_told_what_the_plan_does_to_its_node() {
+fn hook_gets_an_environment_variable_that_says_that_its_node_leaves_the_cluster() {
     let mut order = before_w1(by_name());
     let of = |order: &HookOrder| {
         variables(order).into_iter().find(|(name, _)| *name == "LIFTLOCK_PART").map(|(_, part)| part)
@@ -283,7 +284,7 @@ async fn https_hook_fails_if_the_server_certificate_is_not_trusted() {
 
 // Invariant: HOOK-5
 #[tokio::test]
-async fn url_that_the_configuration_no_longer_allows_is_not_called() {
+async fn hook_is_not_called_if_the_configuration_no_longer_allows_its_url() {
     let order = before_w1(Target::Url(format!("http://{}/s3cret", closed_port().await)));
     let error = Hooks::default().call(&order).await.unwrap_err().to_string();
     assert!(error.contains("hook-urls") && !error.contains("s3cret"), "{error}");
@@ -291,7 +292,7 @@ async fn url_that_the_configuration_no_longer_allows_is_not_called() {
 
 // Invariant: HOOK-6
 #[tokio::test]
-async fn coordinator_delegates_hook_commands_to_the_hook_service_if_its_socket_is_configured() {
+async fn hook_service_runs_the_hook_commands_if_a_hook_socket_is_configured() {
     let folder = tempfile::tempdir().unwrap();
     let (socket, ran) = (folder.path().join("socket"), folder.path().join("ran"));
     let script = format!("touch {}; echo \"no, $LIFTLOCK_NODE\"; exit 3", ran.display());

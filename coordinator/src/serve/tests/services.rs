@@ -182,12 +182,12 @@ async fn wrong_or_used_token_is_refused() {
     assert_fails(served.enroll(&token, "cp2").await, &["made for node cp1"]);
     served.enroll(&token, "cp1").await.unwrap();
     let Err(EnrollmentError::Refused { status, .. }) = served.enroll(&token, "cp1").await else { panic!() };
-    assert!(status.message().contains("used already"), "{status}");
+    assert!(status.message().contains("already used"), "{status}");
     assert_code(Code::AlreadyExists, [*status]);
 }
 
 #[tokio::test]
-async fn certificate_of_another_coordinator_is_refused() {
+async fn client_certificate_issued_by_another_coordinator_is_refused() {
     let (ours, theirs) = (Served::start().await, Served::start().await);
     let foreign = Identity { ca_pem: ours.local().ca_pem, ..theirs.local() };
     // In TLS 1.3, the client finishes its side of the handshake before it learns that the server
@@ -312,7 +312,7 @@ async fn session_with_an_invalid_first_message_ends_with_an_error() {
 }
 
 #[tokio::test]
-async fn agent_renews_its_certificate_over_its_session() {
+async fn agent_can_renew_its_certificate_over_its_existing_connection() {
     let served = Served::start().await;
     let cp1 = served.identity(v1::Subject::Node, "cp1").await;
     let mut agent = served.session(&cp1, hello("cp1")).await.unwrap();
@@ -392,8 +392,8 @@ async fn lease_survives_a_restart_of_the_coordinator() {
     assert_eq!(granted(&mut agent).await, grant);
 }
 
-/// Returns the next message to cp1's agent, but skips `MarkNodes` messages. Confirms each skipped
-/// message, because the coordinator grants no lease before this confirmation.
+/// Returns the next message to cp1's agent that is not `MarkNodes`. Acknowledges each `MarkNodes`
+/// message, because the coordinator waits for the acknowledgement before it grants a lease.
 async fn heard(agent: &mut Agent) -> Told {
     loop {
         match agent.hear().await {
@@ -428,8 +428,8 @@ async fn answered<T>(agent: &mut Agent, call: impl Future<Output = T>) -> (T, Ve
     }
 }
 
-/// Waits until the agent receives a lease. The coordinator first checks the gates with new facts
-/// and updates the taint of the nodes.
+/// Waits until the agent receives a lease. Before the coordinator grants the lease, it requests new
+/// facts, checks the gates, and updates the taint of the nodes.
 async fn granted(agent: &mut Agent) -> v1::Grant {
     loop {
         match heard(agent).await {
@@ -560,10 +560,10 @@ async fn hello_message_from_a_revoked_agent_is_refused() {
     let token = served.token(v1::Subject::Node, "cp1").await;
     let mut agent = served.silent_session(&served.enroll(&token, "cp1").await.unwrap()).await.unwrap();
     served.revoke(token).await;
-    // This `Hello` reports an unknown fencing token. If the coordinator accepted the message, it
-    // would record the token in its history.
+    // This `Hello` reports a fencing token that the coordinator has never issued. If the
+    // coordinator accepted the message, this fencing token would appear in the history.
     let late = v1::Hello { step_list_version: STEP_LIST_VERSION, highest_token: 99, ..v1::Hello::default() };
-    // The coordinator may have closed the connection already.
+    // Ignore an error, because the coordinator may have closed the connection already.
     let _ = agent.said.send(says("cp1", Said::Hello(late))).await;
     assert!(agent.heard.message().await.is_err(), "the coordinator has welcomed the agent");
     let history = served.operator(&served.local()).await.history(v1::HistoryRequest::default()).await;
@@ -571,7 +571,7 @@ async fn hello_message_from_a_revoked_agent_is_refused() {
 }
 
 #[tokio::test]
-async fn stream_without_a_hello_is_closed() {
+async fn coordinator_closes_a_stream_if_the_agent_sends_no_hello_message() {
     let served = Served::start().await;
     let cp1 = served.identity(v1::Subject::Node, "cp1").await;
     let mut agent = served.silent_session(&cp1).await.unwrap();

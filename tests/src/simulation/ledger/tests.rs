@@ -1,5 +1,5 @@
-//! Tests the ledger's rules about leases with invented rollout histories. Each rule must report a
-//! history that breaks the rule, and accept a similar history that does not.
+//! Uses invented rollout histories to test the ledger's rules about leases. Each rule must reject a
+//! history that violates it, and must accept a similar history without the violation.
 
 use liftlock::core::cluster::edits::RewrittenFiles;
 use liftlock::core::rollout::{Lease, Progress, Timings};
@@ -107,8 +107,8 @@ fn only_workers_in_the_same_pool_and_zone_may_hold_leases_together() {
     assert_eq!(forged.would(4, leased(3)), [Law::OneLease], "w4 is in another pool");
 }
 
-/// While a control plane or a canary is upgraded, or a node is rolled back, no other node may have
-/// a lease.
+/// No other node may have a lease during the upgrade of a control plane or a canary, or during the
+/// rollback of a node.
 #[test]
 fn control_plane_upgrade_must_not_overlap_with_another_lease() {
     let mut forged = Forged::under(bounds());
@@ -140,7 +140,7 @@ fn failed_workers_count_as_unavailable() {
 }
 
 #[test]
-fn lease_during_the_soak_time_breaks_an_invariant() {
+fn simulation_reports_a_violation_if_a_lease_is_granted_during_the_soak_time() {
     let mut canary = bounds();
     canary.pools[0].canary = Some(Canary { nodes: 1, soak_seconds: 60 });
     let mut forged = Forged::under(canary);
@@ -153,7 +153,7 @@ fn lease_during_the_soak_time_breaks_an_invariant() {
 }
 
 #[test]
-fn lease_during_the_pause_between_pools_breaks_an_invariant() {
+fn lease_granted_during_the_pause_between_pools_is_reported_as_a_violation() {
     let mut pause = bounds();
     pause.pools[0].pause_after = true;
     let mut forged = Forged::under(pause);
@@ -168,7 +168,7 @@ fn lease_during_the_pause_between_pools_breaks_an_invariant() {
 }
 
 #[test]
-fn ledger_reports_a_lease_granted_after_too_many_failures() {
+fn lease_granted_despite_an_exceeded_failure_budget_is_reported_as_a_violation() {
     let mut forged = Forged::under(bounds());
     assert_eq!(forged.then(3, failed()), []);
     assert_eq!(forged.would(1, leased(2)), [Law::FailuresBorne], "the budget allows no failure");
@@ -200,7 +200,7 @@ fn skipped_node_must_be_rolled_back_before_another_node_gets_a_lease() {
 }
 
 #[test]
-fn lease_outside_of_the_maintenance_windows_breaks_an_invariant() {
+fn simulation_reports_a_violation_if_a_lease_could_outlast_its_maintenance_window() {
     let mut forged = Forged::under(Bounds { windows: true, ..bounds() });
     let at = |token, minutes: u64| {
         let lease = Lease { token: FencingToken(token), granted_at_ms: minutes * 60_000 };

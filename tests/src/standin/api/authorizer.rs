@@ -18,8 +18,8 @@ pub struct Attributes<'a> {
     pub namespace: &'a str,
     /// The object's name; empty for lists.
     pub name: &'a str,
-    /// The node name that the request's field selector asks for: the value of `spec.nodeName` or,
-    /// in a request for Nodes, of `metadata.name`.
+    /// The node name in the request's field selector. In a request for Nodes, this is the value of
+    /// `metadata.name`. In other requests, it is the value of `spec.nodeName`.
     pub selected: Option<&'a str>,
 }
 
@@ -36,9 +36,9 @@ pub fn node_of(subject: &Subject) -> Option<&str> {
 /// The group of kubeadm's bootstrap tokens.
 pub const BOOTSTRAPPERS: &str = "system:bootstrappers:kubeadm:default-node-token";
 
-/// Whether a client with a bootstrap token may make this request. The roles are kubeadm's:
-/// `kubeadm:get-nodes`, `kubeadm:nodes-kubeadm-config`, `kubeadm:kubelet-config` and
-/// `kubeadm:kubeadm-certs`.
+/// Whether a client with a bootstrap token may make this request. Such a client has the permissions
+/// of these RBAC roles, which kubeadm creates: `kubeadm:get-nodes`, `kubeadm:nodes-kubeadm-config`,
+/// `kubeadm:kubelet-config` and `kubeadm:kubeadm-certs`.
 fn may_bootstrap(request: Attributes<'_>) -> bool {
     request.verb == "get"
         && match request.resource {

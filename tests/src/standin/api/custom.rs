@@ -17,7 +17,8 @@ pub struct Custom {
 }
 
 impl Custom {
-    /// Finds the served version of a resource in the cluster's `CustomResourceDefinition` objects.
+    /// Looks up a custom resource in the cluster's `CustomResourceDefinition` objects. Returns
+    /// `None` unless the resource is served in this `version`.
     pub fn find(objects: &Objects, group: &str, version: &str, resource: &str) -> Option<Self> {
         let name = format!("{resource}.{group}");
         let definition = objects.get(&Key::new("customresourcedefinitions", "", &name))?;
@@ -159,7 +160,7 @@ mod tests {
         let written = custom.update(&objects, &key, written, true).unwrap();
         assert_eq!((&written["status"], &written["spec"]), (&json!({"phase": "y"}), &json!({"a": 1})));
         assert_eq!(written["metadata"]["generation"], 1);
-        // This update is based on an old version of the object.
+        // This update fails with a conflict, because it is based on an old version of the object.
         assert_eq!(custom.update(&objects, &key, made, true).unwrap_err().code, 409);
         let mut other = written;
         other["spec"] = json!({"b": 2});

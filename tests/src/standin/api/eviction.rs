@@ -90,8 +90,9 @@ fn own_pod(
 }
 
 /// Checks whether the disruption budgets allow the eviction of a pod. A pending pod can always be
-/// evicted. A pod that two budgets select cannot be evicted. A pod that one budget selects can be
-/// evicted if the pod is not ready or the budget allows it.
+/// evicted. For other pods, the number of budgets that select the pod matters. With several
+/// budgets, the eviction is refused. With one budget, the pod can be evicted if the pod is not
+/// ready or if the budget allows the eviction.
 fn within_budget(objects: &Objects, namespace: &str, pod: &Value) -> Result<(), Failure> {
     if text(pod, "/status/phase") == Some("Pending") {
         return Ok(());
@@ -134,7 +135,7 @@ pub fn count(objects: &Objects, budget: &Value) -> (usize, usize, usize) {
     (usize::try_from(needed).unwrap_or(usize::MAX), healthy, pods.len())
 }
 
-/// Whether a pod has all labels of a selector.
+/// Whether a pod has all the labels that `selector` requires.
 pub fn selects(selector: Option<&Value>, pod: &Value) -> bool {
     let Some(wanted) = selector.and_then(Value::as_object) else {
         return false;

@@ -479,7 +479,8 @@ fn event(change: &Change) -> String {
     format!("{}\n", json!({"type": change.kind, "object": change.object}))
 }
 
-/// Adds or removes the taint of a cordoned Node, as the node lifecycle controller does.
+/// Adds the taint `node.kubernetes.io/unschedulable` if the Node is cordoned, and removes it
+/// otherwise. The real node lifecycle controller does the same.
 pub(crate) fn taint_if_unschedulable(node: &mut Value) {
     const TAINT: &str = "node.kubernetes.io/unschedulable";
     let cordoned = node.pointer("/spec/unschedulable") == Some(&json!(true));

@@ -109,7 +109,7 @@ impl Etcd {
         Ok(self.runtime.block_on(self.client.member_list(request))?.into_inner().members)
     }
 
-    /// Adds a node's member to etcd, unless it exists.
+    /// Adds the node to etcd as a member, unless it is a member already.
     pub(super) fn add(&mut self, facts: &NodeFacts) -> Result<()> {
         if self.id_of(facts).is_err() {
             let added = MemberAddRequest { peer_urls: vec![peer_url(facts)], is_learner: false };

@@ -59,8 +59,8 @@ fn update(call: &Call) -> Result<()> {
     if answered { Ok(()) } else { Err(exit(FAILED, "")) }
 }
 
-/// Takes dpkg's lock as apt does. It waits as long as `DPkg::Lock::Timeout` allows, and prints a
-/// message once a second.
+/// Takes dpkg's lock in the same way as apt. Waits for the lock for up to `DPkg::Lock::Timeout`
+/// seconds, and prints a message once a second while it waits.
 fn lock(call: &Call) -> Result<File> {
     let path = call.node.at("/var/lib/dpkg/lock-frontend");
     let file = File::options().create(true).append(true).open(&path)?;
@@ -93,8 +93,9 @@ fn lock(call: &Call) -> Result<File> {
     ))
 }
 
-/// Locks the folder with apt's package lists or with its downloaded packages. apt never waits for
-/// these two locks, whatever its options are.
+/// Locks `folder`, which is the folder with apt's package lists or the folder with its downloaded
+/// packages. If the folder is already locked, fails at once: the real apt never waits for these two
+/// locks, whatever options it is given.
 fn lock_folder(call: &Call, folder: &str) -> Result<File> {
     let path = call.node.at(folder).join("lock");
     let file = File::options().create(true).append(true).open(&path)?;
@@ -235,7 +236,7 @@ fn print_uris(call: &Call, packages: &[&str]) -> Result<()> {
     for (name, version) in selected(call, packages)? {
         let archive = archive_name(&name, &version);
         let content = fs::read(repository.join(&archive))?;
-        // apt prints the strongest of the checksums in the repository.
+        // apt prints the strongest checksum that the repository provides.
         let checksum = if repository.join(WITHOUT_SHA512).exists() {
             format!("SHA256:{}", sha256(&content))
         } else {

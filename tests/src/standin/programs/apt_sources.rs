@@ -9,8 +9,8 @@ use super::repositories::{self, SPLIT, offers};
 use super::{Call, err, out};
 use crate::standin::packages::{LISTS, Repository};
 
-/// Returns the path that this apt call passes to `option`. If the call does not set the option,
-/// returns the default path `usual`.
+/// Returns the value of the apt option `option` in this call, as a path. If the call does not set
+/// the option, returns the default path `usual`.
 fn place(call: &Call, option: &str, usual: &str) -> Utf8PathBuf {
     let named = format!("{option}=");
     let found = call.arguments.iter().find_map(|argument| Some(argument.split_once(&named)?.1));

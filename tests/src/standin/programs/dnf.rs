@@ -53,7 +53,7 @@ fn repositories(call: &Call) -> Result<Vec<String>> {
     lines(&named.unwrap_or_else(|| call.node.at("/etc/yum.repos.d")))
 }
 
-/// The cache of a repository. dnf names it after the repository's URL.
+/// The path of a repository's cache. dnf derives the cache's name from the repository's URL.
 fn kept(call: &Call, minor: u16) -> Utf8PathBuf {
     call.node.at(&format!("/var/cache/dnf/v1.{minor}"))
 }

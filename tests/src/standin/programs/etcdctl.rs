@@ -45,7 +45,7 @@ fn restore(call: &Call, snapshot: &str) -> Result<()> {
     fs::write(member.join("snap/db"), database)?;
     let found = Sha256::digest(database);
     if found.as_slice() != said {
-        // Go prints bytes as `[203 189 18]`.
+        // Format the bytes as Go does, for example `[203 189 18]`.
         let list = |bytes: &[u8]| format!("{bytes:?}").replace(',', "");
         return Err(failed(&format!("expected sha256 {}, got {}", list(said), list(&found))));
     }

@@ -210,18 +210,19 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Reads the kubelets' configuration from its `ConfigMap`. `configuration` is kubeadm's cluster
-/// configuration. Its Kubernetes version determines the name of the `ConfigMap`.
+/// Reads the kubelet configuration from its `ConfigMap`. `configuration` is kubeadm's
+/// `ClusterConfiguration`. Its Kubernetes version determines the name of the `ConfigMap`.
 pub(super) fn kubelet_configuration(api: &Api, configuration: &str) -> Result<String> {
     let release = Release(setting(configuration, "kubernetesVersion").context("no version")?.parse()?);
     let path = Utf8Path::new(CONFIG).with_file_name(release.kubelet_config_map());
-    // The `ConfigMap` may be missing: an interrupted upgrade may have written the new version to
-    // kubeadm-config before it created the kubelets' `ConfigMap` for that version.
+    // The kubelets' `ConfigMap` may be missing. An upgrade may have been interrupted after writing
+    // the new version to kubeadm-config, but before creating the `ConfigMap` for that version.
     let map = api.get(path.as_str()).unwrap_or_default();
     Ok(upgraded_kubelet_config(release, text(&map, "/data/kubelet").unwrap_or_default()))
 }
 
-/// The hash of a static pod, which the kubelet writes into its mirror pod.
+/// Returns a static pod's hash from its mirror pod. The kubelet writes this hash into an annotation
+/// of the mirror pod.
 fn hash(pod: &Value) -> Option<String> {
     text(pod, "/metadata/annotations/kubernetes.io~1config.hash").map(str::to_owned)
 }

@@ -73,9 +73,9 @@ impl Call {
         None
     }
 
-    /// Returns the Kubernetes release of `package`. If the running program comes from a copy of the
-    /// package that was unpacked into a folder, the result is the release of that copy. Otherwise
-    /// it is the installed release.
+    /// Returns the Kubernetes release of `package`. Normally this is the installed release. But if
+    /// the running program belongs to an unpacked copy of the package, this function returns the
+    /// release of that copy.
     fn release(&self, package: &str) -> Result<Release> {
         let beside =
             self.program.parent().and_then(Utf8Path::parent).map(|usr| usr.join("lib/standin").join(package));
@@ -175,8 +175,8 @@ fn run(program: Utf8PathBuf, arguments: Vec<String>) -> Result<()> {
 
 /// Replaces this process with another program (`exec`). The program is killed when its parent dies.
 ///
-/// This function also blocks `SIGXFSZ`. Some tests limit the file size to make a write fail, and
-/// the signal would kill the program when it reaches that limit.
+/// This function also blocks `SIGXFSZ`. Some tests limit the file size to make a write fail. Unless
+/// it is blocked, the signal kills the program when a file reaches that limit.
 fn become_program(argv: &[String]) -> Result<()> {
     _ = SigSet::from(Signal::SIGXFSZ).thread_block();
     _ = nix::sys::prctl::set_pdeathsig(Signal::SIGKILL);

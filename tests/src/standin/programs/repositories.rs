@@ -1,5 +1,5 @@
-//! Code that the stand-in package managers share. It handles package files, and repositories that
-//! each offer one minor version.
+//! Code that the stand-in package managers share. It handles package files and the separate
+//! repositories for each Kubernetes minor version.
 
 use std::fs;
 
@@ -52,8 +52,8 @@ pub(super) fn of_file(path: &str) -> Option<(String, String)> {
 }
 
 /// Resolves each argument of a package manager to the name and version of a package. An argument is
-/// either a package file, or a name with a version prefix, such as `kubeadm=1.31.2`. The error is
-/// the first argument that matches no package.
+/// either a package file, or a name with a version prefix, such as `kubeadm=1.31.2`. Returns `Err`
+/// with the first argument that matches no package.
 pub(super) fn selected<'a>(
     known: &Repository,
     words: &[&'a str],

@@ -55,7 +55,7 @@ fn show(call: &Call, unit: &str, state: &UnitState) {
     line("SubState", &state.sub);
 }
 
-/// Prints the log of liftlock-agent. The journal of a stand-in node has no other log.
+/// Prints the log of liftlock-agent. A stand-in node has no logs for other systemd units.
 pub(super) fn journalctl(call: &Call) {
     if call.value(&["--unit"]) == Some("liftlock-agent.service") {
         out(std::fs::read_to_string(call.node.agent_log()).unwrap_or_default().trim_end());

@@ -1,5 +1,5 @@
-//! Tests which orders agents refuse if an attacker controls the coordinator. The attacker has
-//! copies of plans that operators have signed.
+//! Tests the agents against an attacker who controls the coordinator: which of the attacker's
+//! orders do they refuse? The attacker has copies of plans that operators have signed.
 
 use std::fs;
 
@@ -18,8 +18,9 @@ use crate::{Printed, TO, below, restart_agent, see, tree};
 
 const ALICE: &[&str] = &["alice"];
 
-/// Starts a fleet, and replaces its coordinator with the attacker's server. The agents require
-/// `signatures` signatures. Returns the fleet, that server, and the hashes of the cluster's CA.
+/// Starts a fleet, and replaces its coordinator with the attacker's server. `signatures` is the
+/// number of signatures that the agents require. Returns the fleet, the attacker's server, and the
+/// hashes of the cluster's CA.
 async fn taken(signatures: usize) -> (Fleet, Impostor, Vec<String>) {
     let mut fleet = fleet(signatures).await;
     let (ca, state) = (cluster_ca(&fleet).await, fleet.coordinator_state());
@@ -57,14 +58,14 @@ async fn agent_runs_only_steps_that_were_signed_for_its_node() {
     for (lease, why) in [
         (Forged { approval: None, ..good.clone() }, "sent no signature"),
         (Forged { steps: worse.steps.clone(), ..good.clone() }, "the list of steps does not match"),
-        (Forged { steps: worse.steps, ..with(rewritten) }, "but has 0"),
+        (Forged { steps: worse.steps, ..with(rewritten) }, "signatures is 0"),
         (Forged { plan: "cd".repeat(32), ..good.clone() }, "the plan does not match"),
         (signed(&share(&ca, "w2", vec![drain()]), ALICE), "the node does not match"),
         (signed(&share(&foreign_ca(), "w1", vec![drain()]), ALICE), "signed for a cluster with the CA"),
-        (signed(&own, &["mallory"]), "but has 0"),
+        (signed(&own, &["mallory"]), "signatures is 0"),
         (with(expired), "a signature has expired"),
-        (with(extended), "but has 0"),
-        (with(only_rollback), "but has 0"),
+        (with(extended), "signatures is 0"),
+        (with(only_rollback), "signatures is 0"),
     ] {
         refuses(&mut w1, &lease, why).await;
         assert!(!fleet.cluster.is_cordoned("w1"), "{why}");
@@ -95,7 +96,7 @@ async fn attacker_cannot_replay_a_signed_plan_or_start_an_unsigned_rollback() {
     assert!(fleet.cluster.is_cordoned("w1"));
 
     fleet.cluster.cordon("w1", false);
-    refuses(&mut w1, &signed(&older, ALICE), "a plan that was signed later").await;
+    refuses(&mut w1, &signed(&older, ALICE), "a plan with a newer signature").await;
     runs(&mut w1, &lease).await;
     assert!(!fleet.cluster.is_cordoned("w1"), "the node has run the same steps again");
     let both = approval(&newer, ALICE, &[Purpose::Raise, Purpose::RollBack], in_an_hour());
@@ -104,7 +105,7 @@ async fn attacker_cannot_replay_a_signed_plan_or_start_an_unsigned_rollback() {
 
 // Invariant: SIGN-3
 #[tokio::test]
-async fn rollback_needs_its_own_signature_even_if_the_agent_crashed_right_after_its_last_step() {
+async fn unsigned_rollback_of_a_completed_lease_is_refused_even_after_an_agent_crash() {
     let (mut fleet, mut impostor, ca) = taken(1).await;
     let lease = signed(&share(&ca, "w1", vec![drain()]), ALICE);
     let mut w1 = impostor.victim("w1").await.unwrap();
@@ -114,8 +115,9 @@ async fn rollback_needs_its_own_signature_even_if_the_agent_crashed_right_after_
     see("the closed journal", || closed().is_some()).await;
     fleet.kill_agent("w1").unwrap();
 
-    // Simulate a crash right after the agent wrote the journal's last record. After that record,
-    // the agent renamed the journal and set `isDone` in signed-lease.json. Undo these two changes.
+    // Simulate a crash right after the agent wrote the journal's last record. To do so, undo the
+    // two changes that the agent made after that record: it renamed the journal, and it set
+    // `isDone` in signed-lease.json.
     let (journal, last) = (closed().unwrap(), state.join("signed-lease.json"));
     fs::rename(&journal, journal.with_extension("journal")).unwrap();
     let done = fs::read_to_string(&last).unwrap();
@@ -193,14 +195,10 @@ async fn machine_refuses_to_join_a_cluster_with_a_different_ca() {
 async fn agent_refuses_to_reset_its_node_if_the_lease_omits_the_drain_or_the_etcd_check() {
     let (fleet, mut impostor, ca) = taken(0).await;
     let (mut cp1, mut w1) = (impostor.victim("cp1").await.unwrap(), impostor.victim("w1").await.unwrap());
-    refuses(&mut w1, &signed(&share(&ca, "w1", vec![reset()]), &[]), "did not order a drain").await;
+    refuses(&mut w1, &signed(&share(&ca, "w1", vec![reset()]), &[]), "lacks a drain").await;
     // The forged lease claims that the control plane cp1 is a worker. The lease also omits the step
     // that checks etcd. The agent must refuse this lease.
-    refuses(
-        &mut cp1,
-        &signed(&share(&ca, "cp1", vec![drain(), reset()]), &[]),
-        "did not order a check of etcd",
-    )
-    .await;
+    refuses(&mut cp1, &signed(&share(&ca, "cp1", vec![drain(), reset()]), &[]), "lacks a check of etcd")
+        .await;
     assert!(is_member(&fleet, "cp1") && is_member(&fleet, "w1") && !fleet.cluster.is_cordoned("cp1"));
 }

@@ -26,8 +26,8 @@ fn certificate_in(folder: &Utf8Path) -> Peer {
     Peer::of_pem(&fs::read_to_string(folder.join("cert.pem")).unwrap()).unwrap()
 }
 
-/// Restarts the agent of w1 with a certificate that was issued `hours` hours ago. Waits until the
-/// agent has a new certificate, and returns the identity with the old certificate.
+/// Restarts the agent of w1 with a certificate that was issued `hours` hours ago, and waits until
+/// the agent has renewed it. Returns the identity that the agent had before the renewal.
 async fn restart_after(fleet: &mut Fleet, hours: i64) -> Identity {
     fleet.kill_agent("w1").unwrap();
     let folder = identity_of(fleet, "w1");
@@ -84,7 +84,7 @@ async fn upgrade_continues_after_a_node_was_off_for_days() {
 }
 
 #[tokio::test]
-async fn agent_replaces_its_expired_certificate_even_if_its_join_token_was_revoked() {
+async fn agent_replaces_its_expired_certificate_even_if_its_token_file_holds_a_revoked_token() {
     let mut fleet = Fleet::start(&Shape::new(1, 1)).await.unwrap();
     let token = fleet.token(&["--node", "w1"]).await.unwrap();
     run(&fleet, &["token", "revoke", token.split('.').nth(1).unwrap()]).await;
@@ -95,7 +95,7 @@ async fn agent_replaces_its_expired_certificate_even_if_its_join_token_was_revok
 
 // Invariant: ACCESS-9
 #[tokio::test]
-async fn agent_certificate_gets_its_node_role_from_the_join_token() {
+async fn node_role_is_copied_from_the_join_token_into_the_agent_certificate() {
     let mut fleet = Fleet::without_agents(&Shape::new(1, 0)).await.unwrap();
     let token = fleet.token(&["--nodes", "cp1", "--role", "worker"]).await.unwrap();
     let file = fleet.folder().join("token");
@@ -144,7 +144,7 @@ async fn coordinator_ca_can_be_rotated_during_an_upgrade() {
 
 // Invariant: ACCESS-11
 #[tokio::test]
-async fn agents_can_connect_after_a_backup_that_predates_a_ca_rotation_is_restored() {
+async fn agents_still_connect_if_restoring_the_coordinator_undoes_a_ca_rotation() {
     let mut fleet = Fleet::start(&Shape::new(1, 1)).await.unwrap();
     let (state, saved) = (format!("--state-dir={}", fleet.coordinator_state()), fleet.folder().join("saved"));
     run(&fleet, &["backup", "--output", saved.as_str(), &state]).await;

@@ -124,15 +124,15 @@ async fn revoked_operator_cannot_log_in_with_a_token_that_they_created() {
         let login = ["login", "--token-file", file.as_str(), "--coordinator", &fleet.url()];
         fleet.cli_as(&dan, &login).await.unwrap()
     };
-    // This login usually happens in the same second as the revocation. Its certificate must work at
-    // once.
+    // The login below usually happens in the same second as the revocation. Even so, the newly
+    // issued certificate must work at once.
     log_in_with(&given).await.success().unwrap();
     fleet.cli_as(&dan, &["nodes"]).await.unwrap().success().unwrap();
     log_in_with(&own).await.stderr.must_contain(&["was revoked"]);
 }
 
 #[tokio::test]
-async fn operator_gets_no_valid_token_while_their_revocation_is_being_stored() {
+async fn token_is_revoked_too_if_its_creator_is_being_revoked_at_the_same_time() {
     let fleet = fleet(0).await;
     let mut dan = Operator::connect(&log_in(&fleet, &["--operator", "dan"]).await).await.unwrap();
     let used = fs::read_to_string(fleet.folder().join("dan")).unwrap();

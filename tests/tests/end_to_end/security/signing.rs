@@ -31,7 +31,7 @@ async fn path_ends(fleet: &Fleet) {
 }
 
 #[tokio::test]
-async fn one_signature_is_enough_for_all_stops_of_a_path_despite_crashes() {
+async fn signature_of_a_path_stays_valid_after_an_agent_and_the_coordinator_restart() {
     let mut fleet =
         Fleet::start_on(&two_stops(1, 2), Terms { signatures: 1, ..Terms::default() }).await.unwrap();
     let fault = pause_at(&fleet, "w1", &Point::KubeadmStarted);
@@ -43,7 +43,7 @@ async fn one_signature_is_enough_for_all_stops_of_a_path_despite_crashes() {
     path_ends(&fleet).await;
     proofs::everything_runs(&fleet, TO).unwrap();
     assert_eq!(events(&fleet, "plan-signed").await.len(), 1);
-    assert!(!fleet.log_of("w1").contains("without checking a signature"));
+    assert!(!fleet.log_of("w1").contains("not check the signatures of plans"));
 }
 
 // Invariant: SIGN-2
@@ -56,7 +56,11 @@ async fn rollout_waits_until_both_required_operators_have_signed() {
         .must_contain(&["no connected agent accepts"]);
     sign(&fleet, "alice", &APPLY).await;
     sign(&fleet, "alice", &["approve", "--yes"]).await;
-    until_reason(&fleet, "signatures from 2 of the keys in the node's agent.toml, but has 1").await;
+    until_reason(
+        &fleet,
+        "signatures from 2 of the keys in the node's agent.toml, but the number of valid signatures is 1",
+    )
+    .await;
     assert_eq!(leases_of(&fleet, "cp1").await, [0_u64; 0]);
     let shown = fleet.cli(&["approve", "--dry-run"]).await.unwrap().success().unwrap();
     shown.stderr.must_contain(&["v1.31.2", "local has signed the plan with SHA256:"]);
@@ -177,7 +181,7 @@ async fn doctor_lists_the_agents_that_accept_unsigned_plans() {
     sign(&fleet, "alice", &APPLY).await;
     ends(&fleet, RolloutPhase::Raised).await;
     for log in ["coordinator", "w1"] {
-        fleet.log_of(log).must_contain(&["without checking a signature"]);
+        fleet.log_of(log).must_contain(&["not check the signatures of plans"]);
     }
 }
 

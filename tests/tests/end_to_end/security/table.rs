@@ -24,9 +24,9 @@ const DOCUMENT: &str = include_str!("../../../../SECURITY.md");
 enum Goal {
     /// Make the cluster issue a bootstrap token.
     Join,
-    /// Drain or upgrade w1.
+    /// Drain or upgrade the worker `w1`.
     Change,
-    /// Reset w1.
+    /// Run `kubeadm reset` on w1.
     Remove,
 }
 
@@ -51,8 +51,8 @@ enum Taken {
     },
 }
 
-/// Generates one module with three tests for each row of the table in SECURITY.md. Each row has
-/// four arguments, in this order:
+/// For each row of the table in SECURITY.md, generates one module that contains three tests. Each
+/// row has four arguments, in this order:
 /// - the text of the row's first cell
 /// - the number of signatures that the agents require
 /// - what the attacker controls
@@ -93,13 +93,13 @@ rows! {
     network_half: "the network half of that node's agent", 0, Taken::NetworkHalf, "";
     plain_backup: "an unencrypted backup of the coordinator", 0, Taken::Backup { encrypted: false }, "";
     coordinator: "the coordinator's machine", 0, Taken::Coordinator(&[]), "";
-    signed_operator: "signed plans: an operator's login with all rights", 1,
+    signed_operator: "an operator's login with all rights (if plans must be signed)", 1,
         Taken::User(&["--operator", "otto"]), "needs valid signatures";
-    signed_network_half: "signed plans: the network half of that node's agent", 1, Taken::NetworkHalf, "but has 0";
-    signed_coordinator: "signed plans: the coordinator's machine", 1, Taken::Coordinator(&["mallory"]), "but has 0";
-    one_key_of_two: "signed plans: that machine, and one of two required keys", 2,
-        Taken::Coordinator(&["alice", "alice"]), "but has 1";
-    all_keys: "signed plans: that machine, and all required keys", 2, Taken::Coordinator(&["alice", "bob"]), "";
+    signed_network_half: "the network half of that node's agent (if plans must be signed)", 1, Taken::NetworkHalf, "signatures is 0";
+    signed_coordinator: "the coordinator's machine (if plans must be signed)", 1, Taken::Coordinator(&["mallory"]), "signatures is 0";
+    one_key_of_two: "the coordinator's machine and one of two required signing keys (if plans must be signed)", 2,
+        Taken::Coordinator(&["alice", "alice"]), "signatures is 1";
+    all_keys: "the coordinator's machine and all required signing keys (if plans must be signed)", 2, Taken::Coordinator(&["alice", "bob"]), "";
 }
 
 /// Parses the table in SECURITY.md. Returns the cells of each row.
@@ -110,7 +110,7 @@ fn table() -> Vec<Vec<&'static str>> {
 }
 
 #[test]
-fn every_row_of_the_table_in_security_md_has_tests() {
+fn every_attack_scenario_in_the_security_documentation_has_tests() {
     assert_eq!(table().iter().map(|row| row[0]).collect::<Vec<_>>(), ROWS);
     assert!(table().iter().all(|row| row.len() == 4));
 }

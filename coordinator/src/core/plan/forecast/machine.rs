@@ -37,14 +37,14 @@ pub struct Machine {
 impl Machine {
     /// Predicts how much room for pods this machine will have after it has joined in this role.
     ///
-    /// The room is the machine's resources, minus the kubelet's default reserve, minus the requests
-    /// of pods that a drain does not evict, such as `DaemonSet` pods. The requests of these pods on
-    /// the new machine are not known yet. So the forecast uses the highest values found on the
-    /// nodes that leave the cluster (`goers`).
+    /// The forecast subtracts two amounts from the machine's resources. The first is the kubelet's
+    /// default reserve. The second is the resource requests of pods that a drain does not evict,
+    /// such as `DaemonSet` pods. These requests are not known yet for the new machine. So the
+    /// forecast uses the highest values among the nodes that leave the cluster (`goers`).
     ///
-    /// A new control plane gets the taints of the control plane that it replaces. If the old
-    /// control plane has no taint, the forecast gives the new one a taint that no pod tolerates,
-    /// because kubeadm taints every new control plane.
+    /// A new control plane gets the taints of the control plane that it replaces. But kubeadm
+    /// taints every new control plane. So if the old control plane has no taint, the forecast gives
+    /// the new one a taint that no pod tolerates.
     pub(super) fn room<'a>(
         &self,
         name: &NodeName,
@@ -88,8 +88,8 @@ impl Machine {
             format!("beta.kubernetes.io/arch={architecture}"),
         ];
         if role.is_control_plane() {
-            // kubeadm sets the label `control-plane` from 1.20 on, and the label `master` before
-            // 1.24.
+            // kubeadm 1.20 and later set the label `control-plane`. Versions before 1.24 set the
+            // label `master`.
             if version.minor >= 20 {
                 labels.push("node-role.kubernetes.io/control-plane=".to_owned());
             }

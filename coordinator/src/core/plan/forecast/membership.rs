@@ -1,9 +1,9 @@
-//! Simulates plans in which machines replace nodes.
+//! Simulates plans in which new machines replace nodes.
 //!
 //! As soon as a machine has joined, pods can move to it. Nodes that will leave the cluster have a
 //! taint, so the scheduler avoids them. A drained node stays cordoned, and no pod moves to a node
-//! that has left. If a node's agent is not connected, the node is not drained. Its pods start
-//! elsewhere after its Node object has been deleted.
+//! that has left. If a node's agent is not connected, the node is not drained. The pods of such a
+//! node start elsewhere after the Node object has been deleted.
 
 use std::collections::BTreeSet;
 
@@ -17,16 +17,16 @@ use crate::core::plan::blocked;
 use crate::core::plan::membership::{Membership, ended_by};
 use crate::core::plan::path::Path;
 
-/// Returns the machines that join the cluster during this upgrade path and whose resources are
-/// unknown.
+/// Some upgrades add new machines to the cluster. Returns the new machines on `path` whose
+/// resources are unknown.
 pub(super) fn unmeasured(path: &Path, workloads: &Workloads) -> Vec<NodeName> {
     let joins = path.plans().filter_map(Membership::of).flat_map(|membership| membership.joins);
     let unknown: BTreeSet<NodeName> = joins.filter(|name| !workloads.machines.contains_key(name)).collect();
     unknown.into_iter().collect()
 }
 
-/// Simulates one plan in which machines replace nodes, and returns what happens during the drains.
-/// `number` is the position of the plan on the path, counted from 0.
+/// Simulates one plan that replaces nodes with new machines, and returns what happens during the
+/// drains. `number` is the position of the plan on the path, counted from 0.
 pub(super) fn replaced<'a>(
     simulation: &mut Simulation<'a>,
     path: &'a Path,

@@ -17,8 +17,8 @@ pub(super) type Met = (String, u32, What);
 pub(super) struct Simulation<'a> {
     pub(super) sites: BTreeMap<&'a NodeName, Site<'a>>,
     pub(super) budgets: Vec<Budget>,
-    /// For each `PodDisruptionBudget`, the number of pods that were deleted although the budget
-    /// forbade it. This many pods must become ready again before the budget allows another
+    /// For each `PodDisruptionBudget`, the number of pods that were deleted in violation of the
+    /// budget. The same number of pods must become ready again before the budget allows another
     /// eviction.
     owed: Vec<u32>,
     pub(super) pods: Vec<Pod<'a>>,
@@ -157,10 +157,10 @@ impl<'a> Simulation<'a> {
         met
     }
 
-    /// Drains a node that stays cordoned afterwards, and returns what happens during the drain. The
-    /// node always ends up empty. If the drain is blocked or refuses to start, the simulation
-    /// assumes that an operator removes the remaining pods. It then moves these pods to other nodes
-    /// too.
+    /// Drains a node and leaves it cordoned. Returns what happens during the drain. The node always
+    /// ends up empty: if the drain is blocked or cannot start, the simulation assumes that an
+    /// operator removes the remaining pods. The simulation then moves these pods to other nodes as
+    /// well.
     pub(super) fn empty_for_good(
         &mut self,
         node: &NodeName,
@@ -204,7 +204,8 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    /// Adds a machine to the cluster. Pending pods may start there.
+    /// Adds a machine to the simulated cluster, and then starts the pending pods that now fit on a
+    /// node.
     pub(super) fn join(&mut self, node: &'a NodeName, room: Room) {
         self.sites.insert(node, Site::of(room));
         self.start_what_waits();
@@ -230,7 +231,7 @@ impl<'a> Simulation<'a> {
         (0..).zip(&self.pods).filter(|(_, pod)| on(pod)).map(|(id, _)| id).collect()
     }
 
-    /// Evicts the pods of a node and returns what happens.
+    /// Evicts the pods of a node, and returns the problems that the drain runs into.
     fn empty(&mut self, node: &NodeName, on_blocked: OnBlocked, policy: &Policy) -> Vec<Met> {
         let mut left = self.left_on(node);
         let mut met = Vec::new();
@@ -276,7 +277,7 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    /// The workloads of these pods, each with the number of its ready pods.
+    /// Maps each workload that owns one of `pods` to the workload's total number of ready pods.
     fn ready_before(&self, pods: &[usize]) -> BTreeMap<&'a str, u32> {
         let of_these = |id: &usize| {
             let workload = self.group(*id)?.workload.as_str();
@@ -430,8 +431,9 @@ impl<'a> Simulation<'a> {
     }
 }
 
-/// Returns the reason why the plan's policy does not allow a drain to delete these pods, or `None`
-/// if it allows that. A drain refuses to start if it may not delete them.
+/// Returns the reason why the plan's policy does not allow a drain to delete these pods. Returns
+/// `None` if the policy allows the deletion. A drain refuses to start if it would have to delete
+/// pods against the policy.
 fn forbidden(group: &PodGroup, policy: &Policy) -> Option<Forbidden> {
     if !group.controlled && !policy.delete_unmanaged_pods {
         Some(Forbidden::Unmanaged)
@@ -442,8 +444,9 @@ fn forbidden(group: &PodGroup, policy: &Policy) -> Option<Forbidden> {
     }
 }
 
-/// Records in `met` that the problem `what` affects one more pod of `group`. The list `met` has one
-/// entry for each workload and kind of problem. A missing entry is added.
+/// Records that the problem `what` affects one more pod of `group`. The list `met` counts the
+/// affected pods by workload and kind of problem. If `met` has no matching entry yet, this function
+/// adds one.
 fn tell(met: &mut Vec<Met>, group: &PodGroup, what: What) {
     let same = |(workload, _, known): &&mut Met| {
         *workload == group.workload && discriminant(known) == discriminant(&what)

@@ -76,7 +76,7 @@ fn findings(workloads: &Workloads) -> Vec<(NodeName, u32, What)> {
 }
 
 #[test]
-fn disruption_budget_without_allowed_evictions_blocks_every_drain() {
+fn disruption_budget_that_allows_no_evictions_blocks_every_drain() {
     let pods = PodGroup { budgets: vec![0], ..shop(&["w1", "w2"]) };
     let workloads = on_two_workers(vec![budget(2, 2)], vec![pods]);
     let blocked = What::Blocked { on_blocked: OnBlocked::Pause, budgets: vec![budget(2, 2)] };
@@ -87,7 +87,8 @@ fn disruption_budget_without_allowed_evictions_blocks_every_drain() {
     }
 }
 
-/// Gives w1, the first node in `path`, a drain step whose `onBlocked` setting is `word`.
+/// Gives a drain step to w1, the first node in `path`. The argument `word` is the step's
+/// `onBlocked` setting.
 fn with_a_word(mut path: Path, word: OnBlocked) -> Path {
     let drain = Step::Drain {
         timeout_seconds: 600,
@@ -119,7 +120,7 @@ fn forecast_shows_what_happens_after_a_blocked_drain() {
         ),
         (
             OnBlocked::Skip,
-            "After the time limit, w1 is rolled back and skipped, and the rollout halts after the last node",
+            "After the time limit, w1 is rolled back and skipped. The rollout upgrades the other nodes and then halts",
         ),
         (OnBlocked::Force, "After the time limit, it is deleted despite the budget"),
     ] {
@@ -233,8 +234,8 @@ fn pod_with_a_local_volume_stays_pending_until_its_node_is_back() {
     let mut workloads = on_two_workers(vec![budget(3, 2)], vec![on("w1"), on("w2"), on("w3")]);
     workloads.nodes = workers(3);
     let path = path(&["w1", "w2", "w3"]);
-    // The disruption budget blocks no drain, because each pod runs again before the next one is
-    // evicted.
+    // The disruption budget blocks no drain, because each evicted pod is running again before the
+    // next pod is evicted.
     let expected = ["w1", "w2", "w3"].map(|name| (node(name), 1, no_room(0, Lack::Bound)));
     assert_eq!(met(&path, &workloads), expected);
     let said = forecast(&path, &workloads).findings[0].to_string();
@@ -290,7 +291,7 @@ fn anti_affinity_can_leave_an_evicted_pod_without_a_node() {
 }
 
 #[test]
-fn evicting_all_pods_of_a_workload_together_causes_downtime() {
+fn forecast_reports_downtime_if_a_drain_evicts_all_pods_of_a_workload_at_once() {
     let together = || shop(&["w1", "w1"]);
     let found = findings(&on_two_workers(Vec::new(), vec![together()]));
     assert_eq!(found[0], (node("w1"), 2, What::Downtime(Cause::AllOnOneNode)));
@@ -301,7 +302,7 @@ fn evicting_all_pods_of_a_workload_together_causes_downtime() {
 }
 
 #[test]
-fn drain_refuses_to_start_if_the_policy_forbids_deleting_pods_or_data() {
+fn forecast_reports_a_drain_as_refused_if_it_must_delete_pods_or_data_against_the_policy() {
     let lone = PodGroup { workload: "Pod default/debug".to_owned(), controlled: false, ..shop(&["w2"]) };
     let scratch = PodGroup { empty_dir: true, ..shop(&["w1", "w2"]) };
     let workloads = on_two_workers(Vec::new(), vec![lone, scratch]);

@@ -35,8 +35,9 @@ impl Display for Finding {
                     OnBlocked::Pause => write!(f, ": {mend}"),
                     OnBlocked::Skip => write!(
                         f,
-                        ". After the time limit, {node} is rolled back and skipped, and the rollout halts \
-                         after the last node, because {node} is not upgraded; to upgrade {node}, {mend}"
+                        ". After the time limit, {node} is rolled back and skipped. The rollout upgrades \
+                         the other nodes and then halts, because {node} is not upgraded. To upgrade \
+                         {node}, {mend}"
                     ),
                     OnBlocked::Force => {
                         let they = if *pods == 1 { "it is" } else { "they are" };
@@ -49,8 +50,8 @@ impl Display for Finding {
             }
             What::Refused(Forbidden::Unmanaged) => write!(
                 f,
-                "the drain of {node} will refuse to start: no controller would start {workload} again (move \
-                 the pod, or allow its deletion with --delete-unmanaged-pods)"
+                "the drain of {node} will refuse to start: {workload} has no controller that would \
+                 recreate it (move the pod, or allow its deletion with --delete-unmanaged-pods)"
             ),
             What::Refused(Forbidden::EmptyDir) => write!(
                 f,
@@ -69,9 +70,9 @@ impl Display for Finding {
             ),
             What::Downtime(Cause::AllOnOneNode) => write!(
                 f,
-                "{workload} will be down when {node} is drained: by then all its {pods} ready pods will run \
-                 on this node, and they will be evicted together; spread them over several nodes, or create \
-                 a PodDisruptionBudget"
+                "{workload} will be down when {node} is drained: by then all its {pods} ready pods will \
+                 be on this node, and will be evicted together; spread the pods over several nodes, or \
+                 create a PodDisruptionBudget"
             ),
             What::Downtime(Cause::NoController) => {
                 write!(f, "{workload} will end when {node} is drained, and no controller will start it again")
@@ -86,8 +87,8 @@ impl Display for Finding {
                     ),
                     Lack::Bound => write!(
                         f,
-                        "a local volume or a scheduling rule binds them to certain nodes, and of these only \
-                         {node} accepts pods"
+                        "a local volume or a scheduling rule binds the pods to certain nodes, and {node} \
+                         is the only one of these nodes that accepts pods"
                     ),
                     Lack::Apart => f.write_str(
                         "the pods of this workload must not share a node, and every other suitable node \
@@ -95,7 +96,7 @@ impl Display for Finding {
                     ),
                     Lack::Room { cpu_m: most_cpu_m, memory_bytes: most_bytes } => write!(
                         f,
-                        "each requests {}, and at most {} are free on any other suitable node",
+                        "each pod requests {}, but no other suitable node has more than {} free",
                         resources(*cpu_m, *memory_bytes),
                         resources(*most_cpu_m, *most_bytes)
                     ),
@@ -103,7 +104,8 @@ impl Display for Finding {
                 f.write_str(if *comes_back {
                     "; they stay pending until the node is back"
                 } else {
-                    "; the node does not come back, and they stay pending until another node has room"
+                    "; the drained node does not come back, so the pods stay pending until another node \
+                     has room"
                 })
             }
         }

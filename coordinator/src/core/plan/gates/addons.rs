@@ -15,7 +15,7 @@ use crate::core::plan::situation::{Candidate, Situation};
 /// user has written.
 pub(super) static UNREADABLE: Gate = Gate {
     name: "addons-unreadable",
-    about: "the agents can read the add-ons for the target version, and only root can change them",
+    about: "the add-ons for the target version are readable by the agents and writable only by root",
     consent: Consent::Never,
     when: When::Before,
     look: Look::Machines(|situation| {
@@ -27,8 +27,9 @@ pub(super) static UNREADABLE: Gate = Gate {
     }),
 };
 
-/// Refuses an upgrade if the control planes have different add-ons. Only the last control plane
-/// that is upgraded applies add-ons, so the result would depend on which control plane that is.
+/// Refuses an upgrade if the control planes have different add-ons. Only the last control plane to
+/// be upgraded applies its add-ons. With different add-ons, the result would depend on which
+/// control plane is last.
 pub(super) static DIFFER: Gate = Gate {
     name: "addons-differ",
     about: "every control plane has the same add-ons for the target version",
@@ -109,7 +110,7 @@ mod tests {
 
     /// Add-ons for the exact version take precedence over add-ons for its minor version.
     #[test]
-    fn last_control_plane_applies_the_addons_for_the_target_version() {
+    fn addons_for_the_target_version_are_applied_by_the_last_control_plane_in_the_plan() {
         let on_all = |name, digit| ["cp1", "cp2", "cp3"].map(|node| (node, name, digit)).to_vec();
         assert_eq!(applying(&[]), [""; 0]);
         assert_eq!(applying(&on_all("v1.30", "a")), [""; 0], "the add-ons are for another version");

@@ -13,7 +13,7 @@ const CHECK: &str = "CreateJob";
 /// the Job did not complete.
 pub(super) static JOB: Gate = Gate {
     name: "kubeadm-job",
-    about: "the cluster can run the Job with which kubeadm checks the cluster",
+    about: "the cluster can run the Job that kubeadm creates as a preflight check",
     consent: Consent::ToTheUnknown,
     when: When::Before,
     look: Look::Plan(|situation, policy| {
@@ -21,21 +21,21 @@ pub(super) static JOB: Gate = Gate {
             return Vec::new();
         }
         let instead = format!("or let kubeadm skip the check with --ignore-preflight-errors {CHECK}");
-        let what = "whether the cluster can run the Job with which kubeadm checks the cluster";
+        let what = "whether the cluster can run kubeadm's health check Job";
         let admission = situation.cluster().and_then(|cluster| cluster.findings.admission.as_ref());
         let found = admission.and_then(|admission| {
             Finding::of(what, admission, |Admission { job_refused, job_without_node, .. }| {
                 if !job_refused.is_empty() {
                     return Some(format!(
-                        "the API server refuses the Job with which kubeadm checks the cluster before an \
-                         upgrade: {job_refused}; allow the Job in kube-system, {instead}"
+                        "kubeadm runs a Job to check the cluster before an upgrade, but the API server \
+                         refuses this Job: {job_refused}; allow the Job in kube-system, {instead}"
                     ));
                 }
                 job_without_node.then(|| {
                     format!(
-                        "no node can run the Job with which kubeadm checks the cluster before an upgrade: every \
-                         node is cordoned, has a taint or is not Ready; make one node usable (`kubectl describe \
-                         nodes` shows the taints), {instead}"
+                        "kubeadm runs a Job to check the cluster before an upgrade, but no node can run \
+                         this Job: every node is cordoned, has a taint or is not Ready; make one node \
+                         usable (`kubectl describe nodes` shows the taints), {instead}"
                     )
                 })
             })
@@ -44,12 +44,12 @@ pub(super) static JOB: Gate = Gate {
     }),
 };
 
-/// Refuses to drain a node that runs all pods of an admission webhook, if the API server calls this
-/// webhook for every new pod. After the drain, the webhook would not answer. So no pod could be
-/// created, not even a new pod of the webhook.
+/// Refuses to drain a node if all pods of an admission webhook run on that node, and the API server
+/// calls this webhook for every new pod. After the drain, the webhook would not answer. So no pod
+/// could be created, not even a new pod of the webhook.
 pub(super) static LONE_WEBHOOK: Gate = Gate {
     name: "lone-webhook",
-    about: "every webhook that must admit its own pods runs on at least two nodes",
+    about: "every webhook runs on at least two nodes if its own pods cannot be created without it",
     consent: Consent::Always,
     when: When::Between,
     look: Look::Cluster(|situation, cluster| {
@@ -63,9 +63,10 @@ pub(super) static LONE_WEBHOOK: Gate = Gate {
             .filter(|webhook| situation.to_raise().any(|node| node.name.as_str() == webhook.node));
         let found = drained.map(|LoneWebhook { name, service, node }| {
             Finding::closed(format!(
-                "the webhook {name} must admit every new pod, including its own, and all pods of its Service \
-                 {service} are on {node}: after that node is drained, no pod can be created; run some of the \
-                 pods on another node, or exclude the webhook's own namespace with its namespaceSelector"
+                "every new pod needs the approval of the webhook {name}, even the webhook's own pods. All \
+                 pods of its Service {service} are on {node}, so no pod can be created after that node is \
+                 drained. Run some of these pods on another node, or exclude the webhook's own namespace \
+                 with its namespaceSelector"
             ))
         });
         found.collect()

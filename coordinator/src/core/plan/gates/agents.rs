@@ -5,7 +5,8 @@ use super::{Consent, Finding, Gate, Look, When};
 use crate::core::cluster::BACK_WITHIN_S;
 use crate::core::lists::listed_if_any;
 
-/// Refuses an agent whose name matches no Node. Its machine may belong to another cluster.
+/// Refuses an upgrade if an agent's name matches no Node. That agent's machine may belong to
+/// another cluster.
 pub(super) static WITHOUT_NODE: Gate = Gate {
     name: "agent-without-node",
     about: "every agent belongs to a Node of the cluster",
@@ -23,8 +24,8 @@ pub(super) static WITHOUT_NODE: Gate = Gate {
     }),
 };
 
-/// Refuses a Linux node that has no agent. No plan can upgrade this node, so its kubelet would fall
-/// too far behind the control plane.
+/// Refuses an upgrade if a Linux node has no agent. No plan can upgrade such a node, so its kubelet
+/// would fall too far behind the control plane.
 pub(super) static MISSING: Gate = Gate {
     name: "node-without-agent",
     about: "every Node of the cluster that runs Linux has an agent",
@@ -35,7 +36,7 @@ pub(super) static MISSING: Gate = Gate {
         is_missing.then(|| {
             Finding::closed(if situation.is_enrolled(node) {
                 format!(
-                    "{}'s agent has not connected since the coordinator started: it is expected back within \
+                    "{}'s agent has not connected since the coordinator started: it is expected to reconnect within \
                      {BACK_WITHIN_S} s of the start; if it takes longer, see `systemctl status \
                      liftlock-agent` there",
                     node.name
@@ -80,8 +81,8 @@ pub(super) static VERSION_NOT_OFFERED: Gate = Gate {
         node.object().filter(|_| situation.raises(node))?;
         let agent = node.agent().filter(|agent| agent.connected && !agent.offered.contains(&target))?;
         let offered = listed_if_any(&agent.offered).unwrap_or_else(|| "nothing".to_owned());
-        // Add the agent's errors to the message, because the agent may have failed to read a
-        // repository.
+        // Add the agent's errors to the message. The target version may seem unavailable only
+        // because the agent could not read a repository, and the errors would show that.
         let errors =
             if agent.errors.is_empty() { String::new() } else { format!("; {}", agent.errors.join("; ")) };
         Some(Finding::closed(format!(

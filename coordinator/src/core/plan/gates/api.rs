@@ -2,8 +2,8 @@
 
 use super::{Consent, Gate, Look, When};
 
-/// Refuses an upgrade while an API server is not ready. A load balancer would hide the broken API
-/// server until the upgrade stops the healthy ones.
+/// Refuses an upgrade while an API server is not ready. Behind a load balancer, a broken API server
+/// would go unnoticed until the upgrade stopped the healthy ones.
 pub(super) static UNREADY: Gate = Gate {
     name: "api-server-unready",
     about: "the API server of every control plane is ready",

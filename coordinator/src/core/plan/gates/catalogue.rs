@@ -36,7 +36,8 @@ pub(super) static OFF_CATALOGUE: Gate = Gate {
     }),
 };
 
-/// Refuses an upgrade that would skip a version that the catalogue requires as a stop.
+/// The catalogue can mark a version as a required stop. This gate refuses an upgrade that would
+/// skip such a version.
 pub(super) static REQUIRED_STOP: Gate = Gate {
     name: "required-stop",
     about: "the upgrade includes every stop that the catalogue requires",
@@ -55,14 +56,15 @@ pub(super) static REQUIRED_STOP: Gate = Gate {
     }),
 };
 
-/// Whether anything is left to upgrade. If the whole cluster already runs the target version, the
-/// catalogue's gates do not refuse that version.
+/// Whether anything is left to upgrade. The catalogue's gates do not refuse a target version that
+/// the whole cluster already runs.
 fn leads_there(situation: &Situation<'_>) -> bool {
     let present = situation.cluster().map(|cluster| cluster.kubeadm_config_version);
     present != Some(situation.target) || situation.to_raise().next().is_some()
 }
 
-/// Describes alternatives to a refused target: the nearest versions that the catalogue approves.
+/// Suggests alternatives to a refused target version. The alternatives are the nearest versions
+/// that the catalogue approves.
 fn allowed(situation: &Situation<'_>) -> String {
     let present = situation.cluster().map(|cluster| cluster.kubeadm_config_version);
     match (situation.catalogue().nearest(situation.target, present).as_slice(), present) {

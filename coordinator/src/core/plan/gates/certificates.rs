@@ -1,13 +1,13 @@
-//! Gates that check for expired certificates, and for certificates that expire soon and that the
-//! upgrade will not renew.
+//! Gates that check certificates. They find certificates that have expired. They also find
+//! certificates that expire soon, unless the upgrade will renew them.
 
 use liftlock_proto::name::NodeName;
 
 use super::{Consent, Finding, Gate, Look, When};
 use crate::core::lists::listed_if_any;
 
-/// Refuses an upgrade with expired certificates, because kubeadm and the control plane do not work
-/// with them.
+/// Refuses an upgrade if a control plane has an expired certificate. Neither kubeadm nor the
+/// control plane works with expired certificates.
 pub(super) static EXPIRED: Gate = Gate {
     name: "certificate-expired",
     about: "no certificate of a control plane has expired",
@@ -41,8 +41,7 @@ pub(super) static EXPIRING: Gate = Gate {
 impl super::Situation<'_> {
     /// Returns a finding for each problem that an agent reported for the gate named `rule`. An
     /// operator must fix these problems before any upgrade. If an agent could not run its checks,
-    /// the finding for its node starts with the words "it is unknown", followed by the text in
-    /// `what`.
+    /// its node gets a finding that starts with "it is unknown", followed by the text `what`.
     pub(super) fn obstacles(&self, rule: &str, what: &str) -> Vec<Finding> {
         let agents = self.nodes().filter_map(|node| Some((node.name, node.agent()?)));
         let found = agents.flat_map(|(name, agent)| match &agent.obstacles {

@@ -18,7 +18,7 @@ const FULL_PERCENT: u64 = 80;
 /// limit of 5 s is too short for a large database.
 const DEFRAGMENT: &str = "defrag --cluster --command-timeout=5m";
 
-/// Refuses a cluster with an external etcd, because neither kubeadm nor Liftlock upgrades it or
+/// Refuses a cluster with an external etcd. Neither kubeadm nor Liftlock upgrades such an etcd or
 /// takes snapshots of it.
 pub(super) static EXTERNAL: Gate = Gate {
     name: "external-etcd",
@@ -106,25 +106,27 @@ pub(in crate::core::plan) fn etcd_alarm(etcd: &Etcd) -> Option<String> {
     ))
 }
 
-/// Refuses an upgrade if etcd's versions prevent it. The members must run at most two versions, at
-/// most one minor apart. No member may be too old for the target's etcd. If the operator has pinned
-/// an etcd version, the target's kubeadm must be able to start that version.
+/// Refuses an upgrade if etcd's versions prevent it. The members must run no more than two
+/// different versions, and these versions must be no more than one minor apart. Every member must
+/// be new enough for an upgrade to the etcd of the target Kubernetes version. If the operator has
+/// pinned an etcd version, the kubeadm of the target version must be able to start that etcd.
 pub(super) static VERSION: Gate = Gate {
     name: "etcd-version",
-    about: "the etcd members run versions that can be upgraded to the target's etcd",
+    about: "every etcd member can be upgraded to the etcd of the target Kubernetes version",
     consent: Consent::ToTheUnknown,
     when: When::Before,
     look: Look::Cluster(|situation, cluster| {
         let target = situation.target;
         let versions = check(cluster, "which versions etcd's members run", too_many_versions);
         let pin = pin_that_breaks(cluster, target).map(Finding::closed);
-        // Skip this check for the later stops of a path. If etcd is too old for a later stop, the
-        // path upgrades etcd first.
+        // Skip this check for the later stops of a path. If etcd is too old for one of these stops,
+        // the path gets an extra stop that upgrades etcd first.
         let early = too_early(cluster, target).filter(|_| !situation.is_ahead()).map(|(minor, too_old)| {
             let too_old = too_old.into_iter().map(|member| format!("{} ({})", member.name, member.version));
             Finding::closed(format!(
-                "{} installs etcd {}, for which some members are too old: {}; every member must first run {} \
-                 or later, otherwise {}; `liftlock plan {target}` adds a stop that upgrades etcd to {} first",
+                "{} installs etcd {}, but these members are too old for that upgrade: {}. Every member \
+                 must first run {} or later. Otherwise, {}. `liftlock plan {target}` adds a stop that \
+                 upgrades etcd to {} first",
                 target.minor_name(),
                 minor.name(),
                 listed(too_old),
@@ -183,8 +185,9 @@ pub(super) static API_OUTAGE: Gate = Gate {
                 Some(Finding::closed("etcd has 1 member: the API is unavailable while this member restarts"))
             }
             2 => Some(Finding::closed(
-                "etcd has 2 members, which is worse than 1: it needs both for its quorum, so the API is \
-                 unavailable while either restarts, and stays unavailable if one is lost; use 1 or 3 members",
+                "etcd has 2 members, which is worse than 1: etcd needs both members for its quorum. So \
+                 the API is unavailable while either member restarts, and stays unavailable if a member \
+                 is lost; use 1 or 3 members",
             )),
             _ => None,
         }
@@ -203,9 +206,9 @@ pub(in crate::core::plan) fn has_external_etcd(cluster: &ControlPlaneReport) -> 
     cluster.etcd_members == 0 && unasked(cluster).is_none()
 }
 
-/// Checks the state of the etcd members. The function `problem` gets this state and returns what is
-/// wrong with it, if anything. If the state is unknown, the finding says "it is unknown …", and
-/// `what` completes that phrase.
+/// Checks the state of the etcd members. `problem` receives this state and returns a description of
+/// what is wrong, if anything. If the state is unknown, returns a finding that says so. `what`
+/// names the thing that could not be checked in that case.
 ///
 /// Returns `None` for an external etcd, because the gate `external-etcd` already refuses such a
 /// cluster.

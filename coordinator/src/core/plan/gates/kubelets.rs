@@ -3,10 +3,10 @@
 //! kubeadm is stricter than the version skew policy of Kubernetes. A kubeadm older than 1.29
 //! refuses to upgrade a control plane while any kubelet is more than one minor version behind.
 //!
-//! A kubelet that connects through a load balancer can reach an API server that is older than the
-//! kubelet. The upgrade to 1.31 is known to break such kubelets, so a gate looks for them before
-//! this upgrade. The gate does not apply to other upgrades. If it did, it would always be closed,
-//! because a kubeadm older than 1.33 makes every kubelet use the load balancer.
+//! If a kubelet connects through a load balancer, it can reach an API server with an older version.
+//! The upgrade to 1.31 is known to break such kubelets, so a gate looks for them before this
+//! upgrade. The gate does not apply to other upgrades. There it would always be closed, because a
+//! kubeadm older than 1.33 makes every kubelet use the load balancer.
 
 use liftlock_proto::version::KubernetesVersion;
 
@@ -32,7 +32,8 @@ pub(super) static UNKNOWN: Gate = Gate {
     }),
 };
 
-/// Refuses a kubelet that is newer than the target version or too old for it.
+/// Refuses an upgrade if a kubelet is newer than the target version, or older than the target
+/// version supports.
 pub(super) static SKEW: Gate = Gate {
     name: "kubelet-skew",
     about: "no kubelet is newer than the target version or too old for it",
@@ -49,8 +50,8 @@ pub(super) static SKEW: Gate = Gate {
         let allowed = kubernetes_allows(kubelet);
         (target.minor - kubelet.minor > allowed).then(|| {
             Finding::closed(format!(
-                "{name}'s kubelet runs {kubelet}, but {target} supports kubelets at most {allowed} minors \
-                 behind it: upgrade that kubelet first"
+                "{name}'s kubelet runs {kubelet}, but {target} supports only kubelets that are at most \
+                 {allowed} minor versions older: upgrade that kubelet first"
             ))
         })
     }),
@@ -61,14 +62,14 @@ pub(super) static SKEW: Gate = Gate {
 /// than the version skew policy of Kubernetes.
 pub(super) static KUBEADM_SKEW: Gate = Gate {
     name: "kubeadm-skew",
-    about: "every kubelet is new enough for the target's kubeadm to upgrade a control plane",
+    about: "no kubelet is so old that the target's kubeadm refuses to upgrade a control plane",
     consent: Consent::Never,
     when: When::Before,
     look: Look::Cluster(|situation, cluster| {
         let (present, target) = (cluster.kubeadm_config_version, situation.target);
-        // This gate applies only if kubeadm would check the kubelets. kubeadm checks them only in
-        // `kubeadm upgrade apply`, which runs on the first control plane. If the upgrade skips a
-        // minor, kubeadm fails before it reaches this check.
+        // This gate applies only if kubeadm would check the kubelets' versions. kubeadm does that
+        // only in `kubeadm upgrade apply`, which runs on the first control plane. If the upgrade
+        // skips a minor version, kubeadm fails before it checks the kubelets.
         let applies = situation.control_planes().next().is_some_and(|first| situation.raises(first));
         if !applies || target.minor > present.minor + 1 {
             return Vec::new();
@@ -99,9 +100,10 @@ fn kubernetes_allows(kubelet: KubernetesVersion) -> u16 {
     if kubelet.minor >= 25 { 3 } else { 2 }
 }
 
-/// How many minors a kubelet can be behind when kubeadm upgrades the control plane to this version:
-/// three minors from 1.29 on, and one minor in earlier versions (`detectTooOldKubelets` in
-/// kubeadm's `phases/upgrade/policy.go`; <https://github.com/kubernetes/kubernetes/pull/120825>).
+/// How many minor versions a kubelet may be behind `target` when kubeadm upgrades the control plane
+/// to `target`. The limit is three if `target` is 1.29 or later, and one otherwise
+/// (`detectTooOldKubelets` in kubeadm's `phases/upgrade/policy.go`;
+/// <https://github.com/kubernetes/kubernetes/pull/120825>).
 fn kubeadm_allows(target: KubernetesVersion) -> u16 {
     if target.minor >= 29 { 3 } else { 1 }
 }
@@ -120,7 +122,8 @@ pub(crate) fn is_too_old(kubelet: KubernetesVersion, target: KubernetesVersion) 
 /// do not understand.
 pub(super) static AHEAD: Gate = Gate {
     name: "kubelet-ahead",
-    about: "during the upgrade, no control plane's kubelet connects to an API server that is too old for it",
+    about: "during the upgrade, the kubelets of control planes connect only to API servers that are new \
+        enough for them",
     consent: Consent::Always,
     when: When::Before,
     look: Look::Cluster(|situation, cluster| {
@@ -143,10 +146,11 @@ pub(super) static AHEAD: Gate = Gate {
                 (own != server).then(|| {
                     format!(
                         "{name}'s kubelet connects to {server}, which is not {name}'s own API server \
-                         ({own}): as soon as the kubelet runs 1.{minor}, it sends requests that the API \
-                         servers of the other control planes do not understand yet, and starts no pods \
-                         (kubernetes/kubernetes issue 127316); on {name}, set `server` in \
-                         /etc/kubernetes/kubelet.conf to its own API server, and restart the kubelet"
+                         ({own}). As soon as the kubelet runs 1.{minor}, it sends requests that the API \
+                         servers of the other control planes do not understand yet. The kubelet then \
+                         starts no pods (kubernetes/kubernetes issue 127316). On {name}, set `server` in \
+                         /etc/kubernetes/kubelet.conf to the node's own API server, and restart the \
+                         kubelet"
                     )
                 })
             })

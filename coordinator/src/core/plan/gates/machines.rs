@@ -12,8 +12,9 @@ use crate::core::lists::listed_if_any;
 use crate::core::plan::minors::{Requirement, minors};
 use crate::core::plan::situation::Situation;
 
-/// Refuses a container runtime that the target's kubelet does not support. From 1.24 on, kubelets
-/// do not support Docker. Later kubelets need features that old container runtimes lack.
+/// Refuses a container runtime that the kubelet of the target version does not support. From 1.24
+/// on, kubelets do not support Docker. Later kubelets also need features that old container
+/// runtimes lack.
 pub(super) static CONTAINER_RUNTIME: Gate = Gate {
     name: "container-runtime",
     about: "every node's container runtime is new enough for the target's kubelet",
@@ -98,7 +99,8 @@ pub(super) static DISK_SPACE: Gate = Gate {
 };
 
 /// Refuses nodes with cgroup v1 if the target version needs cgroup v2. From 1.35 on, kubeadm always
-/// refuses cgroup v1, and the kubelet accepts it only if the kubelet's configuration allows it.
+/// refuses cgroup v1. The kubelet refuses it too, unless the kubelet's configuration allows cgroup
+/// v1.
 pub(super) static CGROUP_V1: Gate = Gate {
     name: "cgroup-v1",
     about: "every node has cgroup v2, if the target's kubelet or kubeadm needs it",
@@ -124,9 +126,9 @@ fn cgroup_v1(situation: &Situation<'_>, policy: &Policy) -> Vec<Finding> {
     let found = situation.to_raise().filter_map(|node| {
         let kubelet = node.kubelet_minor();
         let enters = kubelet < first;
-        // During an upgrade, kubeadm checks whether the machine meets the requirements of the
-        // installed kubelet's minor version plus one. See `SystemVerificationCheck` in kubeadm's
-        // preflight/checks.go.
+        // During an upgrade, kubeadm takes the installed kubelet's minor version and adds one. It
+        // checks whether the machine meets the requirements of that version. See
+        // `SystemVerificationCheck` in kubeadm's preflight/checks.go.
         let checked = !ignores && kubelet + 1 >= first;
         let findings = &node.agent().filter(|_| enters || checked)?.findings;
         node.check("whether cgroup v2 is in use", &findings.cgroup_v2, |v2| {
@@ -141,7 +143,7 @@ fn cgroup_v1(situation: &Situation<'_>, policy: &Policy) -> Vec<Finding> {
                 );
             }
             if checked {
-                causes.push(format!("kubeadm of 1.{target} always fails its check {SYSTEM_VERIFICATION}"));
+                causes.push(format!("kubeadm 1.{target} always fails its {SYSTEM_VERIFICATION} check"));
                 ways.push(format!(
                     "let kubeadm ignore this check (--ignore-preflight-errors {SYSTEM_VERIFICATION})"
                 ));
@@ -160,8 +162,9 @@ fn cgroup_v1(situation: &Situation<'_>, policy: &Policy) -> Vec<Finding> {
     found.collect()
 }
 
-/// Returns an error message if kubeadm of this version would refuse to join the machine because it
-/// uses cgroup v1. Returns `None` otherwise, and also if the machine's cgroup version is unknown.
+/// Returns an error message if the machine uses cgroup v1 and kubeadm of this version would
+/// therefore refuse to join it to the cluster. Returns `None` otherwise, and also if the machine's
+/// cgroup version is unknown.
 pub(crate) fn cannot_join_on_cgroup_v1(
     name: &NodeName,
     agent: &AgentReport,
@@ -172,21 +175,21 @@ pub(crate) fn cannot_join_on_cgroup_v1(
         && !argv::ignores(&policy.ignore_preflight_errors, SYSTEM_VERIFICATION);
     (refuses && agent.findings.cgroup_v2 == Ok(false)).then(|| {
         format!(
-            "{name} has cgroup v1, on which kubeadm of {} fails its check {SYSTEM_VERIFICATION}: boot the \
-             machine with cgroup v2 (systemd.unified_cgroup_hierarchy=1), or let kubeadm ignore this check \
-             (--ignore-preflight-errors {SYSTEM_VERIFICATION}) and set failCgroupV1: false in the ConfigMap \
-             kubelet-config",
+            "{name} has cgroup v1, so kubeadm {} fails its check {SYSTEM_VERIFICATION}: boot the machine \
+             with cgroup v2 (systemd.unified_cgroup_hierarchy=1). Alternatively, let kubeadm ignore this \
+             check (--ignore-preflight-errors {SYSTEM_VERIFICATION}) and set failCgroupV1: false in the \
+             ConfigMap kubelet-config",
             version.minor_name()
         )
     })
 }
 
-/// Refuses a node that has swap turned on, if its kubelet is configured not to start with swap.
-/// Swap may have been turned on after the kubelet started. The kubelet then runs now, but fails
-/// when the upgrade restarts it.
+/// Refuses a node if swap is on and the kubelet's configuration forbids swap. The kubelet may still
+/// be running, because swap may have been turned on after the kubelet started. But the kubelet
+/// would fail when the upgrade restarts it.
 pub(super) static SWAP: Gate = Gate {
     name: "swap",
-    about: "swap is off on every node whose kubelet refuses to start while swap is on",
+    about: "swap is off on every node whose kubelet requires this",
     consent: Consent::ToTheUnknown,
     when: When::Before,
     look: Look::Nodes(|situation, node| {

@@ -65,7 +65,7 @@ pub(super) static DRIFT: Gate = Gate {
                 let lost = lost(edits.iter().filter(|edit| edit.is_in_a_file()))?;
                 let found = Finding::closed(format!(
                     "an upgrade overwrites manifests on {name}, and Liftlock cannot keep these edits: \
-                     {lost}; add them to kubeadm-config (extraArgs, imageRepository), or they are lost"
+                     {lost}; to keep them, add them to kubeadm-config (extraArgs, imageRepository)"
                 ));
                 Some(found.on(name))
             }
@@ -73,9 +73,9 @@ pub(super) static DRIFT: Gate = Gate {
                 let edited = edited.iter().map(shortened).collect::<Vec<_>>().join("; ");
                 (!edited.is_empty()).then(|| {
                     Finding::closed(format!(
-                        "manifests on {name} differ from those that kubeadm makes from kubeadm-config, and \
-                         an upgrade overwrites them: {edited}; add the changes to kubeadm-config (extraArgs, \
-                         extraVolumes), or they are lost"
+                        "an upgrade overwrites the manifests on {name}, and they differ from what kubeadm \
+                         generates from kubeadm-config: {edited}; to keep these changes, add them to \
+                         kubeadm-config (extraArgs, extraVolumes)"
                     ))
                     .on(name)
                 })
@@ -84,7 +84,7 @@ pub(super) static DRIFT: Gate = Gate {
         let objects = lost(objects).map(|lost| {
             Finding::closed(format!(
                 "an upgrade overwrites objects of the cluster, and Liftlock cannot keep these edits: \
-                 {lost}; put these edits into an add-on for the target version, or they are lost"
+                 {lost}; to keep the edits, put them into an add-on for the target version"
             ))
         });
         found.chain(objects).collect()

@@ -2,11 +2,12 @@
 //! lease.
 //!
 //! A gate checks the agents' reports and returns the problems that it finds, called findings. The
-//! plan is refused if there is a finding. Some gates let the operator accept their findings. If no
-//! agent could find out a fact, the fact is *unknown*. A gate never passes with an unknown fact.
+//! plan is refused if there is a finding. Some gates let the operator accept their findings. A fact
+//! is *unknown* if no agent could determine it. A gate never passes if a fact that it needs is
+//! unknown.
 //!
 //! An operator can accept a finding about an unknown fact, because the operator can check the fact
-//! by hand. No operator can accept a problem that is certain to make the upgrade fail.
+//! by hand. An operator cannot accept a problem that is certain to make the upgrade fail.
 
 use std::collections::BTreeMap;
 
@@ -46,8 +47,8 @@ pub(super) use removed::UNKNOWN_MINOR;
 
 /// A condition that must be true before an upgrade starts.
 pub struct Gate {
-    /// The gate's name: `node-not-ready`. Refusals contain it, and operators accept the gate under
-    /// this name.
+    /// The gate's name, such as `node-not-ready`. Refusals show this name, and operators pass it to
+    /// `--accept`.
     pub name: &'static str,
     /// The text that describes the condition to operators.
     pub about: &'static str,
@@ -64,8 +65,8 @@ pub enum Consent {
     /// An operator cannot accept any finding of this gate, because the upgrade would fail or could
     /// break the cluster.
     Never,
-    /// An operator can accept only a finding that says that the gate could not check its condition.
-    /// The operator can then check the condition by hand.
+    /// An operator can accept the closed gate only if Liftlock could not check the gate's
+    /// condition. The operator can then check the condition by hand.
     ToTheUnknown,
     /// An operator can accept every finding.
     Always,
@@ -76,8 +77,8 @@ pub enum Consent {
 pub enum When {
     /// The gate is checked only before the rollout starts.
     Before,
-    /// The gate is checked before the rollout starts, and again before each node is upgraded. This
-    /// is for conditions that can fail and recover during a rollout.
+    /// The gate is checked before the rollout starts, and again before each node is upgraded. Use
+    /// this variant for a condition that can change during a rollout.
     Between,
     /// The gate is checked before the rollout starts, and again before each worker is upgraded. Its
     /// condition does not matter for the upgrade of control planes.
@@ -97,15 +98,16 @@ impl When {
 
 /// What a gate checks.
 enum Look {
-    /// The gate needs no report about the cluster. It checks what agents report about their own
-    /// machines, or facts that are known without agents.
+    /// The gate needs no report about the cluster. The gate checks only what agents report about
+    /// their own machines, or what the coordinator knows without asking an agent.
     Machines(fn(&Situation<'_>) -> Vec<Finding>),
     /// The gate checks what agents report about their machines and about the cluster. Its result is
     /// unknown until a control plane has reported.
     Cluster(fn(&Situation<'_>, &ControlPlaneReport) -> Vec<Finding>),
     /// Like `Cluster`, but the gate returns at most one finding.
     Once(fn(&Situation<'_>, &ControlPlaneReport) -> Option<Finding>),
-    /// The gate checks each node separately. Like `Cluster`, it needs a control plane's report.
+    /// The gate checks each node separately. Like a `Cluster` gate, it needs a report from a
+    /// control plane.
     Nodes(fn(&Situation<'_>, &Candidate<'_>) -> Option<Finding>),
     /// The gate checks the plan's policy as well as the reports about the machines and the cluster.
     /// Like `Cluster`, it needs a control plane's report.
@@ -136,8 +138,8 @@ impl Finding {
         Self { node: None, message: message.into(), unread: None, fatal: false }
     }
 
-    /// Creates a finding that says that the gate's condition could not be checked. `what` completes
-    /// the phrase "it is unknown …"; `why` is the reason.
+    /// Creates the finding for a gate whose condition could not be checked. The message starts with
+    /// "it is unknown", followed by `what`. `why` is the reason.
     fn unknown(what: &str, why: &str) -> Self {
         Self::because(format!("it is unknown {what}"), why)
     }
@@ -153,9 +155,9 @@ impl Finding {
         Self { node: Some(node.clone()), ..self }
     }
 
-    /// Checks a fact. The function `problem` returns what is wrong with the fact. If the fact is
-    /// unknown, the finding says "it is unknown …", and `what` completes that phrase (see
-    /// [`Finding::unknown`]).
+    /// Checks a fact, and returns a finding if the fact is unknown or shows a problem. For a known
+    /// fact, `problem` describes the problem, if there is one. For an unknown fact, the finding's
+    /// text starts with "it is unknown", followed by `what` (see [`Finding::unknown`]).
     fn of<T>(what: &str, fact: &Fact<T>, problem: impl FnOnce(&T) -> Option<String>) -> Option<Self> {
         match fact {
             Ok(fact) => problem(fact).map(Self::closed),
@@ -166,8 +168,8 @@ impl Finding {
 
 impl Candidate<'_> {
     /// Checks a fact about this node. The function `problem` returns what is wrong with the fact.
-    /// If the fact is unknown, the finding says "it is unknown …", and `what` completes that phrase
-    /// (see [`Finding::of`]).
+    /// `what` describes the fact. If the fact is unknown, the finding uses this description in the
+    /// text "it is unknown {what} on {node}" (see [`Finding::of`]).
     fn check<T>(
         &self,
         what: &str,
@@ -178,8 +180,8 @@ impl Candidate<'_> {
     }
 }
 
-/// The errors that prevented gates from being checked. Each error maps to the first gate whose
-/// refusal described the error. Later refusals refer to that gate instead of repeating the error.
+/// The errors that prevented gates from being checked. Each error maps to the first gate that
+/// reported it in a refusal. Later refusals name that gate instead of repeating the error.
 pub type Causes = BTreeMap<String, &'static str>;
 
 /// The possible results of a gate, the best first.
@@ -187,7 +189,8 @@ pub type Causes = BTreeMap<String, &'static str>;
 pub enum Verdict {
     /// The condition holds.
     Passed,
-    /// The condition does not hold or is unknown, and the operator accepted all findings.
+    /// The condition does not hold or could not be checked, but the operator accepted all of the
+    /// gate's findings.
     Accepted,
     /// The condition could not be checked.
     Unknown,
@@ -195,7 +198,8 @@ pub enum Verdict {
     Refused,
 }
 
-/// All gates except [`LAST`]. Gates whose problems would stop an upgrade sooner come first.
+/// All gates except [`LAST`]. Each gate detects a problem that would stop an upgrade at some point.
+/// The gates are sorted by this point, earliest first.
 pub static GATES: [&Gate; 51] = [
     &planning::ROLLOUT_ACTIVE,
     &planning::NO_CONTROL_PLANE,
@@ -303,10 +307,10 @@ impl Gate {
     /// Turns the findings of this gate into refusals of a plan. Findings that the operator accepted
     /// are included. Nodes with the same problem share one refusal.
     ///
-    /// The same problem can keep several gates from making their checks. Only the first of these
-    /// gates explains the problem; the refusals of the later gates refer to the first gate. If the
-    /// problem is an unreadable file, the later refusals are left out, because the gate
-    /// `unreadable-file` already tells the operator to repair the file.
+    /// One problem can prevent the checks of several gates. Only the first of these gates explains
+    /// the problem; the refusals of the later gates refer to the first gate. If the problem is an
+    /// unreadable file, the later refusals are left out, because the gate `unreadable-file` already
+    /// tells the operator to repair the file.
     pub fn refusals(&self, situation: &Situation<'_>, policy: &Policy, causes: &mut Causes) -> Vec<Refusal> {
         let findings = self.findings(situation, policy).into_iter();
         let findings = findings.filter(|finding| !self.awaits_repair(finding, causes));
@@ -325,9 +329,10 @@ impl Gate {
                 message = format!("{message}; to accept this, use --accept {}", self.name);
             }
             let refusal = Refusal { rule: self.name, message, acceptable };
-            // Record that this gate's refusal explains why a fact is unknown, so that later
-            // refusals with the same cause can refer to it. Do not record a refusal that the
-            // operator has accepted, because the plan does not show it.
+            // If this refusal explains why a fact is unknown, record the gate's name. Later
+            // refusals with the same cause can then refer to this gate. Do not record the name if
+            // the operator has accepted the refusal, because the plan does not show accepted
+            // refusals.
             if let Some(cause) = unread.filter(|_| !refusal.is_accepted(policy)) {
                 causes.entry(cause).or_insert(self.name);
             }
@@ -353,8 +358,9 @@ impl Gate {
         }
     }
 
-    /// Checks the gate when no report about the cluster is available. Returns the gate's refusals
-    /// (see [`Self::refusals`]), or an empty list if the gate needs such a report.
+    /// Returns the gate's refusals (see [`Self::refusals`]). Use this function when no report about
+    /// the cluster is available. If the gate needs such a report, the function skips the check and
+    /// returns an empty list.
     pub fn on_machines(
         &self,
         situation: &Situation<'_>,
@@ -390,10 +396,10 @@ impl Gate {
     }
 }
 
-/// Finds the first closed gate that delays the upgrade of the next node, whose role is `role`.
-/// Returns the gate's name and message. Ignores gates that the operator has accepted, and gates
-/// that are checked only before the rollout starts. The rollout continues as soon as no gate delays
-/// the node.
+/// Finds the first closed gate that delays the next node's upgrade. `role` is the role of that
+/// node. Returns the gate's name and message. Ignores gates that the operator has accepted. Also
+/// ignores gates that are checked only before the rollout starts. The rollout continues as soon as
+/// no gate delays the node.
 pub fn closed_before(
     role: Role,
     situation: &Situation<'_>,

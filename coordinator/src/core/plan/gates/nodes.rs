@@ -74,8 +74,8 @@ pub(super) static DRAIN_ONLY_NODE: Gate = Gate {
                 )))
             }
             (None, _) => {
-                // Find the nodes whose drain would evict ordinary pods. These are the nodes that
-                // will be upgraded and have no taint, even if they are cordoned.
+                // Find all nodes that will be upgraded and have no taint, including cordoned nodes.
+                // Draining these nodes would evict ordinary pods.
                 let emptied =
                     situation.to_raise().filter(|node| node.object().is_some_and(|object| !object.tainted));
                 let emptied = listed_if_any(emptied.map(|node| node.name))?;

@@ -14,7 +14,7 @@ pub(crate) static ROLLOUT_ACTIVE: Gate =
 pub(in crate::core::plan) static NO_CONTROL_PLANE: Gate =
     of_plans(refusal::NO_CONTROL_PLANE, "a control plane has reported the state of the cluster");
 
-/// Refuses invalid `onBlocked` settings. They say what happens if a drain is blocked.
+/// Refuses invalid `onBlocked` settings. `onBlocked` decides what happens if a drain is blocked.
 pub(in crate::core::plan) static ON_BLOCKED: Gate = of_plans(
     "on-blocked",
     "every setting for blocked drains is valid, including the annotation liftlock.dev/on-blocked",

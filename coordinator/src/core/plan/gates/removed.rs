@@ -13,11 +13,11 @@ use crate::core::plan::minors::{Removed, Unread, minors};
 /// this file.
 const KUBEADM_FLAGS: &str = "/var/lib/kubelet/kubeadm-flags.env";
 
-/// Refuses a target version whose changes are not completely listed in minors.toml. Without that
-/// list, the other gates in this file cannot detect every removed feature.
+/// Refuses the upgrade unless minors.toml lists every change in the target minor version. If that
+/// list is incomplete, the other gates in this file may miss a removed feature.
 pub(in crate::core::plan) static UNKNOWN_MINOR: Gate = Gate {
     name: "unknown-minor",
-    about: "this version of Liftlock knows the changes in the target's minor version",
+    about: "this version of Liftlock knows what changes in the target minor version",
     consent: Consent::Always,
     when: When::Before,
     look: Look::Once(|situation, cluster| {
@@ -28,8 +28,8 @@ pub(in crate::core::plan) static UNKNOWN_MINOR: Gate = Gate {
         let why = match minors().of(target).map(|row| &row.unread) {
             Some(None) => return None,
             Some(Some(Unread { after, announced, .. })) => format!(
-                "this version of Liftlock knows the changes up to {after}; read about later changes in \
-                 CHANGELOG-1.{target}.md. It was also announced that {announced}"
+                "this version of Liftlock knows the changes in Kubernetes up to {after}; read about later \
+                 changes in CHANGELOG-1.{target}.md. Kubernetes has also announced that {announced}"
             ),
             None => {
                 if let Some(newest) = minors().newest_complete().filter(|newest| target > *newest) {
@@ -40,8 +40,8 @@ pub(in crate::core::plan) static UNKNOWN_MINOR: Gate = Gate {
                 } else {
                     let (first, last) = minors().span().unwrap_or_default();
                     format!(
-                        "this version of Liftlock knows releases from 1.{first} to 1.{last}; read \
-                         CHANGELOG-1.{target}.md"
+                        "this version of Liftlock knows only the Kubernetes releases from 1.{first} to \
+                         1.{last}; read CHANGELOG-1.{target}.md"
                     )
                 }
             }
@@ -64,16 +64,16 @@ pub(super) static KUBELET_FLAG: Gate = Gate {
             let gone = kubelet.flags.iter().filter_map(|flag| {
                 let (minor, removal) =
                     minors().removal(installed, target, Removed::KubeletFlag, &flag.name)?;
-                // kubeadm deletes an obsolete flag from the file only if the target is exactly the
-                // minor in which the kubelet dropped this flag. The kubeadm of a later minor does
-                // not know the flag and leaves it in the file.
+                // kubeadm deletes an obsolete flag from kubeadm-flags.env only in an upgrade to the
+                // minor version in which the kubelet dropped this flag. Later minor versions of
+                // kubeadm do not know the flag, and leave it in the file.
                 let cleaned = removal.cleaned_by_kubeadm && minor == target;
                 let stays = !(cleaned && flag.file == KUBEADM_FLAGS);
                 stays.then(|| format!("{} in {} (removed in 1.{minor})", flag.name, flag.file))
             });
             Some(format!(
-                "{}'s kubelet uses flags that the target version does not know, and would not start: {}; \
-                 first remove these flags from the listed files",
+                "the kubelet of {} would not start, because it uses flags that the target version does \
+                 not know: {}; first remove these flags from the listed files",
                 node.name,
                 joined(gone)?
             ))
@@ -81,8 +81,8 @@ pub(super) static KUBELET_FLAG: Gate = Gate {
     }),
 };
 
-/// Refuses feature gates that were removed. A component that gets a removed feature gate exits with
-/// "unrecognized feature gate".
+/// Refuses feature gates that Kubernetes has removed. If a component is started with such a feature
+/// gate, it exits with "unrecognized feature gate".
 pub(super) static FEATURE_GATE: Gate = Gate {
     name: "removed-feature-gate",
     about: "the target version knows every feature gate that is set",
@@ -98,9 +98,9 @@ pub(super) static FEATURE_GATE: Gate = Gate {
                     Some(format!("{} in {} (removed in 1.{minor})", gate.name, gate.file))
                 });
                 Some(format!(
-                    "{}'s kubelet uses feature gates that the target version does not know, and would not \
-                     start: {}; first remove them from each listed place and from the ConfigMap \
-                     kubelet-config",
+                    "the kubelet of {} would not start, because it uses feature gates that the target \
+                     version does not know: {}; first remove them from each listed place and from the \
+                     ConfigMap kubelet-config",
                     node.name,
                     joined(gone)?
                 ))
@@ -110,8 +110,8 @@ pub(super) static FEATURE_GATE: Gate = Gate {
         let components = Finding::of("which feature gates the control plane uses", &arguments, |arguments| {
             let gone = named_in(situation, arguments, Removed::FeatureGate, &["--feature-gates"]);
             Some(format!(
-                "kubeadm-config or a manifest sets feature gates that the target version does not know, and \
-                 the control plane would not start: {}; remove them there first",
+                "the control plane would not start, because kubeadm-config or a manifest sets feature \
+                 gates that the target version does not know: {}; first remove them from each listed place",
                 joined(gone)?
             ))
         });
@@ -119,8 +119,8 @@ pub(super) static FEATURE_GATE: Gate = Gate {
     }),
 };
 
-/// Refuses removed arguments of control plane components. A component that gets such an argument
-/// exits with "unknown flag".
+/// Refuses an upgrade if a control plane component uses an argument that the target version no
+/// longer accepts. The component would exit with "unknown flag".
 pub(super) static ARGUMENT: Gate = Gate {
     name: "removed-argument",
     about: "the target version accepts every argument of the control plane components",
@@ -142,8 +142,9 @@ pub(super) static ARGUMENT: Gate = Gate {
             let groups = named_in(situation, arguments, Removed::ApiGroup, &["--runtime-config"]);
             let values = refused_values(situation, cluster, arguments);
             Some(format!(
-                "kubeadm-config or a manifest sets arguments that the target version does not accept, and \
-                 the components would not start: {}; remove them there first",
+                "the components would not start, because kubeadm-config or a manifest sets arguments that \
+                 the target version does not accept: {}; first remove these arguments from kubeadm-config \
+                 or the manifest",
                 joined(gone.chain(groups).chain(values))?
             ))
         })
@@ -163,17 +164,18 @@ pub(super) static ADMISSION_PLUGIN: Gate = Gate {
             let flags = ["--enable-admission-plugins", "--disable-admission-plugins"];
             let gone = named_in(situation, arguments, Removed::AdmissionPlugin, &flags);
             Some(format!(
-                "kubeadm-config or a manifest names admission plugins that the target's API server does not \
-                 know, so this API server would not start: {}; remove them there first",
+                "the API server of the target version would not start, because kubeadm-config or a \
+                 manifest names admission plugins that this version does not know: {}; first remove these \
+                 plugins from kubeadm-config or the manifest",
                 joined(gone)?
             ))
         })
     }),
 };
 
-/// Refuses an upgrade if clients request API versions that the target does not serve, because these
-/// clients would then get a 404. The API server records which deprecated API versions clients have
-/// requested since it started.
+/// Refuses an upgrade if clients request API versions that the target version does not serve. After
+/// the upgrade, these clients would get a 404. The API server records the deprecated API versions
+/// that clients have requested since the server started.
 pub(super) static API: Gate = Gate {
     name: "removed-api",
     about: "the target version serves every API version that clients request",
@@ -189,9 +191,9 @@ pub(super) static API: Gate = Gate {
                 (from < minor && minor <= to).then(|| format!("{api} (removed in 1.{minor})"))
             });
             Some(format!(
-                "since {}'s API server started, clients have requested API versions that the target version \
-                 does not serve: {}; find these clients in the audit log (annotation k8s.io/deprecated), \
-                 and switch them to a later API version before the upgrade",
+                "clients have requested API versions that the target version does not serve (seen by {}'s \
+                 API server since its start): {}; find these clients in the audit log (annotation \
+                 k8s.io/deprecated), and switch them to a later API version before the upgrade",
                 node.name,
                 joined(gone)?
             ))
@@ -214,9 +216,9 @@ pub(super) static STORED: Gate = Gate {
                 Some(format!("{kind} (at least {objects} stored, removed in 1.{minor})"))
             });
             Some(format!(
-                "the cluster stores objects that the target version cannot read, so they would have no \
-                 effect and could no longer be reached: {}; first set up a replacement, then delete these \
-                 objects",
+                "the cluster stores objects that the target version cannot read: {}; after the upgrade, \
+                 these objects would have no effect and could no longer be reached. First set up a \
+                 replacement, then delete them",
                 joined(gone)?
             ))
         })
@@ -239,7 +241,8 @@ fn arguments(situation: &Situation<'_>, cluster: &ControlPlaneReport) -> Fact<Ve
     Ok(arguments)
 }
 
-/// Finds values that the target version no longer accepts in the flags of control plane components.
+/// Checks the flags of the control plane components, and finds flag values that the target version
+/// no longer accepts.
 fn refused_values(
     situation: &Situation<'_>,
     cluster: &ControlPlaneReport,
@@ -266,8 +269,8 @@ fn refused_values(
 }
 
 /// Searches `arguments` for features that the upgrade removes, such as feature gates. Examines only
-/// the flags listed in `flags`, whose values are comma-separated lists. Returns a description of
-/// each match.
+/// the flags listed in `flags`. The value of each such flag is a comma-separated list. Returns a
+/// description of each match.
 fn named_in(
     situation: &Situation<'_>,
     arguments: &[ExtraArgument],
@@ -291,7 +294,8 @@ fn named_in(
     found
 }
 
-/// Joins the names in order, without duplicates; `None` if there are none.
+/// Sorts the names, removes duplicates, and joins the names into one text. `None` if there are no
+/// names.
 fn joined(names: impl IntoIterator<Item = String>) -> Option<String> {
     listed_if_any(names.into_iter().collect::<BTreeSet<_>>())
 }

@@ -78,12 +78,12 @@ pub(super) static PODS: Gate = Gate {
     }),
 };
 
-/// Delays workers while Kubernetes replaces the kube-proxy pods.
+/// Delays the upgrade of workers while Kubernetes replaces the kube-proxy pods.
 ///
 /// kubeadm changes the template of kube-proxy's `DaemonSet` when it upgrades the last control plane
-/// (before 1.28, the first one). After that Kubernetes replaces the pods one by one. While a node
-/// has no kube-proxy pod, this node still routes the traffic of Services to the old addresses of
-/// pods. A drain gives pods new addresses, so the drain of a worker must wait.
+/// (before 1.28, the first control plane). Kubernetes then replaces the pods one by one. A node
+/// without a kube-proxy pod keeps routing the traffic of Services to the old addresses of pods. A
+/// drain gives pods new addresses, so the drain of a worker must wait.
 pub(super) static KUBE_PROXIES: Gate = Gate {
     name: "kube-proxy-rolling",
     about: "every node runs the current kube-proxy (checked only if there are at most 10 nodes)",
@@ -100,9 +100,9 @@ pub(super) static KUBE_PROXIES: Gate = Gate {
             let away = u32::try_from(away).unwrap_or(u32::MAX);
             (wanted <= FEW_NODES && wanted.saturating_sub(ready) > away).then(|| {
                 format!(
-                    "{ready} of {wanted} nodes run the current kube-proxy: on the others, Services may point \
-                     to pods that a drain has moved; `kubectl -n kube-system rollout status daemonset \
-                     kube-proxy` waits until every node runs it"
+                    "{ready} of {wanted} nodes run the current kube-proxy: on the other nodes, Services \
+                     may still point to pods that a drain has evicted; to wait until every node runs the \
+                     current kube-proxy, run `kubectl -n kube-system rollout status daemonset kube-proxy`"
                 )
             })
         })

@@ -43,8 +43,8 @@ fn assert_refused(report: &ClusterReport, gate: &str, words: &[&str], acceptable
     assert_eq!(refused(report, &accepting(&[gate])).is_empty(), acceptable, "{message}");
 }
 
-/// Applies `change` to a healthy cluster at 1.`minor`. Then checks that only this gate refuses the
-/// upgrade, and that no operator can accept the refusal.
+/// Applies `change` to a healthy cluster at 1.`minor`. Then checks that `gate` is the only gate
+/// that refuses the upgrade, and that an operator cannot override the refusal with `--accept`.
 #[track_caller]
 fn refuses(minor: u16, gate: &str, words: &[&str], change: fn(&mut ClusterReport)) {
     let mut report = cluster_at(minor);
@@ -52,8 +52,8 @@ fn refuses(minor: u16, gate: &str, words: &[&str], change: fn(&mut ClusterReport
     assert_refused(&report, gate, words, false);
 }
 
-/// Applies `change` to a healthy cluster at 1.`minor`. Then checks that only this gate refuses the
-/// upgrade, and that an operator can accept the refusal.
+/// Applies `change` to a healthy cluster at 1.`minor`. Then checks that `gate` is the only gate
+/// that refuses the upgrade, and that an operator can override the refusal with `--accept`.
 #[track_caller]
 fn needs_consent(minor: u16, gate: &str, words: &[&str], change: fn(&mut ClusterReport)) {
     let mut report = cluster_at(minor);
@@ -61,8 +61,8 @@ fn needs_consent(minor: u16, gate: &str, words: &[&str], change: fn(&mut Cluster
     assert_refused(&report, gate, words, true);
 }
 
-/// The name of the first gate that keeps a node with this role from being upgraded to the next
-/// minor.
+/// Checks the gates for upgrading a node with this role to the next minor version. Returns the name
+/// of the first closed gate.
 fn closed(report: &ClusterReport, role: Role, policy: &Policy) -> Option<&'static str> {
     let target = version(report.cluster.as_ref().unwrap().kubeadm_config_version.minor + 1);
     closed_before(role, &Situation::new(report, target), policy).map(|(gate, _)| gate)
@@ -209,7 +209,7 @@ fn error_that_affects_several_gates_is_reported_once() {
 
 // Invariant: NODE-6
 #[test]
-fn unreadable_file_causes_one_refusal_that_the_operator_cannot_override() {
+fn unreadable_file_is_reported_by_only_one_gate_and_that_gate_cannot_be_accepted() {
     const WHY: &str = "/var/lib/kubelet/config.yaml: it is UTF-16 text; save it as UTF-8";
     let mut report = cluster_at(30);
     let agent = report.agent_mut("w1");
@@ -237,7 +237,7 @@ fn plan_is_refused_if_a_backup_would_not_fit_on_disk() {
 }
 
 #[test]
-fn error_about_an_unreadable_manifest_appears_only_in_the_first_refusal() {
+fn if_several_gates_cannot_read_a_manifest_only_the_first_gate_shows_the_error() {
     let mut report = cluster_at(30);
     report.agent_mut("cp2").findings.api_server = Err("kube-apiserver.yaml is no pod".to_owned());
     let found = told(&report, &Policy::default());
@@ -248,7 +248,7 @@ fn error_about_an_unreadable_manifest_appears_only_in_the_first_refusal() {
 }
 
 #[test]
-fn unavailable_version_causes_one_refusal_for_all_nodes() {
+fn nodes_that_cannot_install_the_target_version_are_listed_in_one_refusal() {
     refuses(30, "version-not-offered", &["cp1's package", "; the same on cp2, cp3, w1, w2"], |report| {
         for agent in report.nodes.values_mut().filter_map(|node| node.agent.as_mut()) {
             agent.offered.truncate(1);
@@ -257,7 +257,7 @@ fn unavailable_version_causes_one_refusal_for_all_nodes() {
 }
 
 #[test]
-fn refusal_says_which_package_repository_to_add() {
+fn refusal_of_an_unavailable_version_says_which_package_repository_to_add() {
     let (mut report, mut target) = (cluster_at(30), version(31));
     target.patch = 9;
     let refusals = make_plan(&report, target, &Policy::default()).unwrap_err();
@@ -269,7 +269,7 @@ fn refusal_says_which_package_repository_to_add() {
 
 // Invariant: HOLD-2
 #[test]
-fn removed_kubelet_flag_is_refused_even_if_its_gate_is_accepted() {
+fn accept_option_cannot_override_the_refusal_of_a_removed_kubelet_flag() {
     let mut report = cluster_at(23);
     report.kubelet_mut("w1").flags = vec![flag("--network-plugin", "/etc/default/kubelet")];
     report.agent_mut("w2").findings.kubelet = Err("permission denied".to_owned());
@@ -367,7 +367,7 @@ fn refusal_says_that_two_etcd_members_are_worse_than_one() {
 }
 
 #[test]
-fn single_control_plane_causes_an_api_outage_even_with_external_etcd() {
+fn upgrade_of_the_only_control_plane_causes_an_api_outage_even_with_external_etcd() {
     let refusals = |control_planes| {
         let mut report = cluster(control_planes, 2, version(30));
         report.use_external_etcd();
@@ -380,7 +380,7 @@ fn single_control_plane_causes_an_api_outage_even_with_external_etcd() {
 /// An old kubeadm waits until a `CoreDNS` pod is ready. With such a kubeadm, the upgrade cannot
 /// succeed while no `CoreDNS` pod is ready.
 #[test]
-fn coredns_unready_gate_can_be_accepted_unless_kubeadm_would_wait_for_coredns() {
+fn operator_can_accept_the_coredns_unready_gate_only_if_kubeadm_does_not_wait_for_coredns() {
     let down = |minor| {
         let mut report = cluster_at(minor);
         report.report_mut().dns = Ok(Some(Replicas { wanted: 2, ready: 0 }));
@@ -394,8 +394,9 @@ fn coredns_unready_gate_can_be_accepted_unless_kubeadm_would_wait_for_coredns() 
         &["0 of 2 CoreDNS pods", "wait until a CoreDNS pod is ready"],
         false,
     );
-    // If the operator has accepted the gate, unready CoreDNS pods do not block a node's upgrade.
-    // The exception is the old cluster, in which this gate cannot be accepted.
+    // In the cluster `new`, unready CoreDNS pods do not block a node's upgrade if the operator has
+    // accepted the gate. In the cluster `old`, they block it even then, because the older kubeadm
+    // itself waits for CoreDNS.
     let accepted = accepting(&["coredns-unready"]);
     assert_eq!(closed(&new, Role::ControlPlane, &accepted), None);
     assert_eq!(closed(&new, Role::ControlPlane, &Policy::default()), Some("coredns-unready"));
@@ -425,7 +426,7 @@ fn no_worker_is_upgraded_during_a_rolling_update_of_kube_proxy() {
 }
 
 #[test]
-fn having_all_control_planes_in_one_zone_is_refused_unless_accepted() {
+fn plan_is_refused_if_all_control_planes_are_in_one_zone_unless_the_gate_is_accepted() {
     let mut report = cluster_at(30);
     for node in ["cp1", "cp2", "cp3"] {
         report.object_mut(node).zone = Some("a".to_owned());
@@ -509,7 +510,7 @@ fn upgrade_is_refused_if_the_cluster_uses_a_setting_that_the_next_version_remove
 }
 
 #[test]
-fn refusal_of_an_api_server_argument_shows_the_values_that_the_target_version_allows() {
+fn error_for_an_unsupported_api_server_flag_value_lists_the_allowed_values() {
     let mut report = cluster_at(19);
     set_arguments(
         &mut report,
@@ -525,7 +526,7 @@ fn refusal_of_an_api_server_argument_shows_the_values_that_the_target_version_al
 }
 
 #[test]
-fn removed_api_version_in_use_is_refused_unless_accepted() {
+fn use_of_a_removed_api_version_closes_a_gate_that_the_operator_can_accept() {
     let mut report = cluster_at(24);
     let asked = |api: &str, removed_in| RequestedApi { api: api.to_owned(), removed_in };
     report.api_server_mut("cp2").deprecated = vec![
@@ -539,7 +540,7 @@ fn removed_api_version_in_use_is_refused_unless_accepted() {
 }
 
 #[test]
-fn gate_for_stored_objects_of_a_removed_kind_closes_but_can_be_accepted() {
+fn upgrade_needs_the_accept_option_if_it_removes_an_api_kind_that_still_has_objects() {
     let mut report = cluster_at(24);
     let kind = "podsecuritypolicies.policy".to_owned();
     findings(&mut report).stored = Ok(vec![StoredKind { kind, objects: 1 }]);
@@ -561,8 +562,8 @@ fn upgrade_to_1_31_is_refused_if_the_kubelet_of_a_control_plane_uses_a_load_bala
     let words = ["cp2", "https://lb:6443", "https://cp2:6443", "127316"];
     assert_refused(&behind(30, "cp2"), "kubelet-ahead", &words, true);
     assert_passes(&behind(29, "cp2"));
-    // A worker's kubelet may use the load balancer, because workers are upgraded after all API
-    // servers.
+    // A worker's kubelet may use the load balancer, because all API servers are upgraded before any
+    // worker.
     assert_passes(&behind(30, "w1"));
 }
 
@@ -587,14 +588,14 @@ fn edit(file: &str, setting: &str, value: &str, fate: Fate, instead: &str) -> Ed
 
 // Invariant: NODE-6
 #[test]
-fn edited_manifest_is_refused_only_if_the_edit_would_be_lost() {
+fn manifest_edit_blocks_the_upgrade_only_if_the_edit_would_be_lost() {
     let edit = |fate, instead: &str| {
         let file = "/etc/kubernetes/manifests/kube-apiserver.yaml";
         edit(file, "--authorization-mode", "Node,Webhook,RBAC", fate, instead)
     };
     let mut report = cluster_at(30);
-    // An agent that reports `edits` also reports `drift`, for older coordinators that do not know
-    // `edits`.
+    // An agent that reports `edits` also reports `drift`, because older coordinators do not know
+    // the field `edits`.
     report.agent_mut("cp2").drift = Ok(vec![Drift { path: "x".to_owned(), lines: Vec::new() }]);
     let edits = vec![edit(Fate::Kept, ""), edit(Fate::Replaced, "Node,RBAC")];
     report.agent_mut("cp2").findings.edits = Some(Ok(edits));
@@ -603,11 +604,11 @@ fn edited_manifest_is_refused_only_if_the_edit_would_be_lost() {
     let words = ["cp2", "--authorization-mode=Node,Webhook,RBAC", "would become Node,RBAC", "kubeadm-config"];
     assert_refused(&report, "drift", &words, true);
     report.agent_mut("cp2").findings.edits = None;
-    assert_refused(&report, "drift", &["cp2", "an upgrade overwrites them"], true);
+    assert_refused(&report, "drift", &["cp2", "an upgrade overwrites the manifests"], true);
 }
 
 #[test]
-fn kube_proxy_edit_that_several_control_planes_report_causes_only_one_refusal() {
+fn kube_proxy_edit_reported_by_several_control_planes_causes_only_one_refusal() {
     let words = ["env[HTTPS_PROXY]=http://proxy:3128", "would become nothing", "add-on"];
     needs_consent(30, "drift", &words, |report| {
         let file = "DaemonSet kube-system/kube-proxy";
@@ -619,7 +620,7 @@ fn kube_proxy_edit_that_several_control_planes_report_causes_only_one_refusal() 
 }
 
 #[test]
-fn manually_added_flag_is_checked_only_if_the_upgrade_keeps_it() {
+fn gate_checks_a_manually_added_flag_only_if_the_upgrade_keeps_the_flag() {
     let mut report = cluster_at(29);
     let mut set = |fate| {
         let file = "/etc/kubernetes/manifests/kube-apiserver.yaml";
@@ -651,14 +652,14 @@ fn only_gates_about_health_are_checked_again_before_each_node() {
 }
 
 #[test]
-fn cluster_that_cannot_run_kubeadms_health_check_job_is_refused() {
+fn upgrade_is_refused_if_the_cluster_cannot_run_the_health_check_job_of_kubeadm() {
     let mut report = cluster_at(30);
     let why = "admission webhook \"images.example\" denied the request: registry.k8s.io is not allowed";
     let refused_job = Admission { job_refused: why.to_owned(), ..Admission::default() };
     findings(&mut report).admission = Some(Ok(refused_job));
     assert_refused(&report, "kubeadm-job", &[why, "--ignore-preflight-errors CreateJob"], false);
     findings(&mut report).admission = Some(Ok(Admission { job_without_node: true, ..Admission::default() }));
-    assert_refused(&report, "kubeadm-job", &["no node can run the Job"], false);
+    assert_refused(&report, "kubeadm-job", &["no node can run this Job"], false);
     for check in ["CreateJob", "createjob", "ALL"] {
         let policy = Policy { ignore_preflight_errors: owned(&[check]), ..Policy::default() };
         assert_eq!(refused(&report, &policy), [], "{check}");

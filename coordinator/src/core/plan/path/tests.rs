@@ -24,7 +24,7 @@ fn everything() -> Vec<KubernetesVersion> {
     (19..=36).flat_map(|number| [minor(number, 2), minor(number, 7)]).collect()
 }
 
-/// A cluster whose repositories offer [`everything`].
+/// A cluster whose package repositories offer all the versions that [`everything`] returns.
 fn report(control_planes: u32, workers: u32, version: KubernetesVersion) -> ClusterReport {
     let mut report = cluster(control_planes, workers, version);
     report.run_etcd("3.5.26");
@@ -66,7 +66,7 @@ fn upgrade_to_the_next_minor_consists_of_a_single_plan() {
 }
 
 #[test]
-fn intermediate_version_of_a_path_is_one_that_every_node_can_download() {
+fn path_stops_only_at_versions_that_every_node_can_download() {
     let mut report = report(3, 2, minor(19, 7));
     report.agent_mut("w2").offered.retain(|version| *version != minor(20, 7));
     assert_eq!(versions(&path(&report, minor(21, 2)))[0].1, minor(20, 2));
@@ -95,26 +95,29 @@ fn refusal_of_an_unknown_target_minor_is_listed_before_all_other_refusals() {
     let report = report(3, 2, minor(35, 7));
     for (target, words) in [
         (minor(99, 0), "v1.99 removes: this version of Liftlock supports versions up to v1.37; choose v1.37"),
-        (minor(38, 0), "v1.38 removes: this version of Liftlock knows the changes up to v1.38.0-beta.0"),
+        (
+            minor(38, 0),
+            "v1.38 removes: this version of Liftlock knows the changes in Kubernetes up to v1.38.0-beta.0",
+        ),
     ] {
         let against = refusals(&report, target);
         let [Refusal { rule: "unknown-minor", message, acceptable: true }, ..] = &against[..] else {
             panic!("{against:?}")
         };
         assert!(message.contains(words), "{message}");
-        assert!(against.last().unwrap().message.contains("v1.37 is a stop on the way"), "{against:?}");
+        assert!(against.last().unwrap().message.contains("must stop at v1.37"), "{against:?}");
         assert_eq!(on_the_way(&report, target, "unknown-minor"), (Verdict::Unknown, vec![message.clone()]));
     }
 }
 
 #[test]
-fn refusal_caused_by_a_later_stop_says_which_stop_it_is() {
+fn refusal_for_a_later_stop_of_an_upgrade_path_names_that_stop() {
     let mut report = report(1, 3, minor(19, 7));
     report.agent_mut("w2").offered.retain(|version| *version != minor(21, 2));
     let against = refusals(&report, minor(21, 2));
     assert_eq!(rules(&against), [API_OUTAGE, "version-not-offered"]);
     assert!(!against[0].message.contains("stop"), "{against:?}");
-    assert!(against[1].message.starts_with("at stop 2 of 2, v1.21.2: w2"), "{against:?}");
+    assert!(against[1].message.starts_with("at stop 2 of 2 (v1.21.2): w2"), "{against:?}");
 }
 
 #[test]
@@ -126,7 +129,7 @@ fn refusal_for_an_edited_manifest_is_not_repeated_at_later_stops() {
 }
 
 #[test]
-fn edited_setting_is_listed_once_with_all_affected_nodes() {
+fn setting_edited_on_several_nodes_is_listed_once_with_the_names_of_these_nodes() {
     let edit = |setting: &str, fate| Edit {
         file: "config.yaml".to_owned(),
         setting: setting.to_owned(),
@@ -200,7 +203,7 @@ fn difference_between_two_plans_for_a_stop_is_described() {
 }
 
 #[test]
-fn plan_of_a_stop_counts_as_unchanged_if_it_only_omits_a_deleted_node() {
+fn plan_of_a_stop_counts_as_unchanged_if_the_only_difference_is_a_deleted_node() {
     let ahead = Stop::of(&path(&report(3, 3, minor(19, 7)), minor(20, 7)).first);
     let without_w3 = path(&report(3, 2, minor(19, 7)), minor(20, 7)).first;
     let gone = |node: &str| BTreeSet::from([name(node)]);
@@ -241,7 +244,7 @@ fn raised_at(path: &Path) -> Vec<Vec<&str>> {
 
 // Invariant: PATH-4
 #[test]
-fn workers_skip_stops_as_far_as_the_version_skew_allows() {
+fn workers_skip_as_many_minor_versions_as_the_version_skew_policy_allows() {
     const ALL: [&str; 5] = ["cp1", "cp2", "cp3", "w1", "w2"];
     let at = |from, to| {
         let path = make_path(&report(3, 2, minor(from, 7)), minor(to, 2), &skipping(), &OPEN).unwrap();
@@ -281,16 +284,16 @@ fn within_the_skew(kubelet: KubernetesVersion, server: KubernetesVersion) -> boo
     kubelet.minor <= server.minor && server.minor - kubelet.minor <= allowed
 }
 
-/// Whether kubeadm accepts a kubelet of this version when it upgrades the first control plane to
-/// `target`. kubeadm limits how many minors any kubelet can be behind the target.
+/// Whether kubeadm can upgrade the first control plane to `target` while the cluster has a kubelet
+/// of this version. kubeadm limits how many minor versions any kubelet can be behind the target.
 fn kubeadm_goes_along(kubelet: KubernetesVersion, target: KubernetesVersion) -> bool {
     target.minor - kubelet.minor <= if target.minor >= 29 { 3 } else { 1 }
 }
 
 proptest! {
     // Invariant: PATH-4
-    /// Checks the version skew after the upgrade of each node, in the order of the plans, because a
-    /// rollout can halt at any node.
+    /// A rollout can halt at any node. So the test goes through the plans in order, and checks the
+    /// version skew after each node's upgrade.
     #[test]
     fn path_never_violates_the_version_skew(
         from in 19_u16..33, distance in 0_u16..6, behind in prop::collection::vec(0_u16..4, 2..5),
@@ -362,7 +365,7 @@ fn on_the_way(report: &ClusterReport, target: KubernetesVersion, gate: &str) -> 
 }
 
 #[test]
-fn every_closed_gate_refuses_the_plan_and_no_other_gate_does() {
+fn refusal_of_a_plan_names_exactly_the_closed_gates() {
     let sound = report(3, 2, minor(30, 7));
     let (mut unreported, mut annotated) = (sound.clone(), sound.clone());
     unreported.cluster = None;
@@ -382,7 +385,7 @@ fn every_closed_gate_refuses_the_plan_and_no_other_gate_does() {
 
 // Invariant: PATH-2
 #[test]
-fn plan_is_refused_if_a_later_stop_removes_a_flag_or_api_that_is_in_use() {
+fn plan_is_refused_if_a_flag_or_api_in_use_is_removed_in_any_version_on_the_upgrade_path() {
     let mut report = report(3, 2, minor(23, 7));
     let flag = Setting { name: "--network-plugin".to_owned(), file: "/etc/default/kubelet".to_owned() };
     report.kubelet_mut("w1").flags = vec![flag];
@@ -390,8 +393,8 @@ fn plan_is_refused_if_a_later_stop_removes_a_flag_or_api_that_is_in_use() {
     report.api_server_mut("cp2").deprecated = vec![asked];
     let against = refusals(&report, minor(26, 2));
     assert_eq!(rules(&against), ["removed-kubelet-flag", "removed-api"]);
-    assert!(against[0].message.starts_with("w1's kubelet"), "{against:?}");
-    assert!(against[1].message.starts_with("at stop 2 of 3, v1.25.7: "), "{against:?}");
+    assert!(against[0].message.starts_with("the kubelet of w1"), "{against:?}");
+    assert!(against[1].message.starts_with("at stop 2 of 3 (v1.25.7): "), "{against:?}");
     for refusal in against {
         assert_eq!(
             on_the_way(&report, minor(26, 2), refusal.rule),
@@ -403,7 +406,7 @@ fn plan_is_refused_if_a_later_stop_removes_a_flag_or_api_that_is_in_use() {
 
 // Invariant: PATH-2
 #[test]
-fn removed_feature_gate_blocks_the_path_even_if_the_worker_skips_the_stop_that_removes_it() {
+fn check_for_removed_feature_gates_also_covers_versions_that_a_worker_skips() {
     let mut report = report(3, 2, minor(29, 7));
     let gate =
         Setting { name: "KubeletPodResources".to_owned(), file: "/var/lib/kubelet/config.yaml".to_owned() };
@@ -412,7 +415,7 @@ fn removed_feature_gate_blocks_the_path_even_if_the_worker_skips_the_stop_that_r
         let against = make_path(&report, minor(31, 2), policy, &OPEN).unwrap_err();
         assert_eq!((against.len(), against[0].rule), (1, "removed-feature-gate"), "{against:?}");
         assert!(against[0].message.contains("(removed in 1.30)"), "{against:?}");
-        against[0].message.starts_with("at stop 2 of 2, v1.31.2: ")
+        against[0].message.starts_with("at stop 2 of 2 (v1.31.2): ")
     };
     assert!(!told(&Policy::default()));
     assert!(told(&skipping()));
@@ -430,7 +433,7 @@ fn upgrade_with_an_outdated_etcd_is_refused_unless_an_earlier_stop_upgrades_etcd
 }
 
 #[test]
-fn unknown_fact_is_reported_only_once_even_if_the_path_has_several_stops() {
+fn gate_that_cannot_be_checked_causes_only_one_refusal_in_a_path_with_several_stops() {
     let mut report = report(3, 2, minor(19, 7));
     report.agent_mut("w1").findings.swap = Err("permission denied".to_owned());
     let against = refusals(&report, minor(22, 2));

@@ -14,7 +14,7 @@ const TO: KubernetesVersion = KubernetesVersion::new(1, 20, 2);
 /// A change that breaks a healthy cluster.
 type Change = fn(&mut ClusterReport);
 
-/// A healthy cluster from which an upgrade to [`TO`] starts.
+/// A healthy cluster, before its upgrade to [`TO`].
 fn report(control_planes: u32, workers: u32) -> ClusterReport {
     cluster(control_planes, workers, FROM)
 }
@@ -46,7 +46,7 @@ fn only_the_first_control_plane_runs_kubeadm_upgrade_apply() {
 
 // Invariant: BACKUP-1
 #[test]
-fn verified_backup_comes_before_the_first_change() {
+fn plan_backs_up_each_node_before_changing_it() {
     for node in made(&report(3, 2)).nodes {
         let at = |wanted: &str| node.steps.iter().position(|step| step.name() == wanted).unwrap();
         assert!(at("back-up-node") < at("install-kubeadm"), "{}", node.name);
@@ -80,7 +80,7 @@ fn hash_of_a_plan_depends_on_the_cluster_and_the_policy() {
 }
 
 #[test]
-fn versions_that_one_upgrade_cannot_reach_are_refused() {
+fn plan_is_refused_if_the_target_version_skips_a_minor_or_is_older_or_unavailable() {
     let report = report(3, 2);
     assert_eq!(refused(&report, version(21)), ["skipped-minor"]);
     assert!(refused(&report, KubernetesVersion::new(1, 19, 6)).contains(&"downgrade"));
@@ -88,7 +88,7 @@ fn versions_that_one_upgrade_cannot_reach_are_refused() {
 }
 
 #[test]
-fn each_cluster_problem_causes_its_own_refusal() {
+fn each_kind_of_cluster_problem_causes_exactly_one_refusal() {
     let breaks: [(&str, Change); 8] = [
         ("no-control-plane", |report| report.cluster = None),
         ("node-without-agent", |report| report.node_mut("w2").agent = None),
@@ -122,8 +122,8 @@ fn windows_worker_is_left_out_of_the_plan() {
     assert!(refused(&report, TO).contains(&"kubelet-skew"), "a Windows kubelet can also be too old");
 }
 
-/// The upgrade of a small cluster has two risks. It may make the API unavailable, and it may drain
-/// the only node that runs workloads.
+/// A small cluster has two risks during an upgrade. The Kubernetes API may become unavailable, and
+/// the only node that runs workloads may be drained.
 #[test]
 fn operator_must_accept_the_risks_of_upgrading_a_small_cluster() {
     assert_eq!(refused(&report(1, 1), TO), [API_OUTAGE, DRAIN_ONLY_NODE]);
@@ -160,7 +160,7 @@ fn nodes_that_run_the_target_version_are_left_out_of_the_plan() {
 /// If at least one `CoreDNS` pod is ready, the operator can accept the gate `coredns-degraded` and
 /// upgrade although the other pods are not ready.
 #[test]
-fn old_kubeadm_needs_at_least_one_ready_coredns_pod() {
+fn upgrade_with_an_old_kubeadm_is_refused_if_no_coredns_pod_is_ready() {
     let with = |dns| {
         let mut report = report(3, 2);
         report.report_mut().dns = Ok(dns);
@@ -204,7 +204,7 @@ fn node_problem_is_reported_even_without_facts_about_the_cluster() {
 }
 
 #[test]
-fn refusal_blames_the_api_server_if_a_connected_agent_cannot_reach_it() {
+fn refusal_blames_an_unreachable_api_server_instead_of_the_connected_agent() {
     let mut report = report(3, 2);
     report.cluster = None;
     let why = "cannot list the Nodes (https://10.0.0.1:6443): no answer within 15s";

@@ -7,7 +7,7 @@ use crate::core::cluster::ClusterReport;
 use crate::core::fixtures::{cluster, name, order, owned, version};
 use crate::core::plan::planning::{is_sealed, make_plan};
 
-/// Gives a worker labels such as `pool=gpu`, and a zone if there is one.
+/// Sets the labels of a worker, such as `pool=gpu`, and optionally its zone.
 fn place(report: &mut ClusterReport, node: &str, labels: &[&str], zone: Option<&str>) {
     let object = report.object_mut(node);
     object.zone = zone.map(str::to_owned);
@@ -105,7 +105,7 @@ fn pool_uses_the_general_worker_settings_as_defaults() {
 
 // Invariant: LEASE-7
 #[test]
-fn node_that_runs_the_coordinator_is_upgraded_last_within_its_role() {
+fn node_that_runs_the_coordinator_is_upgraded_after_all_other_nodes_with_the_same_role() {
     let mut report = report();
     report.coordinator_on = [name("w1")].into();
     let by_name = made(&report, &Policy::default());
@@ -148,14 +148,16 @@ fn invalid_pools_are_refused() {
     let hidden = two_at_a_time(vec![pool("gpu", "kind=gpu"), pool("old", "old")]);
     let why = refused(&report(), &hidden);
     assert!(
-        why.contains("pool old: the selector \"old\" selects only workers that earlier pools select"),
+        why.contains(
+            "pool old: the selector \"old\" selects only workers that already belong to earlier pools"
+        ),
         "{why}"
     );
 }
 
-// A plan may ask for more canaries than the cluster has workers. There are two reasons. The same
-// UpgradePlan can be applied to large and small clusters. And workers can leave the cluster between
-// two stops of a path.
+// A plan may ask for more canaries than the cluster has workers. This is allowed because the same
+// UpgradePlan can be applied to large and small clusters, and because workers can leave the cluster
+// between two stops of a path.
 #[test]
 fn number_of_canaries_may_exceed_the_number_of_workers() {
     let canary = Some(Canary { nodes: 99, soak_seconds: 60 });
@@ -181,7 +183,7 @@ fn draining_all_workers_at_once_is_refused_unless_accepted() {
 }
 
 #[test]
-fn pools_are_refused_if_the_labels_of_a_worker_are_unknown() {
+fn plan_with_pools_is_refused_if_the_labels_of_a_worker_are_unknown() {
     let mut report = report();
     report.object_mut("w3").labels = None;
     let why = refused(&report, &two_at_a_time(vec![pool("gpu", "kind=gpu")]));
@@ -189,7 +191,8 @@ fn pools_are_refused_if_the_labels_of_a_worker_are_unknown() {
         why.contains("labels-unknown: workers cannot be assigned to pools, because the labels of w3"),
         "{why}"
     );
-    // A policy without pools is not refused, because only pools need the labels.
+    // If the policy defines no pools, planning succeeds. Node labels are needed only to assign
+    // workers to pools.
     made(&report, &two_at_a_time(vec![]));
 }
 

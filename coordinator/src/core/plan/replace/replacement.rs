@@ -1,10 +1,10 @@
 //! Makes a plan in which one machine replaces a node.
 //!
 //! The new node joins first, so that the cluster never has too few nodes. For a control plane, this
-//! is safe only if every etcd member is healthy. A fourth member raises the quorum from two to
-//! three. Three healthy members still form a quorum if the fourth fails. But if one of the three is
-//! dead, the quorum still rises to three, and only two members answer until the fourth has started.
-//! So a dead member is removed before the new one is added
+//! order is safe only if every etcd member is healthy. For example, adding a fourth member raises
+//! the quorum from two to three. If the three old members are healthy, they form a quorum even if
+//! the fourth fails. If one of them is dead, etcd has no quorum until the fourth has started. So a
+//! dead member is removed before the new one is added
 //! (<https://etcd.io/docs/v3.5/faq/#should-i-add-a-member-before-removing-an-unhealthy-member>).
 //!
 //! The old node drains and resets itself under its own lease. Only an agent with the
@@ -28,17 +28,19 @@ use crate::core::plan::sequence::{
     API_OUTAGE, DRAIN_ONLY_NODE, end_memberships, join, leave, prepare_to_join,
 };
 
-/// The name of the gate that refuses to replace a node whose agent is disconnected. Such a node may
-/// still run its pods. By accepting this gate, the operator confirms that the machine is
-/// permanently off.
+/// The name of a gate. This gate refuses the replacement of a node if the node's agent is
+/// disconnected, because the node may still run its pods. By accepting this gate, the operator
+/// confirms that the machine is permanently off.
 pub const NODE_IS_GONE: &str = "node-is-gone";
 
 /// The gates whose findings an operator can accept when a node is replaced.
 pub const CONSENTS: [&str; 3] = [API_OUTAGE, DRAIN_ONLY_NODE, NODE_IS_GONE];
 
-/// Makes the plan in which one machine replaces a node, at the version that the cluster runs.
+/// Makes a plan that replaces one node with another machine. The machine joins at the Kubernetes
+/// version that the cluster runs.
 ///
 /// # Errors
+///
 /// All closed gates that the operator did not accept.
 pub fn plan(
     report: &ClusterReport,
@@ -72,7 +74,7 @@ pub fn plan(
         refusals.push(refusal!(
             "no-other-control-plane",
             "{with} cannot join and {old} cannot be removed: both steps need a control plane other than \
-             {old} whose agent is connected and reaches its API server"
+             {old}. The agent on that control plane must be connected and must reach its API server"
         ));
     }
     refusals.retain(|refusal| !refusal.is_accepted(policy));
@@ -178,8 +180,8 @@ fn silent(old: &NodeName, node: &NodeReport) -> Refusal {
     }
 }
 
-/// Checks the rest of the cluster before nodes are replaced. Returns refusals for problems of the
-/// nodes that stay, and a refusal if `target` is not the version that the cluster runs.
+/// Checks the rest of the cluster before some nodes are replaced. Returns refusals if the remaining
+/// nodes have problems. Also returns a refusal if the cluster does not run the version `target`.
 pub(super) fn others(
     report: &ClusterReport,
     cluster: &ControlPlaneReport,
@@ -233,8 +235,9 @@ fn unwell(etcd: &Etcd) -> impl Iterator<Item = &str> {
         .map(|member| member.name.as_str())
 }
 
-/// Checks that etcd is healthy enough to add a new member and to remove the member on the node
-/// `old`. Returns the refusals if it is not. `answers` is true if the agent on `old` is connected.
+/// Checks that etcd is healthy enough for two changes: adding a new member, and removing the member
+/// on the node `old`. Returns the refusals if etcd is not healthy enough. `answers` is true if the
+/// agent on `old` is connected.
 pub(super) fn etcd(cluster: &ControlPlaneReport, old: &NodeName, answers: bool) -> Vec<Refusal> {
     let ControlPlaneReport { etcd_members: members, etcd_healthy_members: healthy, .. } = *cluster;
     if has_external_etcd(cluster) {
@@ -308,9 +311,10 @@ pub fn closed_before(
     if closed.is_some() {
         return closed;
     }
-    // The operator may have declared that a node is switched off. If that node's agent is
-    // connected, the machine still runs, so wait. Nodes that leave under their own lease need no
-    // such check: they have proven that they left.
+    // Wait if the operator has confirmed that a node is switched off, but the node's agent is
+    // connected. The connection shows that the machine still runs. This check skips nodes that
+    // leave the cluster under a lease of their own. The steps of that lease prove that the node has
+    // left.
     let back = |old: &&NodeName| {
         plan.nodes.iter().all(|node| node.name != **old)
             && report.agent(old).is_some_and(|agent| agent.connected && !agent.not_joined)
@@ -327,8 +331,8 @@ pub fn closed_before(
 /// Returns the reason why no etcd member may be added or removed now, or `None` if etcd allows the
 /// change.
 ///
-/// An unhealthy member that the plan removes blocks only the machines that join the cluster. They
-/// must wait until this member is removed. Otherwise etcd would count both the unhealthy member and
+/// An unhealthy member that the plan will remove does not block removals. But a joining machine
+/// must wait until that member is removed. Otherwise etcd would count both the unhealthy member and
 /// the new member for its quorum.
 fn etcd_closed(
     cluster: &ControlPlaneReport,
@@ -372,10 +376,10 @@ fn servers_closed(report: &ClusterReport, planned: &PlannedNode, membership: &Me
 }
 
 /// Checks whether every newly joined machine can take pods from the node `planned`, which is about
-/// to be drained. Returns the reason if a machine cannot.
+/// to be drained. If a machine cannot, returns the reason.
 ///
-/// This is the only check before a node is retried. A retry skips the other checks of
-/// [`closed_before`], because the failed node itself may cause the problems that they find.
+/// Before the retry of a failed node, only this check runs. The other checks of [`closed_before`]
+/// are skipped, because they could report problems that the failed node itself causes.
 pub fn closed_again(
     report: &ClusterReport,
     planned: &PlannedNode,
@@ -386,8 +390,8 @@ pub fn closed_again(
     joins.find_map(|with| takes_no_pods(report, with, &planned.name))
 }
 
-/// Returns why the new machine cannot take over the pods of the node `old`, or `None` if it can.
-/// The argument `with` names the new machine.
+/// Returns why the new machine `with` cannot take over the pods of the node `old`, or `None` if it
+/// can.
 pub fn takes_no_pods(report: &ClusterReport, with: &NodeName, old: &NodeName) -> Option<String> {
     let Some(new) = report.object(with) else { return lost(report, with) };
     if !new.ready {
@@ -404,9 +408,9 @@ pub fn takes_no_pods(report: &ClusterReport, with: &NodeName, old: &NodeName) ->
     let keeps_away = new.tainted && report.object(old).is_some_and(|old| !old.tainted);
     keeps_away.then(|| {
         format!(
-            "{with} still has a taint that keeps pods away, and {old} has none: `kubectl describe node \
-             {with}` shows the taint. If the taint does not disappear by itself, remove it with `kubectl \
-             taint`. On a new control plane, kubeadm's taint stays until you remove it"
+            "{with} still has a taint that keeps pods away, and {old} has no such taint. `kubectl \
+             describe node {with}` shows the taint. If the taint does not disappear by itself, remove it \
+             with `kubectl taint`. On a new control plane, kubeadm's taint stays until you remove it"
         )
     })
 }
@@ -417,8 +421,9 @@ pub fn takes_no_pods(report: &ClusterReport, with: &NodeName, old: &NodeName) ->
 pub fn lost(report: &ClusterReport, with: &NodeName) -> Option<String> {
     report.object(with).is_none().then(|| {
         format!(
-            "{with} has joined but its Node was deleted, so it takes no pods and no old node can leave: to \
-             create the Node again, run `systemctl restart kubelet` on {with}"
+            "{with} has joined, but its Node was deleted. As a result, {with} cannot run pods, and no old \
+             node can leave the cluster: to create the Node again, run `systemctl restart kubelet` on \
+             {with}"
         )
     })
 }

@@ -48,13 +48,13 @@ pub(in crate::core::plan) fn workers(report: &ClusterReport) -> BTreeSet<NodeNam
     workers.map(|(name, _)| name.clone()).collect()
 }
 
-/// Makes the plans that replace the workers with other machines, and returns them in order. The
-/// list is empty if every worker runs the target version. `report` describes the cluster after its
-/// control planes were upgraded.
+/// Returns the plans that replace the workers with other machines, in order. The list is empty if
+/// every worker runs the target version. `report` describes the cluster after the upgrade of its
+/// control planes.
 ///
 /// # Errors
 ///
-/// The refusals of all closed gates.
+/// Returns the refusals of all closed gates.
 pub(in crate::core::plan) fn replacements(
     report: &ClusterReport,
     version: KubernetesVersion,
@@ -135,9 +135,10 @@ fn machines(
     } else {
         workers.with.iter().filter_map(find).cloned().collect()
     };
-    // A blue-green upgrade needs a new machine for each old node, because the old nodes and the new
-    // machines all run at the same time. A surge needs only one new machine: after a worker has
-    // been replaced, its machine can rejoin the cluster and replace the next worker.
+    // In a blue-green upgrade, all old nodes and new machines run at the same time. So this
+    // strategy needs a new machine for each old node, unless the operator lists the machines. A
+    // surge upgrade needs only one new machine: after a worker has been replaced, the worker's
+    // machine can rejoin the cluster and replace the next worker.
     let beside = workers.strategy == Strategy::BlueGreen && workers.with.is_empty();
     let needed = if beside { old.len() } else { 1 };
     if given.len() >= needed {
@@ -152,15 +153,16 @@ fn machines(
     };
     Err(vec![refusal!(
         "no-fresh-node",
-        "replacing {} needs {machines} outside of the cluster, with kubeadm, kubelet and kubectl installed \
-         and a connected agent; available machines: {listed_there}. To connect an agent, run `liftlock \
-         token create --nodes NAME`, then run the printed command on that machine{fewer}",
+        "to replace {}, Liftlock needs {machines} outside of the cluster. A new machine must have \
+         kubeadm, kubelet, kubectl and a connected agent; available machines: {listed_there}. To connect \
+         an agent, run `liftlock token create --nodes NAME`, then run the printed command on that \
+         machine{fewer}",
         listed(old)
     )])
 }
 
 /// Divides the old workers and the new machines into groups, called turns. Each turn becomes one
-/// plan, in which its machines join and its workers leave.
+/// plan. In that plan, the turn's new machines join the cluster and its old workers leave.
 fn turns(old: &[NodeName], machines: Vec<NodeName>, workers: &Workers) -> Vec<Membership> {
     if workers.strategy == Strategy::BlueGreen {
         let moves = Membership { joins: machines, empties: old.to_vec(), leaves: Vec::new() };
@@ -213,8 +215,9 @@ pub fn plan(
     let Some(actor) = actor(report, &coming_and_going) else {
         refusals.push(Refusal::of(
             "no-other-control-plane",
-            "no control plane is available to add machines and remove nodes. Liftlock needs one that stays in the \
-             cluster. Its agent must be connected, and must reach the API server on its node",
+            "no control plane is available to add machines and remove nodes. Liftlock needs a control \
+             plane that stays in the cluster. That node's agent must be connected, and must be able to \
+             reach the node's own API server",
         ));
         return Err(refusals);
     };
@@ -231,8 +234,8 @@ fn role(report: &ClusterReport, going: &[NodeName]) -> Role {
     if any { Role::ControlPlane } else { Role::Worker }
 }
 
-/// The plan's nodes, in the order in which they get their leases. No node leaves before every
-/// machine has joined. `actor` is the control plane that removes Nodes and etcd members.
+/// The plan's nodes, in the order in which they get their leases. All new machines join before any
+/// node leaves. `actor` is the control plane that removes Nodes and etcd members.
 fn nodes(
     report: &ClusterReport,
     version: KubernetesVersion,

@@ -29,7 +29,7 @@ fn only_firing_alerts_are_read_from_the_answer_of_prometheus() {
     for (text, why) in [
         (r#"{"status":"error","errorType":"x","error":"y"}"#, "the status \"error\""),
         ("<html>", "the format of Prometheus"),
-        (r#"{"status":"success"}"#, "has no data"),
+        (r#"{"status":"success"}"#, "contains no data"),
         (r#"{"data":{"alerts":[]}}"#, "missing field `status`"),
         (r#"{"status":"success","data":{}}"#, "missing field `alerts`"),
         (r#"{"status":"success","data":{"alerts":[{"labels":{}}]}}"#, "missing field `state`"),

@@ -11,7 +11,7 @@ fn path() -> Path {
     Path { first: Plan { policy, ..plan(nodes) }, onward: Vec::new() }
 }
 
-/// A window on Saturdays in Berlin.
+/// A maintenance window on Saturdays, in Berlin's time zone.
 fn saturdays(from: &str, to: &str) -> Conduct {
     let time = |text: &str| text.to_owned().try_into().unwrap();
     let time_zone = "Europe/Berlin".to_owned().try_into().unwrap();
@@ -19,7 +19,7 @@ fn saturdays(from: &str, to: &str) -> Conduct {
     Conduct { windows: vec![window], ..Conduct::default() }
 }
 
-/// The present time in these tests, which is on a Friday.
+/// The current time in these tests, which is on a Friday.
 fn now() -> Timestamp {
     "2026-11-27T12:00:00Z".parse().unwrap()
 }

@@ -132,7 +132,7 @@ fn retry_after_a_failed_rollback_continues_the_rollback() {
 
 // Invariant: REPLACE-3
 #[test]
-fn machine_that_left_the_cluster_during_a_rollback_cannot_be_retried() {
+fn retry_is_refused_for_a_machine_that_a_rollback_removed_from_the_cluster() {
     let failed = lease(&after_leases(&surge(), 2), Some("blocked"), 0);
     let left = after_leases(&back(&failed).unwrap(), 3);
     assert!(left.after(&retry("n1")).is_err() && left.after(&retry("n2")).is_err());
@@ -153,7 +153,7 @@ fn rollback_is_refused_after_a_node_has_started_to_leave() {
 /// If the drain of an old node has failed, this node can be rolled back individually. A new machine
 /// that has joined can be rolled back only together with the whole cluster.
 #[test]
-fn drained_node_can_be_rolled_back_individually() {
+fn old_node_whose_drain_failed_can_be_rolled_back_without_a_cluster_rollback() {
     let failed = lease(&after_leases(&surge(), 2), Some("blocked"), 1);
     let alone = |node: &str| failed.after(&rollback(node));
     assert!(alone("n1").unwrap_err().to_string().contains("--cluster"));
@@ -194,8 +194,8 @@ fn word() -> impl Strategy<Value = Word> {
 
 proptest! {
     // Invariant: REPLACE-2
-    /// A Node is deleted only after `kubeadm reset` has run on its machine, and at least two
-    /// workers run at all times.
+    /// The test checks two rules. A Node is deleted only after `kubeadm reset` has run on its
+    /// machine. At least two workers run at all times.
     #[test]
     fn node_object_is_never_deleted_before_kubeadm_reset(
         green in any::<bool>(),

@@ -2,8 +2,8 @@
 
 use super::*;
 
-/// Returns a rollout in which the control plane has been upgraded, and the drain of the first of
-/// two workers is blocked.
+/// Returns a rollout with one control plane and two workers. The control plane is upgraded. The
+/// drain of the first worker is blocked.
 fn first_worker_blocked() -> Rollout {
     after(&ready(3), &[granted("n0", 1), ended("n0", 1, None), granted("n1", 2), blocked("n1", 2)])
 }
@@ -41,10 +41,9 @@ fn operator_can_retry_a_skipped_worker() {
 }
 
 // Invariant: DRAIN-2
-/// If the drain of a control plane is blocked, the rollout halts.
-///
-/// The test also covers a second case: a worker is not skipped if its drain is blocked after the
-/// rollout was aborted.
+/// A blocked drain does not make the rollout skip the node in these two cases:
+/// - The node is a control plane. The rollout halts instead.
+/// - The node is a worker, and the rollout has already been aborted.
 #[test]
 fn control_plane_with_a_blocked_drain_is_not_skipped() {
     let held = after(&ready(2), &[granted("n0", 1)]);

@@ -1,4 +1,4 @@
-//! Checks that a rollout can always reach an end, whatever happened before.
+//! Checks that a rollout can still end after any sequence of events.
 
 use liftlock_proto::plan::OnFailure;
 use liftlock_proto::workers::{Canary, PlannedPool};
@@ -114,8 +114,8 @@ proptest! {
                 }
                 raised = raised.carried_on();
             }
-            // `RolledBack` is a valid end too: if a node's rollback has failed, a retry continues
-            // that rollback.
+            // The rollout may also end in the phase `RolledBack`. If a node's rollback has failed,
+            // a retry continues that rollback instead of upgrading the node.
             let phase = raised.rollout.phase();
             prop_assert!(
                 matches!(phase, Phase::Raised | Phase::RolledBack),

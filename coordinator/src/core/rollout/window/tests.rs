@@ -28,7 +28,7 @@ fn told(windows: &[Window], now: &str) -> Vec<String> {
 }
 
 #[test]
-fn window_that_spans_midnight_opens_and_closes_in_its_own_time_zone() {
+fn overnight_maintenance_window_opens_and_closes_in_the_configured_time_zone() {
     let nights = [window(&[Day::Sat], "22:00", "04:00", "Europe/Berlin")];
     let expected = ["2026-11-28T21:00:00Z/2026-11-29T03:00:00Z", "2026-12-05T21:00:00Z/2026-12-06T03:00:00Z"];
     for now in ["2026-11-25T12:00:00Z", "2026-11-28T21:00:00Z", "2026-11-29T02:59:59Z"] {
@@ -73,7 +73,7 @@ fn upgrade_of_a_node_starts_only_if_it_can_end_inside_the_window() {
 
 // Invariant: HOLD-4
 #[test]
-fn window_shrinks_if_its_start_or_end_falls_in_the_hour_of_a_daylight_saving_change() {
+fn maintenance_window_shrinks_if_a_clock_change_skips_or_repeats_its_start_or_end_time() {
     // Berlin's clocks skip the hour from 02:00 to 03:00 on 2026-03-29, and show this hour twice on
     // 2026-10-25.
     let (spring, autumn) = ("2026-03-28T00:00:00Z", "2026-10-24T00:00:00Z");
@@ -94,7 +94,7 @@ fn window_shrinks_if_its_start_or_end_falls_in_the_hour_of_a_daylight_saving_cha
 }
 
 #[test]
-fn error_for_an_invalid_day_time_or_zone_shows_a_valid_example() {
+fn error_for_an_invalid_weekday_or_time_or_time_zone_shows_a_valid_example() {
     for text in ["", "22", "24:00", "22:60", "9:00", "22:00:00", "-1:00", "+2:00", "aa:bb"] {
         let error = TimeOfDay::try_from(text.to_owned()).unwrap_err().to_string();
         assert!(error.contains(&format!("\"{text}\"")) && error.contains("such as 22:00"), "{error}");
@@ -141,7 +141,7 @@ fn some_windows() -> impl Strategy<Value = Vec<Window>> {
     prop::collection::vec(window, 1..4)
 }
 
-/// Whether the window contains this moment, according to the local date and time only.
+/// Whether `now` is inside the window. Only the local date and time are compared.
 fn by_the_wall_clock(window: &Window, now: Timestamp) -> bool {
     let shown = now.to_zoned(window.time_zone.0.clone()).datetime();
     let on = |day: Option<DateTime>| day.is_some_and(|date| window.days.iter().any(|day| day.is_of(date)));
@@ -159,7 +159,7 @@ proptest! {
 
     // Invariant: HOLD-4
     #[test]
-    fn upgrade_of_a_node_starts_and_ends_inside_a_window(
+    fn node_upgrade_is_scheduled_to_start_and_end_within_maintenance_windows(
         windows in some_windows(),
         now in 1_267_000_000_i64..1_900_000_000,
         takes in 1_i64..600,
@@ -179,7 +179,7 @@ proptest! {
 
     // Invariant: HOLD-4
     #[test]
-    fn node_upgrade_may_start_at_the_reported_next_opening_and_not_earlier(
+    fn node_upgrade_may_start_when_the_next_maintenance_window_opens_and_not_earlier(
         windows in some_windows(),
         now in 1_267_000_000_i64..1_900_000_000,
         takes in 1_i64..600,

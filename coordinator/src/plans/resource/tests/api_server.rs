@@ -16,11 +16,11 @@ use crate::testing::http;
 #[derive(Default)]
 pub(super) struct State {
     pub(super) objects: Vec<Value>,
-    /// Outdated versions of the objects. If this is set, the server answers list requests with them
-    /// instead of `objects`. `None` if the server lists the current objects.
+    /// Outdated versions of the objects, which the server returns for list requests instead of
+    /// `objects`. `None` if the server lists the current objects.
     pub(super) behind: Option<Vec<Value>>,
-    /// Errors that the server will send instead of its normal answers, in this order. Each error is
-    /// paired with the HTTP method of the request that gets it.
+    /// Errors that the server will send instead of its normal answers, in this order. Each entry
+    /// names an HTTP method, and the error with which the server answers a request of that method.
     pub(super) faults: VecDeque<(&'static str, String)>,
     /// The HTTP method of each request that the server has received.
     pub(super) asked: Vec<String>,
@@ -44,7 +44,7 @@ fn answer(status: &str, headers: &str, body: &Value) -> String {
 }
 
 impl State {
-    /// Changes an object as another client would, which gives it a new version.
+    /// Changes an object as another client would, and gives the object a new `resourceVersion`.
     pub(super) fn write(&mut self, name: &str, change: impl FnOnce(&mut Value)) {
         self.version += 1;
         let version = self.version.to_string();

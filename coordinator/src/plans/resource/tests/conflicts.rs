@@ -1,5 +1,6 @@
-//! Tests in which other programs write to the same object, or the API server refuses requests. The
-//! coordinator must neither lose an update nor repeat an update forever.
+//! Tests the cases in which another program writes to the same `UpgradePlan` object as the
+//! coordinator, or the API server refuses requests. The coordinator must neither lose an update nor
+//! repeat an update forever.
 
 use super::api_server::{ApiServer, refusal};
 use super::*;
@@ -46,7 +47,7 @@ async fn status_update_is_retried_after_a_conflict() {
 }
 
 #[tokio::test]
-async fn failure_to_write_the_status_of_a_deleted_object_is_not_reported() {
+async fn no_error_is_reported_if_the_status_cannot_be_written_because_the_object_was_deleted() {
     let server = ApiServer::start(vec![autumn()]).await;
     server.state().faults.push_back(("PUT", refusal("404 Not Found", "", "not found")));
     let mut follower = follower(&server);
@@ -86,7 +87,7 @@ async fn coordinator_obeys_the_retry_after_header_of_the_api_server() {
 
 // Invariant: PLAN-7
 #[tokio::test]
-async fn outdated_list_of_objects_does_not_cause_repeated_writes() {
+async fn status_is_written_only_once_even_if_the_api_server_returns_a_stale_list() {
     let server = ApiServer::start(vec![autumn()]).await;
     let mut follower = follower(&server);
     follower.look().await;
@@ -99,7 +100,7 @@ async fn outdated_list_of_objects_does_not_cause_repeated_writes() {
 
 // Invariant: PLAN-7
 #[tokio::test]
-async fn status_written_by_another_coordinator_is_overwritten_only_once() {
+async fn coordinator_overwrites_the_status_of_another_coordinator_only_once() {
     let server = ApiServer::start(vec![autumn()]).await;
     server.state().write("autumn", |object| object["status"] = running());
     let mut stale = follower(&server);

@@ -117,7 +117,7 @@ fn daemon_sets_and_reserved_memory_reduce_the_capacity_of_a_new_machine() {
 }
 
 #[test]
-fn forecast_shows_pods_that_a_smaller_machine_cannot_take() {
+fn forecast_reports_pods_that_do_not_fit_on_a_smaller_replacement_machine() {
     let pods = PodGroup { cpu_m: 1500, ..shop(&["w1", "w1", "w1"]) };
     let workloads = cluster(1, &[("n1", 4)], vec![pods]);
     let path = surge(&[(&["n1"], &["w1"])]);
@@ -148,7 +148,7 @@ fn forecast_assumes_that_a_new_node_lacks_labels_set_by_operators() {
 // Invariant: FORECAST-2
 /// A pod that is bound to a removed node stays pending until a node with the same name joins.
 #[test]
-fn pod_bound_to_a_removed_node_stays_pending() {
+fn forecast_shows_a_pod_as_pending_if_the_only_node_it_can_run_on_is_removed() {
     let bound = PodGroup { only_on: Some([node("w1")].into()), ..shop(&["w1"]) };
     let other = PodGroup { workload: "Deployment default/cart".to_owned(), ..shop(&["w2", "w2"]) };
     let workloads = cluster(2, &[("n1", 4), ("w1", 4)], vec![bound, other]);
@@ -158,11 +158,11 @@ fn pod_bound_to_a_removed_node_stays_pending() {
     assert_eq!(places(&path, &workloads)[0], "w1");
     assert_eq!(places(&surge(&[(&["n1"], &["w1"])]), &workloads)[0], "Pending");
     let said = forecast(&path, &workloads).findings[1].to_string();
-    assert!(said.contains("a local volume or a scheduling rule binds them"), "{said}");
+    assert!(said.contains("a local volume or a scheduling rule binds the pods"), "{said}");
 }
 
 #[test]
-fn pods_with_a_disruption_budget_also_need_room_on_another_node() {
+fn forecast_reports_both_a_blocking_disruption_budget_and_a_lack_of_capacity() {
     let pods = PodGroup { budgets: vec![0], cpu_m: 1500, ..shop(&["w1", "w2"]) };
     let mut workloads = cluster(2, &[("n1", 1), ("n2", 4)], vec![pods]);
     workloads.budgets = vec![budget(2, 2)];
@@ -192,7 +192,7 @@ fn blue_green_forecast_does_not_move_pods_to_drained_nodes() {
 }
 
 #[test]
-fn unmanaged_pod_prevents_the_drain_of_a_node_that_is_replaced() {
+fn forecast_reports_that_an_unmanaged_pod_prevents_draining_an_old_node() {
     let lone = PodGroup { workload: "Pod default/debug".to_owned(), controlled: false, ..shop(&["w1"]) };
     let workloads = cluster(1, &[("n1", 4)], vec![lone]);
     let path = surge(&[(&["n1"], &["w1"])]);
@@ -201,7 +201,7 @@ fn unmanaged_pod_prevents_the_drain_of_a_node_that_is_replaced() {
 }
 
 #[test]
-fn forecast_reports_lack_of_room_for_pods_of_a_disconnected_node_removed_without_a_drain() {
+fn forecast_reports_that_pods_fit_nowhere_even_if_their_node_is_removed_without_a_drain() {
     let pods = PodGroup { budgets: vec![0], cpu_m: 1500, ..shop(&["w1", "w1"]) };
     let mut workloads = cluster(1, &[("n1", 2)], vec![pods]);
     workloads.budgets = vec![budget(2, 2)];

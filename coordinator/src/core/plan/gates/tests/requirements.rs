@@ -1,4 +1,5 @@
-//! Tests the checks of whether a machine meets the requirements of the target version's kubelet.
+//! Tests the gates for the kubelet's requirements. These gates check whether a machine can run the
+//! kubelet of the target version.
 
 use super::*;
 
@@ -52,7 +53,7 @@ fn deprecated_containerd_version_is_refused_unless_accepted() {
     assert_eq!(refused(&report, &accepted), []);
 }
 
-/// A cluster at 1.`minor` whose etcd is new enough for an upgrade to the following minors.
+/// A cluster at version 1.`minor`. Its etcd is new enough for upgrades to the next minor versions.
 fn well_at(minor: u16) -> ClusterReport {
     let mut report = cluster_at(minor);
     report.run_etcd(if minor < 37 { "3.6.11" } else { "3.7.0" });
@@ -94,10 +95,10 @@ fn cgroup_v1_gate_depends_on_the_installed_kubelet_version() {
     // The node already runs kubelet 1.35 on cgroup v1, which proves that the kubelet's
     // configuration allows cgroup v1. The upgrade is refused anyway, because kubeadm checks the
     // cgroup version in every upgrade.
-    assert_refused(&on_cgroup_v1(35, true), "cgroup-v1", &["w1", "kubeadm of 1.36"], false);
-    // kubeadm checks the requirements of the next minor version after that of the installed
-    // kubelet. This kubelet has skipped a stop and still runs 1.33. So kubeadm checks the
-    // requirements of 1.34, which accepts cgroup v1.
+    assert_refused(&on_cgroup_v1(35, true), "cgroup-v1", &["w1", "kubeadm 1.36"], false);
+    // kubeadm reads the minor version of the installed kubelet, and checks the requirements of the
+    // next minor version. In this test, the kubelet was not upgraded at the previous stop and still
+    // runs 1.33. So kubeadm checks the requirements of 1.34, and they allow cgroup v1.
     let mut behind = on_cgroup_v1(34, true);
     behind.object_mut("w1").kubelet_version = Some(version(33));
     assert_passes(&behind);

@@ -47,7 +47,7 @@ fn intermediate_stop_of_a_path_uses_the_newest_approved_and_available_release() 
 }
 
 #[test]
-fn required_stops_are_added_to_the_path() {
+fn upgrade_path_includes_the_versions_that_the_catalogue_marks_as_required() {
     let report = report(3, 2, minor(19, 2));
     let stops = |target, entries: &[&str]| stops(&report, target, &Policy::default(), entries);
     let inside = stops(minor(20, 7), &["v1.19.7 required", "v1.20.2 required", "v1.20.7"]);
@@ -95,7 +95,7 @@ fn path_through_a_minor_version_without_an_approved_release_is_refused() {
     let report = report(3, 2, minor(19, 7));
     let none = refused(&report, minor(21, 2), &["v1.20.7 bad", "v1.21.2"]);
     assert_eq!((none.len(), none[0].0), (1, "off-catalogue"), "{none:?}");
-    for part in ["v1.20 is a stop on the way to v1.21.2", "v1.20.2, v1.20.7", "no release of v1.20"] {
+    for part in ["the upgrade to v1.21.2 must stop at v1.20", "v1.20.2, v1.20.7", "no release of v1.20"] {
         assert!(none[0].1.contains(part), "{part}: {none:?}");
     }
     let another = refused(&report, minor(21, 2), &["v1.20.4", "v1.20.5", "v1.21.2"]);
@@ -109,16 +109,19 @@ fn path_through_a_minor_version_without_an_approved_release_is_refused() {
 }
 
 #[test]
-fn refusal_names_the_required_stop_that_is_unavailable() {
+fn refusal_names_a_required_intermediate_version_if_its_packages_are_unavailable() {
     let report = report(3, 2, minor(19, 7));
     let refusals = refused(&report, minor(21, 2), &["v1.20.7", "v1.21.1 required", "v1.21.2"]);
     assert_eq!((refusals.len(), refusals[0].0), (1, "version-not-offered"), "{refusals:?}");
-    assert!(refusals[0].1.starts_with("at stop 2 of 3, v1.21.1: cp1's package repositories"), "{refusals:?}");
+    assert!(
+        refusals[0].1.starts_with("at stop 2 of 3 (v1.21.1): cp1's package repositories"),
+        "{refusals:?}"
+    );
 }
 
 // Invariant: PATH-5
 #[test]
-fn later_stop_is_refused_if_the_catalogue_no_longer_allows_it() {
+fn planning_a_stop_fails_if_the_catalogue_no_longer_allows_its_version() {
     let report = report(3, 2, minor(19, 7));
     let planned = |entries: &[&str]| {
         let stop =
@@ -139,7 +142,7 @@ fn later_stop_is_refused_if_the_catalogue_no_longer_allows_it() {
 }
 
 #[test]
-fn no_worker_skips_a_required_stop() {
+fn workers_are_upgraded_at_every_required_stop_of_a_path() {
     let on_it = ["v1.29.7 required", "v1.30.2 required", "v1.31.2"];
     let path = make_path(&report(3, 2, minor(29, 7)), minor(31, 2), &skipping(), &catalogue(&on_it)).unwrap();
     assert_eq!(raised_at(&path), [["cp1", "cp2", "cp3", "w1", "w2"]; 2]);
@@ -159,8 +162,8 @@ fn catalogue_is_ignored_if_the_cluster_already_runs_the_target_version() {
     }
 }
 
-/// Random catalogues. About two thirds of the releases are approved, and some of these are required
-/// stops.
+/// Generates random catalogues. A catalogue approves about two thirds of the releases, and marks
+/// some of the approved releases as required stops.
 fn entries() -> impl Strategy<Value = Vec<String>> {
     let word = prop::sample::select(vec!["", "", "", " required", " bad", "absent"]);
     prop::collection::vec(word, everything().len()).prop_map(|words| {

@@ -8,7 +8,7 @@ use crate::core::cluster::EtcdPin;
 use crate::core::plan::etcd_minors::upgraded_by;
 use crate::core::rollout::path_progress::PathProgress;
 
-/// A cluster whose etcd members run this release.
+/// A cluster with the Kubernetes version `version`. Its etcd members run the release `etcd`.
 fn with_etcd(version: KubernetesVersion, etcd: &str) -> ClusterReport {
     let mut report = report(3, 2, version);
     report.run_etcd(etcd);
@@ -60,7 +60,7 @@ fn path_upgrades_etcd_right_before_the_stop_that_needs_the_newer_etcd() {
 }
 
 #[test]
-fn outdated_etcd_is_upgraded_before_kubernetes_1_37() {
+fn outdated_etcd_is_upgraded_first_on_a_path_to_kubernetes_1_37() {
     let policy = accepting(&["unknown-minor"]);
     let to_1_37 = |etcd| {
         let mut report = with_etcd(minor(36, 7), etcd);
@@ -80,9 +80,10 @@ fn path_is_refused_for_a_cluster_with_external_etcd() {
     assert_eq!(rules(&refusals(&report, minor(35, 2))), ["external-etcd"]);
 }
 
-/// The pinned version can be unknown because an old agent does not report whether etcd is pinned.
+/// An old agent does not report whether etcd's version is pinned, so the coordinator treats the pin
+/// as unknown.
 #[test]
-fn etcd_upgrade_is_refused_if_the_pinned_etcd_version_is_unknown() {
+fn etcd_upgrade_is_refused_if_the_agent_does_not_report_whether_the_etcd_version_is_pinned() {
     let mut report = with_etcd(minor(33, 7), "3.5.24");
     report.report_mut().findings.etcd_pin = Err(crate::core::cluster::UNSAID.to_owned());
     let against = refusals(&report, minor(34, 2));
@@ -94,14 +95,14 @@ fn etcd_upgrade_is_refused_if_the_pinned_etcd_version_is_unknown() {
 /// If the operator has pinned etcd's version, the path keeps this version. But if the new kubeadm
 /// cannot start the pinned version, the upgrade is refused.
 #[test]
-fn pinned_etcd_is_kept_as_long_as_kubeadm_supports_it() {
+fn upgrade_keeps_a_pinned_etcd_version_if_kubeadm_supports_that_version() {
     let mut report = with_etcd(minor(33, 7), "3.5.20");
     pin(&mut report, "3.5.20-0", None);
     assert_eq!(brought(&path(&report, minor(35, 2))), ["v1.34.7", "v1.35.2"]);
     let against = refusals(&report, minor(36, 2));
     assert_eq!((rules(&against), against[0].acceptable), (vec!["etcd-version"], false), "{against:?}");
     for part in
-        ["at stop 3 of 3, v1.36.2: ", "3.5.20", "etcd.local.imageTag", "edit configmap kubeadm-config"]
+        ["at stop 3 of 3 (v1.36.2): ", "3.5.20", "etcd.local.imageTag", "edit configmap kubeadm-config"]
     {
         assert!(against[0].message.contains(part), "{part}: {against:?}");
     }
@@ -125,11 +126,11 @@ fn plan_completes_an_unfinished_etcd_upgrade_before_it_upgrades_kubernetes() {
 }
 
 proptest! {
-    /// The keeper plans each stop again when the stop is next. The new plan must equal the original
-    /// plan for this stop. This must be true even if an earlier stop has installed a newer etcd
-    /// release than expected.
+    /// The keeper plans each stop again just before that stop starts. The new plan must equal the
+    /// original plan for this stop, even if an earlier stop has installed a newer etcd release than
+    /// expected.
     #[test]
-    fn replanning_a_stop_gives_the_same_plan_on_a_path_that_upgrades_etcd(
+    fn replanning_each_stop_gives_the_same_plan_even_if_the_path_upgrades_etcd(
         from in 30_u16..35, distance in 1_u16..5, skips in any::<bool>(), newer in any::<bool>(),
     ) {
         let mut now = with_etcd(minor(from, 2), if from < 34 { "3.5.12" } else { "3.6.4" });

@@ -47,7 +47,8 @@ fn closed(report: &ClusterReport, plan: &Plan, at: usize) -> Option<String> {
     closed_before(report, plan, &plan.nodes[at], &Membership::of(plan).unwrap())
 }
 
-/// The steps that change which nodes are in the cluster: `n1: kubeadm-join`.
+/// Lists the plan's steps that belong to adding or removing a node. Each entry names the node and
+/// the step, such as `n1: kubeadm-join`.
 fn changes(plan: &Plan) -> Vec<String> {
     let all = plan.nodes.iter().flat_map(|node| node.steps.iter().map(move |step| (node, step)));
     let changes =
@@ -99,10 +100,10 @@ fn node_object_of_a_dead_worker_is_deleted_after_its_replacement_has_joined() {
     assert_eq!(changes(&plan), ["n1: kubeadm-join", "cp1: delete-node"]);
 }
 
-/// If the machine of a dead node is reinstalled, it can replace that node. The operator does not
-/// need to accept a gate for this.
+/// A dead node's machine can be reinstalled and then join as the replacement for that node. The
+/// operator does not need to accept a gate for this.
 #[test]
-fn reinstalled_machine_of_a_dead_node_can_replace_that_node() {
+fn dead_node_can_be_replaced_by_its_own_machine_after_a_reinstall() {
     let mut report = report();
     dead(&mut report, "cp3");
     let agent = report.agent_mut("cp3");
@@ -148,7 +149,7 @@ fn replacement_is_refused_if_etcd_could_lose_its_quorum() {
 }
 
 #[test]
-fn node_replacement_is_refused_by_the_matching_gate_for_each_cluster_problem() {
+fn refusal_of_a_node_replacement_names_the_gate_that_found_the_problem() {
     let breaks: [(&str, Change); 6] = [
         ("no-such-node", |report| drop(report.nodes.remove(&name("w1")))),
         ("node-not-ready", |report| report.object_mut("w2").ready = false),
@@ -169,7 +170,7 @@ fn node_replacement_is_refused_by_the_matching_gate_for_each_cluster_problem() {
 
 // Invariant: REPLACE-8
 #[test]
-fn machine_outside_of_the_cluster_does_not_affect_upgrades() {
+fn upgrade_plan_ignores_a_machine_that_has_not_joined_the_cluster() {
     let with = make_plan(&report(), version(31), &Policy::default()).unwrap();
     assert!(with.nodes.iter().all(|node| node.name != name("n1")));
     let without = make_plan(&cluster_at(30), version(31), &Policy::default()).unwrap();
@@ -270,7 +271,7 @@ fn no_worker_is_drained_until_the_new_node_can_take_pods() {
     }
 }
 
-/// A path that replaces a node has only one plan, because the Kubernetes version stays the same.
+/// Replacing a node does not change the Kubernetes version, so the path has only one stop.
 #[test]
 fn replacement_of_a_node_cannot_change_the_kubernetes_version() {
     let path = |target| make_path(&report(), target, &policy("w1", &[]), &OPEN);

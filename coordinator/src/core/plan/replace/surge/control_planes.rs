@@ -1,14 +1,15 @@
 //! Makes plans that replace control planes.
 //!
-//! kubeadm lets a control plane join only at the version in kubeadm-config, and only
-//! `kubeadm upgrade apply` on an existing control plane changes that version. So all control planes
-//! are upgraded in place first, stop by stop. Then they are replaced one at a time at the target
-//! version. The new etcd member joins first, and the old one leaves when every member is healthy.
+//! A new control plane can join only at the Kubernetes version in kubeadm-config. The only way to
+//! change that version is to run `kubeadm upgrade apply` on an existing control plane. So Liftlock
+//! first upgrades all control planes in place, one minor version at a time. When they run the
+//! target version, it replaces them one by one. The new etcd member joins first. The old member
+//! leaves once every member is healthy.
 //!
-//! The policy lists all control planes that the cluster will have at the end. Control planes that
-//! are missing in the list leave, in the order of their names. If one of them runs the coordinator,
-//! it leaves last. Machines in the list that are outside of the cluster join, in the order of the
-//! list.
+//! The policy lists all control planes that the cluster will have at the end. The new machines on
+//! this list join in the order of the list. The control planes that are not on the list leave in
+//! the order of their names. If the coordinator runs on a control plane that must leave, that
+//! control plane leaves last.
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{Plan, Policy};

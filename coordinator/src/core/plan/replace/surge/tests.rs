@@ -8,7 +8,7 @@ use crate::core::plan::planning::is_sealed;
 use crate::core::rollout::path_progress::Stop;
 
 /// Returns a report of a cluster with three control planes and two workers. The report also lists
-/// `machines`, which have not joined the cluster.
+/// each name in `machines` as a machine that has not joined the cluster.
 pub(super) fn report(machines: &[&str]) -> ClusterReport {
     let mut report = cluster_at(30);
     for machine in machines {
@@ -58,7 +58,7 @@ fn workers_are_replaced_after_the_control_planes_are_upgraded() {
 }
 
 #[test]
-fn machine_of_a_replaced_worker_is_reused_for_the_next_worker() {
+fn machine_of_a_replaced_worker_is_reused_to_replace_the_next_worker() {
     let path = path(&report(&["n1"]), 31, surge()).unwrap();
     assert_eq!(way(&path)[1..], ["n1 takes the place of w1", "w1 takes the place of w2"]);
 }
@@ -74,7 +74,7 @@ fn max_surge_sets_how_many_machines_join_at_the_same_time() {
 }
 
 #[test]
-fn named_machines_join_in_the_given_order() {
+fn replacement_machines_join_in_the_order_in_which_they_are_listed() {
     let workers = Workers { with: owned(&["n3", "n1"]), ..surge() };
     let path = path(&report(&["n1", "n2", "n3"]), 31, workers).unwrap();
     assert_eq!(way(&path)[1..], ["n3 takes the place of w1", "n1 takes the place of w2"]);
@@ -132,7 +132,7 @@ fn blue_green_strategy_skips_the_snapshot_if_etcd_is_external() {
 }
 
 #[test]
-fn refusal_to_replace_workers_says_what_is_allowed() {
+fn refusal_of_a_surge_or_blue_green_upgrade_says_what_is_needed() {
     let mut without = report(&["n1"]);
     without.agent_mut("n1").offered.clear();
     let mut silent = report(&["n1"]);

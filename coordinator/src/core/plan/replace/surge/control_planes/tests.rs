@@ -37,10 +37,11 @@ fn control_planes_are_replaced_one_at_a_time_after_the_upgrade() {
     }
 }
 
-/// The policy lists the control planes that the cluster should have in the end. The other control
-/// planes are replaced, and the one that runs the coordinator is replaced last.
+/// The policy lists the control planes that the cluster should have in the end. Control planes that
+/// are not in this list are replaced. If the coordinator runs on one of them, that control plane is
+/// replaced last.
 #[test]
-fn control_plane_is_replaced_only_if_it_is_not_in_the_list_of_desired_control_planes() {
+fn control_plane_is_replaced_only_if_the_policy_does_not_list_it() {
     let mut report = report(&["n1", "n2"]);
     report.coordinator_on = [name("cp1")].into();
     let way = |nodes: &[&str]| way(&path(&report, &policy(nodes)).unwrap())[1..].to_vec();
