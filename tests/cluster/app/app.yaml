@@ -1,6 +1,6 @@
 # Two replicas behind a Service. A PodDisruptionBudget allows one disruption at a time. A
-# terminating pod continues to answer for a while (preStop), until no node sends requests to it.
-# Both 1.19 and 1.21 serve these API versions.
+# terminating pod continues to answer for a while (preStop), until no node sends requests to it. The
+# API versions in this file exist in both Kubernetes 1.19 and 1.21.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -15,8 +15,8 @@ spec:
       labels: {app: app}
     spec:
       terminationGracePeriodSeconds: 30
-      # A cluster of one worker has no other node for the pods. lib/app.sh removes this if there are
-      # more.
+      # A cluster of one worker needs these tolerations, so that the pods can move to a control
+      # plane. lib/app.sh removes them if there are more workers.
       tolerations:
         - {key: node-role.kubernetes.io/master, operator: Exists, effect: NoSchedule}
         - {key: node-role.kubernetes.io/control-plane, operator: Exists, effect: NoSchedule}
@@ -32,8 +32,8 @@ spec:
         - name: app
           image: liftlock.test/app:1
           imagePullPolicy: Never
-          # Without a request the pod gets almost no CPU time while its node is busy, and the
-          # client's requests time out.
+          # Without a CPU request, the pod gets almost no CPU time while its node is busy, and the
+          # client's HTTP calls time out.
           resources: {requests: {cpu: 100m}}
           ports:
             - containerPort: 8080

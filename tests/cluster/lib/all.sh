@@ -21,7 +21,8 @@
 . "$HERE/lib/replacement.sh"
 . "$HERE/lib/membership.sh"
 
-# prepare: makes everything that is kept between runs; takes seconds if it exists already
+# prepare: builds everything that is cached between runs; takes only seconds if the cache is
+# complete
 prepare() {
   host_check
   host_watches
@@ -36,7 +37,7 @@ prepare() {
   node_image
 }
 
-# cluster_lock: locks the cluster until this program ends, so that no other one works on it
+# cluster_lock: locks the cluster until this program ends, so that no other program uses the cluster
 cluster_lock() {
   exec {CLUSTER_LOCK}> "$STATE/lock"
   flock --nonblock "$CLUSTER_LOCK" || die "another program uses this cluster, and has locked ${STATE}/lock: wait until it has ended, or set LIFTLOCK_CLUSTER_PREFIX and LIFTLOCK_CLUSTER_SUBNET for a second cluster"

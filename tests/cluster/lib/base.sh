@@ -1,19 +1,21 @@
 # shellcheck shell=bash
-# Settings, messages, waiting, the cache and parallel work, for all scripts here. The programs
-# beside lib/ source it first; base.sh sources no other file.
+# Helpers for all scripts of the cluster tests: settings, messages, waiting, the cache and parallel
+# work. The scripts in tests/cluster source this file first. It sources no other file.
 set -euo pipefail
 shopt -s inherit_errexit
 
 HERE=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 ROOT=$(cd "$HERE/../.." && pwd)
 CACHE=${LIFTLOCK_CLUSTER_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/liftlock-cluster}
-# A folder with official releases; if it is empty, Debian's source is built.
+# A folder with official releases. If this variable is empty, the scripts build Kubernetes from
+# Debian's source.
 RELEASES=${LIFTLOCK_CLUSTER_PROGRAMS:-}
-# choose_versions chooses them if they are not set; VIA are the stops between the two.
+# If FROM and TO are not set, choose_versions sets them. VIA lists the stops between FROM and TO.
 FROM=${LIFTLOCK_CLUSTER_FROM:-} TO=${LIFTLOCK_CLUSTER_TO:-} VIA=()
 CONTROL_PLANES=${LIFTLOCK_CLUSTER_CONTROL_PLANES:-3}
 WORKERS=${LIFTLOCK_CLUSTER_WORKERS:-2}
-# A second cluster needs its own prefix and its own /24, given by its first three numbers.
+# A second cluster needs its own name prefix and its own /24 subnet. SUBNET holds the first three
+# octets of the subnet.
 PREFIX=${LIFTLOCK_CLUSTER_PREFIX:-}
 SUBNET=${LIFTLOCK_CLUSTER_SUBNET:-172.30.77}
 NETWORK=${PREFIX}liftlock
@@ -27,7 +29,7 @@ export HERE ROOT FROM TO CONTROL_PLANES WORKERS SUBNET NETWORK LABEL STATE LOGS
 say() { printf '%(%H:%M:%S)T %s\n' -1 "$*" >&2; }
 die() { printf 'tests/cluster: %s\n' "$*" >&2; exit 1; }
 
-# within SECONDS WHAT COMMAND...: repeats the command until it succeeds. After the limit it prints
+# within SECONDS WHAT COMMAND...: repeats COMMAND until it succeeds. If SECONDS pass first, prints
 # WHAT and dies.
 within() {
   local limit=$1 what=$2 end=$((SECONDS + $1))
@@ -38,13 +40,13 @@ within() {
   done
 }
 
-# logged NAME COMMAND...: writes the output to $LOGS/NAME.log. If the command fails, prints the
-# log's path and end.
+# logged NAME COMMAND...: runs the command and writes its output to $LOGS/NAME.log. If the command
+# fails, prints the path of the log and its last lines.
 logged() {
   local log=$LOGS/$1.log status=0
   shift
-  # This runs in a subshell and not before `||`, because errexit has no effect in functions that are
-  # called before `||`.
+  # The command runs in a subshell with errexit. Do not put `||` after the subshell: bash would then
+  # ignore errexit inside it.
   set +e
   (set -e; "$@") > "$log" 2>&1 < /dev/null
   status=$?
@@ -74,9 +76,9 @@ together() {
 # digest FILE...: a short digest of the files' content, for cache keys.
 digest() { cat "$@" | sha256sum | cut -c1-12; }
 
-# cached NAME BUILDER [ARGUMENT...]: makes $CACHE/NAME if it does not exist. The builder makes a
-# file or folder at the path that it gets. The file or folder gets its final name only if the
-# builder succeeds, so every item in the cache is complete. If two runs need the same item, the
+# cached NAME BUILDER [ARGUMENT...]: makes $CACHE/NAME if it does not exist. BUILDER gets a
+# temporary path and creates a file or folder there. That item is renamed to $CACHE/NAME only if
+# BUILDER succeeds, so every item in the cache is complete. If two runs need the same item, the
 # second waits.
 cached() {
   local name=$1 lock started=$SECONDS
@@ -98,7 +100,8 @@ cached() {
 # versions: all versions of the upgrade, in order
 versions() { echo "$FROM" "${VIA[@]}" "$TO"; }
 
-# close_descriptors: closes the inherited locks and pipes, in a process that outlives this script.
+# close_descriptors: closes the inherited locks and pipes. Call it in a process that outlives this
+# script.
 close_descriptors() {
   local fd
   for fd in /proc/"$BASHPID"/fd/*; do

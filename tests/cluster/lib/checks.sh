@@ -1,7 +1,7 @@
 # shellcheck shell=bash
-# What must be true of an upgraded cluster. Each check prints a line to stdout for each fault that
-# it finds, and fails then. The checks ask containerd, etcd and the API, and trust no tool's own
-# report.
+# Checks what must be true of an upgraded cluster. A check prints one line to stdout for each
+# problem, and fails if it finds any. The checks ask containerd, etcd and the API server directly.
+# They do not trust what a tool reports about its own work.
 
 CONTROL_PLANE_COMPONENTS=(kube-apiserver kube-controller-manager kube-scheduler)
 # Empty if the cluster does not use kube-proxy. Scenarios may set this.
@@ -9,12 +9,13 @@ KUBE_PROXY=yes
 
 wrong() { echo "$*"; faults=$((faults + 1)); }
 
-# api_server_is_ready NODE: the API server on this node, not the cluster's endpoint
+# api_server_is_ready NODE: whether the API server on this node is ready. Asks that server directly,
+# not through the cluster's endpoint.
 api_server_is_ready() {
   on "$1" kubectl --kubeconfig /etc/kubernetes/admin.conf --server "https://$(node_address "$1"):6443" get --raw /readyz > /dev/null
 }
 
-# containers NODE: "name image" of each running container, from containerd
+# containers NODE: prints "name image" for each running container, as containerd reports it
 containers() {
   on "$1" bash -euc '
     running=$(ctr --namespace k8s.io tasks list | while read -r id _ state; do [ "$state" != RUNNING ] || echo "$id"; done)
@@ -96,9 +97,9 @@ check_cluster_version() { # VERSION
   ((faults == 0))
 }
 
-# check_backups: each control plane from before the upgrade has a snapshot that etcd itself can
-# restore, and the old manifests. There is no snapshot of an external etcd, because its operator
-# backs it up.
+# check_backups: checks the backup on each control plane that existed before the upgrade. The backup
+# must contain the old manifests, and a snapshot that etcd itself can restore. An external etcd gets
+# no snapshot, because its operator backs it up.
 check_backups() {
   local faults=0 node folder
   for node in $(control_planes); do
@@ -121,8 +122,8 @@ check_backups() {
   ((faults == 0))
 }
 
-# check_raised VERSION: all checks except check_backups, because kubeadm's documented steps make no
-# backup
+# check_raised VERSION: runs all checks except check_backups. That check is separate, because an
+# upgrade that follows kubeadm's documentation makes no Liftlock backup.
 check_raised() {
   local status=0
   check_containers "$1" || status=1

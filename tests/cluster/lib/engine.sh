@@ -1,7 +1,7 @@
 # shellcheck shell=bash
-# The Docker engine. A running engine is used as it is. Otherwise Docker is installed with apt and
-# started, and its pid is stored, so that `down --engine` and the end of a run stop only this
-# engine.
+# Starts and stops the Docker engine. If an engine is already running, the tests use it unchanged.
+# Otherwise they install Docker with apt, start it and store its pid. `down --engine` and the end of
+# a run stop only the engine with this pid.
 
 ENGINE_PID=$CACHE/engine.pid
 
@@ -26,8 +26,9 @@ engine_start() {
   exec {lock}>&-
 }
 
-# The engine outlives this script. It gets its own session and none of our descriptors, so that a
-# program that reads our output does not wait for the engine's end.
+# The engine keeps running after this script ends. It gets its own session and inherits none of the
+# script's file descriptors. Otherwise a program that reads the script's output would wait until the
+# engine exits.
 engine_launch() {
   (
     close_descriptors

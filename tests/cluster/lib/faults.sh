@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# What scenarios do to a cluster during an upgrade, and how they check the effect.
+# The faults that scenarios inject during an upgrade, and the functions that check their effects.
 
 # at_step NODE STEP: whether the node is at that step under its lease
 at_step() {
@@ -7,8 +7,9 @@ at_step() {
     jq --exit-status --arg node "$(named "$1")" --arg step "$2" 'any(.nodes[]; .name == $node and .phase == "leased" and .step == $step)' > /dev/null
 }
 
-# kubeadm_upgrade_pid NODE: the pid, as this machine sees it, of the `kubeadm upgrade` that runs on
-# the node. The name alone is not enough, because a step also runs kubeadm for short queries.
+# kubeadm_upgrade_pid NODE: prints the host's pid for the `kubeadm upgrade` process on the node. The
+# arguments must match as well as the program's name, because a step also runs kubeadm for short
+# queries.
 kubeadm_upgrade_pid() {
   docker top "$PREFIX$1" -eo pid,args |
     awk '$2 ~ /(^|\/)kubeadm$/ && $3 == "upgrade" && $4 ~ /^(apply|node)$/ && !/--dry-run/ && !found++ { print $1 }
@@ -29,8 +30,8 @@ kill_between_renames() {
   pid=$(kubeadm_upgrade_pid "$1") || die "kubeadm upgrade does not run on $1"
   timeout 300 strace --follow-forks --attach "$pid" --output "$LOGS/strace.txt" --trace-path "/etc/kubernetes/manifests/$2.yaml" \
     --trace rename,renameat,renameat2 --inject rename,renameat,renameat2:error=EIO:signal=SIGKILL:when=2 || true
-  # The first rename returned and the second did not. strace splits a call into two lines if another
-  # thread made a call in between.
+  # Check that the first rename returned and the second did not. The patterns also match a call that
+  # strace has split into two lines, which it does if another thread makes a call in between.
   if ! grep -qE "\"/etc/kubernetes/manifests/$2\.yaml\"(\) += \?| <unfinished \.\.\.>)" "$LOGS/strace.txt" ||
     grep -qE 'rename[a-z0-9]* resumed>.* = -?[0-9]' "$LOGS/strace.txt"; then
     die "kubeadm on $1 was not killed between its renames of $2.yaml"
@@ -40,7 +41,7 @@ kill_between_renames() {
 # lease_resumed NODE: how often the node's lease was resumed
 lease_resumed() { jq --arg node "$(named "$1")" '[.[] | select(.kind == "lease-resumed" and .node == $node)] | length' "$LOGS/history.json"; }
 
-# leases_of NODE: how many leases it had
+# leases_of NODE: how many leases the node was granted
 leases_of() { jq --arg node "$(named "$1")" '[.[] | select(.kind == "lease-granted" and .node == $node)] | length' "$LOGS/history.json"; }
 
 # agent_said NODE TEXT
@@ -56,8 +57,8 @@ starts_of() {
   jq --arg node "$(named "$1")" --arg step "$2" '[.[] | select(.kind == "step-started" and .node == $node and (.text | contains($step)))] | length' "$LOGS/history.json"
 }
 
-# unmanaged_pod NODE: creates a pod without a controller. A drain does not delete it unless the
-# operator allows that, so the node's drain fails.
+# unmanaged_pod NODE: creates a pod without a controller, so that the node's drain fails. A drain
+# deletes such a pod only if the operator allows it.
 unmanaged_pod() {
   kubectl_ apply -f - << POD
 apiVersion: v1

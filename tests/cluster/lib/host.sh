@@ -10,7 +10,7 @@ host_check() {
   [ "$codename" = bookworm ] || die "the cluster tests need Debian 12 (bookworm), because they use its packages; this machine runs $codename"
 }
 
-# need PACKAGE...: installs the missing ones.
+# need PACKAGE...: installs each package that is not installed yet.
 need() {
   local package missing=() apt=(apt-get -qq -o DPkg::Lock::Timeout=300)
   for package in "$@"; do
@@ -32,9 +32,9 @@ debian_mirror() {
   echo "${found:-http://deb.debian.org/debian}"
 }
 
-# host_watches: increases the number of inotify instances that one user may have, which is 128 by
-# default. For the kernel, all nodes of all clusters on this machine belong to one user, and three
-# clusters need more. Each real machine has a limit of its own.
+# host_watches: raises the limit of inotify instances per user, which is 128 by default. The kernel
+# counts all nodes of all clusters on this machine as one user, and three clusters need more than
+# 128. Real nodes do not have this problem, because each machine has its own limit.
 host_watches() {
   local setting=/proc/sys/fs/inotify/max_user_instances
   (($(< "$setting") >= 2048)) || echo 2048 > "$setting"

@@ -1,11 +1,11 @@
 # shellcheck shell=bash
-# Makes the container images as archives for `ctr images import`, because nodes reach no registry.
-# No image builder is needed. Each version has one archive with all images that `kubeadm config
-# images list` prints, and the app's image.
+# Makes the container images as archives for `ctr images import`, because the nodes cannot reach a
+# registry. No image builder is needed. Each version has one archive. It contains the app's image
+# and all images that `kubeadm config images list` prints.
 #
-# Each image has two layers: the base (a static busybox) and its own files. etcd is the release that
-# kubeadm names, or Debian's. CoreDNS is a stand-in that answers its health and readiness probes and
-# ends on SIGTERM. The cluster resolves no names.
+# Each image has two layers: the base (a static busybox) and the image's own files. The etcd image
+# has either the release that kubeadm asks for, or Debian's etcd. CoreDNS is a stand-in that answers
+# its health and readiness probes and exits on SIGTERM. So the cluster has no working DNS.
 
 APP_IMAGE=liftlock.test/app:1
 IMAGES_KEY=$(digest "${BASH_SOURCE[0]}" "$HERE"/images/*)
@@ -46,7 +46,8 @@ image_archive_make() { # INTO VERSION
   rm -rf "$work"
 }
 
-# image REF FILES [ENTRYPOINT]: adds an image to $work/archive; the function FILES makes its files
+# image REF FILES [ENTRYPOINT]: adds an image to $work/archive. FILES is the name of a function that
+# creates the image's files.
 image() {
   local ref=$1 files=$2 entry=${3:-} tree=$work/tree config base=$work/base.tar own
   own=$work/own.tar
@@ -63,7 +64,7 @@ image() {
   printf '{"Config":"%s.json","RepoTags":["%s"],"Layers":["%s.tar","%s.tar"]}\n' "$added" "$ref" "$base" "$own" >> "$work/manifest"
 }
 
-# layer TREE FILES: makes TREE.tar; the same content gives the same bytes
+# layer TREE FILES: makes TREE.tar; the same content always produces an identical archive
 layer() {
   rm -rf "$1"
   mkdir -p "$1/usr/local/bin"
@@ -89,8 +90,9 @@ program_files() {
   with_libraries "$1" "$1/usr/local/bin/$name"
 }
 
-# etcds VERSION: the folders of the etcd release that its kubeadm starts and of newer releases of
-# the same etcd minor. A cluster may need one of these before its next Kubernetes minor.
+# etcds VERSION: prints the folder of the etcd release that kubeadm VERSION uses. Also prints the
+# folders of that etcd's newer patch releases, because a cluster may need one of them before it is
+# upgraded to the next minor version of Kubernetes.
 etcds() {
   local own
   [ -n "$RELEASES" ] || return 0
@@ -109,7 +111,8 @@ etcd_files() {
   fi
 }
 
-# Only unpacks the packages, because an installation would start etcd on this machine.
+# Unpacks the packages instead of installing them, because an installation would start etcd on this
+# machine.
 debians_etcd_files() {
   local package
   mkdir "$work/etcd"
@@ -126,7 +129,8 @@ app_files() { install -m 755 "$HERE/images/app" "$1/usr/local/bin/"; }
 kube_proxy_files() {
   local applet file plugins=/usr/lib/x86_64-linux-gnu/xtables
   program_files "$1"
-  # The plugins need more libraries: statistic, which distributes a Service's requests, needs libm.
+  # The iptables plugins need further libraries. For example, the plugin `statistic`, which
+  # distributes a Service's requests, needs libm.
   for file in /usr/sbin/xtables-legacy-multi /usr/sbin/conntrack "$plugins"/*; do install -D "$file" "$1$file"; done
   with_libraries "$1" /usr/sbin/xtables-legacy-multi /usr/sbin/conntrack "$plugins"/*
   for applet in iptables ip6tables; do
@@ -139,7 +143,8 @@ kube_proxy_files() {
 with_libraries() { # TREE PROGRAM...: copies this machine's shared libraries that the programs need
   local tree=$1 library
   shift
-  # Some programs need no library, but the loader nevertheless. ldd does not list it then.
+  # Some programs need no library but still need the dynamic loader. For these programs, ldd does
+  # not list the loader.
   for library in $(readelf --program-headers "$@" 2>/dev/null | sed -n 's/.*interpreter: \(.*\)\]/\1/p' | sort -u); do install -D "$library" "$tree$library"; done
   for library in $(ldd "$@" | grep -o '/[^ ]*\.so[^ ]*' | grep -v ':$' | sort -u); do install -D "$library" "$tree$library"; done
 }

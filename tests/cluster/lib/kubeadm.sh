@@ -1,20 +1,21 @@
 # shellcheck shell=bash
-# Makes a cluster of the nodes with the real `kubeadm init` and `kubeadm join`.
+# Creates a cluster on the nodes, with the real `kubeadm init` and `kubeadm join`.
 
 CRI_SOCKET=unix:///run/containerd/containerd.sock
-# The machine with an external etcd. Empty if kubeadm runs etcd on every control plane. Scenarios
-# may set this, and then start this etcd before kubeadm runs.
+# The machine that runs an external etcd. Empty if kubeadm runs etcd on every control plane. A
+# scenario that sets this variable must start the external etcd before kubeadm runs.
 EXTERNAL_ETCD=''
 
-# preflight VERSION [CHECK...]: kubeadm's option that ignores these checks and those of
-# `passed_over`
+# preflight VERSION [CHECK...]: prints the option that makes kubeadm ignore these checks and the
+# checks that `passed_over` lists
 preflight() {
   local checks
   checks=$({ printf '%s\n' "${@:2}"; passed_over "$1"; } | grep . | paste -sd,) || return 0
   echo "--ignore-preflight-errors=$checks"
 }
 
-# The version of kubeadm's configuration API, and the form of extraArgs in it.
+# These two functions print the version of kubeadm's configuration API, and extraArgs in the format
+# of that version.
 config_api() { if since 31 "$FROM"; then echo v1beta4; else echo v1beta2; fi; }
 extra_arguments() { if since 31 "$FROM"; then echo "[{name: $1, value: \"$2\"}]"; else echo "{$1: \"$2\"}"; fi; } # NAME VALUE
 
@@ -48,17 +49,18 @@ kind: ClusterConfiguration
 kubernetesVersion: "$FROM"
 certificatesDir: "$CERTIFICATES"
 etcd: $(etcd_config)
-# The endpoint is the first control plane, without a load balancer. While it is upgraded, the other
-# nodes have no API.
+# The endpoint is the first control plane, without a load balancer. While this control plane is
+# upgraded, the other nodes cannot reach an API server.
 controlPlaneEndpoint: "$(node_address cp1):6443"
 networking: {podSubnet: 10.244.0.0/16, serviceSubnet: 10.96.0.0/16}
-# node-boot gives each node its pod subnet.
+# The script node-boot gives each node its pod subnet, so the controller manager must not allocate
+# one.
 controllerManager: {extraArgs: $(extra_arguments allocate-node-cidrs false)}
 ---
 apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration
 cgroupDriver: cgroupfs
-# The machine decides about swap and the version of cgroups, not the nodes.
+# Swap and the cgroup version are settings of the host. The nodes cannot change them.
 failSwapOn: false
 $(if cgroup_v1 && since 31 "$FROM"; then echo "failCgroupV1: false"; fi)
 # A higher limit needs CAP_SYS_RESOURCE.
@@ -70,7 +72,8 @@ imageGCHighThresholdPercent: 100
 apiVersion: kubeproxy.config.k8s.io/v1alpha1
 kind: KubeProxyConfiguration
 mode: iptables
-# Zero keeps the machine's settings, which a container may not change.
+# A container is not allowed to change the host's conntrack settings. The zeros tell kube-proxy to
+# leave these settings unchanged.
 conntrack: {maxPerCore: 0, min: 0, tcpEstablishedTimeout: 0s, tcpCloseWaitTimeout: 0s}
 CONFIG
 }
@@ -80,7 +83,7 @@ cluster_init() { # CERTIFICATE-KEY
   on cp1 kubeadm init --config /srv/kubeadm.yaml --upload-certs "$(preflight "$FROM" Swap)"
 }
 
-# cluster_join NODE [ARGUMENT...]: runs the command that kubeadm printed, from $JOIN
+# cluster_join NODE [ARGUMENT...]: runs $JOIN, the join command that kubeadm printed, on the node
 cluster_join() {
   local node=$1
   # shellcheck disable=SC2086 # a command line
@@ -93,7 +96,7 @@ cluster_ready() {
   kubectl_ --namespace kube-system rollout status daemonset kube-proxy --timeout=120s
 }
 
-# Stores the cluster's shape for the programs that use the cluster later.
+# Saves the cluster's versions, node counts and subnet for the scripts that use the cluster later.
 cluster_remember() {
   printf '%s=%s\n' RELEASES "$RELEASES" FROM "$FROM" TO "$TO" CONTROL_PLANES "$CONTROL_PLANES" WORKERS "$WORKERS" SUBNET "$SUBNET" > "$STATE/shape"
 }
@@ -118,7 +121,7 @@ cluster_up() {
   say "kubeadm init on cp1"
   logged kubeadm-init cluster_init "$key"
   JOIN=$(on cp1 kubeadm token create --print-join-command 2> "$LOGS/token.log")
-  # One after another, because etcd accepts one new member at a time.
+  # The control planes join one at a time, because etcd accepts only one new member at a time.
   # shellcheck disable=SC2046
   for node in $(joined $(control_planes) | tail -n +2); do
     say "kubeadm join on $node"

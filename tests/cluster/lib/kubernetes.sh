@@ -1,10 +1,11 @@
 # shellcheck shell=bash
 # Builds the Kubernetes programs from Debian's source package, if there are no official releases.
 #
-# Debian 12 has the source of one version. The linker sets the version that a program reports, so
-# the same source can be linked as several versions. kubeadm treats them as such: version policy,
-# manifests, ConfigMap names and certificates change. The code is the same nevertheless, so each
-# result names it.
+# Debian 12 has the source of only one Kubernetes version. But the linker sets the version that a
+# program reports, so this source can be linked as several versions. kubeadm treats them as
+# different versions: it applies its version policy, and it changes manifests, ConfigMap names and
+# certificates. But the code is the same in all of them. Each test result therefore names the code
+# that really ran.
 
 GO=/usr/lib/go-1.19/bin/go
 SOURCE=kubernetes-source-$(digest "${BASH_SOURCE[0]}")
@@ -30,8 +31,8 @@ in_gopath() { # TREE COMMAND...: runs Go without modules
 kubernetes_source() { # INTO
   local into=$1 apt tree watcher list=$1/packages
   mkdir -p "$into/lists/partial" "$into/unpack" "$into/src/k8s.io"
-  # Uses its own lists with only Debian's sources, so the machine's apt configuration does not
-  # change.
+  # apt gets its own sources file and package lists, so the machine's apt configuration stays
+  # unchanged. The file names only Debian's repository of source packages.
   cat > "$into/source.sources" <<SOURCES
 Types: deb-src
 URIs: $(debian_mirror)
@@ -48,14 +49,15 @@ SOURCES
   mv "$into"/unpack/kubernetes-* "$tree"
   rm -rf "$into"/{unpack,lists,source.sources} "$into"/kubernetes_*
 
-  # The vendored reflect2 crashes under Go 1.18 and later, in kubeadm's YAML; Debian's newer one does not.
+  # With Go 1.18 and later, the vendored reflect2 crashes in kubeadm's YAML code. Debian's newer
+  # reflect2 does not crash, so use that version.
   rm -r "$tree/vendor/github.com/modern-go/reflect2"
   cp -rL /usr/share/gocode/src/github.com/modern-go/reflect2 "$tree/vendor/github.com/modern-go/"
   rm -f "$tree"/vendor/github.com/modern-go/reflect2/*_test.go
 
-  # When etcd has no leader for a moment, as at every join, the API server ends the watches of
-  # Services. This version does not close the client's side then, so for up to ten minutes the
-  # client misses new Services. Later versions close it, and so does this patch.
+  # When etcd briefly has no leader, as at every join, the API server ends its watches of Services.
+  # This version of Kubernetes does not close the client's side of the watch, so the client misses
+  # new Services for up to ten minutes. This patch closes the client's side, as later versions do.
   watcher=$tree/staging/src/k8s.io/apiserver/pkg/registry/generic/registry/decorated_watcher.go
   sed -i '/if !ok {/,/return/s/^\(\t*\)d\.cancel()$/&\n\1close(d.resultCh)/' "$watcher"
   [ "$(grep -c 'close(d.resultCh)' "$watcher")" = 2 ] || die "the patch of decorated_watcher.go does not fit this source"

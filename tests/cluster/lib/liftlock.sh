@@ -2,7 +2,8 @@
 # The programs under test, from the built packages: the coordinator in its own container, and an
 # agent as a service on every node.
 
-# artifact VARIABLE PATTERN: the file that the variable names, else the newest one that matches
+# artifact VARIABLE PATTERN: prints the path in VARIABLE. If VARIABLE is empty, prints the newest
+# file that matches PATTERN.
 artifact() {
   local file=${!1:-}
   # shellcheck disable=SC2012,SC2086 # names of our own making
@@ -11,14 +12,16 @@ artifact() {
   realpath "$file"
 }
 
-# liftlock VERB ARGUMENT...: with SIGNED, signs everything that needs a signature
+# liftlock VERB ARGUMENT...: runs `liftlock` on the coordinator's machine. If $SIGNED is set, it
+# adds --sign to the verbs that need a signature.
 liftlock() {
   local sign=()
   [[ -z ${SIGNED:-} || ! $1 =~ ^(apply|replace|rollback)$ ]] || sign=(--sign /root/signing-key)
   on coordinator liftlock "$@" "${sign[@]}"
 }
 
-# The next functions do what the README tells an operator, with the same commands if possible.
+# The next functions follow the README's instructions for operators, with the same commands where
+# possible.
 
 # coordinator_start: installs and starts the coordinator on its own machine
 coordinator_start() {
@@ -51,8 +54,8 @@ agent_start() {
   on "$node" systemctl is-active liftlock-agent
 }
 
-# operator_logs_in: an ordinary user logs in from a machine without a node and without the
-# coordinator
+# operator_logs_in: logs in to the coordinator as an ordinary user, from a separate machine that is
+# not a node
 operator_logs_in() {
   local file
   file=$(artifact COORDINATOR_DEB 'target/debian/liftlock_*_amd64.deb')
@@ -79,18 +82,21 @@ liftlock_start() {
 
 agents_connected() { [ "$(liftlock nodes -o json | grep -c '"connected": true')" = $((CONTROL_PLANES + WORKERS)) ]; }
 
-# consents: the rules that an operator must accept for a cluster of this shape
+# consents: prints the rules that an operator must accept with this number of control planes and
+# workers
 consents() {
-  # Three etcd members keep their quorum while one restarts. With an external etcd, only the API
-  # server restarts, and a second one is enough.
+  # Three control planes avoid an API outage, because etcd keeps its quorum while one of three
+  # members restarts. With an external etcd, only the API server restarts, so two control planes are
+  # enough.
   local enough=3
   [ -z "$EXTERNAL_ETCD" ] || enough=2
   ((CONTROL_PLANES >= enough)) || echo api-outage
-  # Ordinary pods do not run on control planes, so a single worker is the only node for them.
+  # Ordinary pods do not run on control planes. If there is only one worker, its pods have nowhere
+  # to go during a drain.
   ((WORKERS != 1)) || echo drain-only-node
 }
 
-# planned ARGUMENT...: prints the plan, with the rules of `consents` accepted
+# planned ARGUMENT...: runs `liftlock plan` with `--accept` for each rule that `consents` prints
 planned() {
   local name policy=()
   for name in $(consents); do policy+=(--accept "$name"); done
@@ -98,8 +104,8 @@ planned() {
   liftlock plan "$TO" "${policy[@]}" "$@"
 }
 
-# refused RULES: dies unless exactly these rules refuse the plan; their names are sorted, with
-# blanks between
+# refused RULES: dies unless exactly these rules refuse the plan. RULES is a sorted list of names,
+# separated by spaces.
 refused() {
   local status=0 rules
   rules=$(planned -o json | jq --raw-output '[.refusals[].rule] | unique | join(" ")') || status=$?

@@ -8,15 +8,16 @@ replace_() {
   liftlock replace "$(named "$1")" --with "$(named "$2")" "${ignored[@]}" "${@:3}"
 }
 
-# let_in: prints the secrets of the bootstrap tokens with which Liftlock let machines join. The
-# cluster keeps them for a while
+# let_in: prints the secrets of the bootstrap tokens that Liftlock created for joining machines. The
+# cluster keeps these tokens for a while.
 let_in() {
   kubectl_ --namespace kube-system get secrets --field-selector type=bootstrap.kubernetes.io/token -o json |
     jq --raw-output '.items[] | select(.data.description // "" | @base64d | startswith("Liftlock")) | .data["token-secret"] | @base64d'
 }
 
-# keeps_secrets: prints every place in which such a secret was left: the journal or the files of a
-# service, or the output for the operator
+# keeps_secrets: searches for leaked secrets of Liftlock's bootstrap tokens, and prints where it
+# finds them. Searches the systemd journals, the files of the coordinator and the agents, and the
+# output that the operator sees.
 keeps_secrets() {
   local node secret
   secret=$(let_in)

@@ -1,9 +1,9 @@
 # shellcheck shell=bash
-# The nodes: each is a container with systemd, containerd, the packages of FROM and the images of
-# all versions.
+# The nodes. Each node is a container with systemd, containerd, the packages of version $FROM and
+# the images of all versions.
 
-# The last number of a machine's address: control planes from 11, workers from 21. Its pod subnet
-# has the same number.
+# Prints the last octet of a machine's IP address. Control planes start at 11, workers at 21. A
+# node's pod subnet uses the same number.
 node_number() {
   case $1 in
     cp*) echo $((10 + ${1#cp})) ;;
@@ -23,24 +23,25 @@ node_pods() { echo "10.244.$(node_number "$1").0/24"; }
 
 control_planes() { seq -f 'cp%g' "$CONTROL_PLANES" | staying; }
 workers() { ((WORKERS == 0)) || seq -f 'w%g' "$WORKERS" | staying; }
-# Without the nodes that left permanently. Scenarios write their names to this file.
+# staying: filters out the nodes that have left the cluster permanently. Scenarios write the names
+# of these nodes to $STATE/gone.
 staying() { grep --invert-match --line-regexp --fixed-strings --file <(cat "$STATE/gone" 2>/dev/null) || true; }
-# joined NODE...: prints these nodes without $FRESH, which is a machine that has not joined the
-# cluster
+# joined NODE...: prints these nodes, except $FRESH. $FRESH names a machine that has not joined the
+# cluster.
 joined() { printf '%s\n' "$@" | grep --invert-match --line-regexp --fixed-strings -- "${FRESH:-none}" || true; }
 nodes() { control_planes; workers; }
 
-# named NODE: the name of its Node in the cluster. Scenarios may replace this function.
+# named NODE: prints the name of this node's Node object. Scenarios may replace this function.
 named() { echo "$PREFIX$1"; }
 
-# on NODE COMMAND...: runs the command on the node, with our stdin
+# on NODE COMMAND...: runs the command on the node, and passes stdin to it
 on() {
   local node=$1
   shift
   docker exec -i "$PREFIX$node" "$@"
 }
 
-# kubectl_ ARGUMENT...: as the administrator, on the first control plane
+# kubectl_ ARGUMENT...: runs kubectl as the cluster's administrator on the first control plane
 kubectl_() { on cp1 kubectl --kubeconfig /etc/kubernetes/admin.conf "$@"; }
 
 network_start() {
@@ -58,9 +59,10 @@ container() {
 }
 
 # machine NAME [DOCKER ARGUMENT...]: starts a container with systemd, and waits until systemd runs.
-# The container has all capabilities except CAP_SYS_RESOURCE: in a machine inside a machine root
-# often lacks it, and `--privileged` fails there. /var is a volume, because containerd's overlays do
-# not work on the container's own overlay.
+# The container has all capabilities except CAP_SYS_RESOURCE. It does not use `--privileged`, which
+# fails if root lacks that capability. Root often lacks it when the host itself runs inside another
+# machine. /var is a volume, because containerd's overlay mounts do not work on top of the
+# container's own overlay file system.
 machine() {
   local name=$1
   shift
@@ -75,7 +77,7 @@ machine() {
 # line. Scenarios may replace this function.
 outlives() { :; }
 
-# volume NODE FOLDER: the name of the volume for such a folder
+# volume NODE FOLDER: prints the name of the Docker volume for a folder that `outlives` lists
 volume() { echo "$PREFIX$1${2//\//-}"; }
 
 node_start() {
@@ -105,7 +107,8 @@ node_install() { # NODE VERSION
 # sandbox_image VERSION: the pause image that this version's kubeadm names
 sandbox_image() { "$(programs "$1")/kubeadm" config images list --kubernetes-version "$1" 2>/dev/null | grep /pause:; }
 
-# node_etcds_tools NODE: replaces Debian's etcdctl and etcdutl with those of the etcd that TO uses
+# node_etcds_tools NODE: replaces Debian's etcdctl and etcdutl with those of the etcd release that
+# Kubernetes $TO uses
 node_etcds_tools() {
   local tool
   [ -n "$RELEASES" ] || return 0

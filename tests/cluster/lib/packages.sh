@@ -1,13 +1,13 @@
 # shellcheck shell=bash
-# Packages kubeadm, kubelet and kubectl as .deb files, in a folder that is an apt repository. Nodes
-# see it read-only and use apt's copy: method, so that apt downloads packages as it does over a
-# network.
+# Builds .deb packages of kubeadm, kubelet and kubectl, in a folder that is an apt repository. The
+# nodes mount this folder read-only. They use apt's `copy:` method, so that apt downloads the
+# packages as it would over a network.
 
 PACKAGES_KEY=$(digest "${BASH_SOURCE[0]}" "$HERE"/packages/*)
 
 # repository VERSION...: the folder with the packages of all these versions
 repository() { echo "$CACHE/packages-$PACKAGES_KEY-$(for version in "$@"; do echo "$version-$(made_from "$version")"; done | paste -sd_)"; }
-# packages_name VERSION: the name in the cache of the folder with only this version's packages
+# packages_name VERSION: prints the name of the cache folder that holds only this version's packages
 packages_name() { echo "packages-$PACKAGES_KEY-$(made_from "$1")/$1"; }
 
 packages() { # VERSION...

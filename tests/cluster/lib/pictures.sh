@@ -29,8 +29,8 @@ pictures_take() {
 
 # screen_save FILE: saves the full-screen view as HTML
 screen_save() {
-  # Docker 20 sets the size of the terminal only after the program has started. Without a size there
-  # is no full-screen view.
+  # `liftlock` shows no full-screen view in a terminal without a size. Docker 20 sets the size only
+  # after the program has started, so `stty` sets it first.
   terminal start-server \; set-option -g status off \; new-session -d -x 110 -y 32 \
     docker exec --interactive --tty --env TERM=xterm-256color "${PREFIX}coordinator" \
     sh -c 'stty columns 110 rows 32 && exec liftlock status --watch'
@@ -39,7 +39,7 @@ screen_save() {
   terminal kill-server
 }
 
-# terminal COMMAND...: runs a command of tmux, without the settings of the user's own tmux
+# terminal COMMAND...: runs a tmux command, and ignores the user's tmux configuration
 terminal() { tmux -u -L "${PREFIX}liftlock-pictures" -f /dev/null "$@"; }
 
 screen_is_full() {
@@ -59,7 +59,8 @@ as_html() {
 </style>
 <pre>
 HEAD
-  # Each record starts with the codes of an escape sequence, such as "1;31m". The first one has none.
+  # awk splits the input at escape sequences. So every record except the first starts with the codes
+  # of a sequence, such as "1;31m".
   gawk '
     BEGIN {
       RS = "\033\\["
@@ -86,7 +87,8 @@ page_save() {
   local link site
   link=$(liftlock page)
   site=${link%/sign-in*}
-  # The link opens a form that contains the code. This sends the form, and follows the redirect.
+  # The link opens a form that contains the sign-in code. curl submits this form and follows the
+  # redirect.
   on coordinator curl --silent --show-error --fail --location --cookie "" --header "Origin: $site" --data "${link#*\?}" "$site/sign-in" |
     sed 's|"/style.css"|"style.css"|' > "$1"
   grep --quiet 'id="nodes"' "$1" || die "$site does not show the upgrade"

@@ -8,8 +8,8 @@
 #   status   its exit status
 #   about    the node, and the state in which the command ran
 
-# blank: replaces secrets and the name of this machine's kernel; everything else stays byte for
-# byte.
+# blank: replaces secrets with placeholders, and removes the suffix from this machine's kernel
+# release (`uname -r`). Copies all other bytes unchanged.
 blank() {
   sed -E \
     -e "s/$(uname -r)/$(uname -r | cut -d- -f1)/g" \

@@ -1,15 +1,18 @@
 # shellcheck shell=bash
-# Which Kubernetes runs, and what its versions need from the scripts.
+# Chooses the Kubernetes releases that the cluster runs, and handles the differences between their
+# versions.
 #
-# With a folder of official releases (--programs) each version has its own code. Without one,
-# Debian's source is linked as several versions (kubernetes.sh).
+# If --programs names a folder of official releases, each version runs its own code. Otherwise
+# kubernetes.sh builds all versions from Debian's one source tree, and links them with different
+# version numbers.
 
 PROGRAMS=(kubeadm kubelet kubectl kube-apiserver kube-controller-manager kube-scheduler kube-proxy)
 
 minor() { [[ $1 =~ ^v1\.([0-9]+)\.[0-9]+$ ]] || die "\"$1\" is not a version: write it like v1.36.2"; echo "${BASH_REMATCH[1]}"; } # VERSION
 since() { (($(minor "$2") >= $1)); } # MINOR VERSION: whether the version is of that minor or a later one
 
-# releases: the newest version of each minor that can run here, the newest minor first
+# releases: lists the releases that can run here, newest first. For each minor version, it lists
+# only the newest release.
 releases() {
   if [ -z "$RELEASES" ]; then
     printf '%s\n' v1.21.1 v1.20.2 v1.19.7
@@ -18,7 +21,7 @@ releases() {
   fi
 }
 
-# release BACK: the version that is BACK minors before the newest one
+# release BACK: prints the release that is BACK minor versions older than the newest release
 release() {
   local found
   found=$(releases | sed -n "$(($1 + 1))p")
@@ -41,13 +44,13 @@ choose_versions() {
 # programs VERSION: the directory of that version's programs
 programs() { if [ -n "$RELEASES" ]; then echo "$RELEASES/$1"; else echo "$CACHE/programs-${SOURCE##*-}/$1"; fi; }
 
-# made_from VERSION [FOLDER...]: a digest of its programs and of other folders with releases, for
-# cache keys
+# made_from VERSION [FOLDER...]: prints a digest for use in cache keys. The digest covers this
+# version's programs and the given folders of other releases.
 made_from() {
   if [ -z "$RELEASES" ]; then echo "${SOURCE##*-}"; else (cd "$RELEASES" && find "$@" -type f -printf '%p %s %T@\n' | LC_ALL=C sort) | digest; fi
 }
 
-# code: names the Kubernetes that ran, for the result
+# code: prints which Kubernetes releases the test used; this text goes into the test's result
 code() {
   local version
   if [ -z "$RELEASES" ]; then
@@ -59,12 +62,12 @@ code() {
   fi
 }
 
-# etcd_of VERSION: the release of etcd that its kubeadm starts
+# etcd_of VERSION: prints the etcd release that kubeadm of this version uses
 etcd_of() {
   "$(programs "$1")/kubeadm" config images list --kubernetes-version "$1" 2>/dev/null | sed -nE 's|.*/etcd:([0-9.]+)-.*|v\1|p'
 }
 
-# etcd_programs RELEASE: where that release of etcd is unpacked
+# etcd_programs RELEASE: prints the folder in which this release of etcd is unpacked
 etcd_programs() { echo "$RELEASES/etcd-$1-linux-amd64"; }
 
 # releases_check VERSION...: dies unless the folder has everything for a cluster of these versions
@@ -80,7 +83,8 @@ releases_check() {
   done
 }
 
-# package_version VERSION: the version of its packages, in the form that packages had at that time
+# package_version VERSION: prints the package version for this Kubernetes version. The suffix is -00
+# before 1.24, and -1.1 since then.
 package_version() { if since 24 "$1"; then echo "${1#v}-1.1"; else echo "${1#v}-00"; fi; }
 
 # budget_api VERSION: the API version of disruption budgets
@@ -91,7 +95,8 @@ kubelet_config_map() { if since 24 "$1"; then echo kubelet-config; else echo "ku
 
 cgroup_v1() { [ "$(stat --file-system --format %T /sys/fs/cgroup)" != cgroup2fs ]; }
 
-# passed_over VERSION: the preflight checks that no node on this machine can pass, one a line
+# passed_over VERSION: prints the preflight checks that always fail for nodes on this machine, one
+# per line
 passed_over() {
   if cgroup_v1 && since 35 "$1"; then echo SystemVerification; fi
 }

@@ -1,13 +1,15 @@
 # shellcheck shell=bash
-# Replaces a node's whole system: removes the container and everything that it wrote, and starts one
-# of another image with the same name, address and persistent volumes.
+# Replaces a node's whole system: removes the node's container and everything that the container
+# wrote, then starts a new container from another image. The new container has the same name,
+# address and persistent volumes.
 
 NEXT_IMAGE=liftlock-cluster/next:${PREFIX}$(digest "${BASH_SOURCE[0]}")
 PERSISTENT=/mnt/persistent
 ASKED=$PERSISTENT/replace-me
 
-# next_image: makes the image of the new system, in a container without systemd. It has the packages
-# of TO, the agent and the agent's [redeploy] settings, but nothing of a cluster.
+# next_image: builds the image of the new system in a container without systemd. The image has the
+# packages of version $TO, the agent and the agent's [redeploy] settings. It has no files of a
+# cluster.
 next_image() {
   # shellcheck disable=SC2046 # one word a version
   container next --volume "$(repository $(versions)):/srv/packages:ro" "$NODE_IMAGE" sleep infinity
@@ -20,9 +22,9 @@ next_image() {
   docker rm --force --volumes "${PREFIX}next"
 }
 
-# replacement_told NODE [FOLDER...]: configures [redeploy]: the store, the folders that outlive the
-# system, and a command that asks for a new system. The command runs until the old system is
-# removed.
+# replacement_told NODE [FOLDER...]: adds the section [redeploy] to the agent's configuration. The
+# section sets `store`, `keeps` (the FOLDERs that survive the replacement) and `command`. That
+# command asks the test for a new system, and then waits until the test removes the old system.
 replacement_told() {
   local node=$1 folder keeps=""
   for folder in "${@:2}"; do keeps+="\"$folder\", "; done
@@ -40,8 +42,8 @@ keeps = [$keeps]
 TOML
 }
 
-# replaced NODE: waits until the node asks for a new system, removes the old one and boots the new
-# one
+# replaced NODE: waits until the node asks for a new system, then removes the old system and boots
+# the new one.
 replaced() {
   within 900 "$1's command that replaces its system" on "$1" test -e "$ASKED"
   on "$1" rm "$ASKED"
@@ -49,8 +51,8 @@ replaced() {
   NODE_IMAGE=$NEXT_IMAGE node_start "$1"
 }
 
-# first_word NODE UNIT: the time of the unit's first line in the journal, in microseconds since
-# boot. `--merge` is needed because the import changes the machine-id.
+# first_word NODE UNIT: the time of the unit's first line in the systemd journal, in microseconds
+# since boot. `--merge` is needed because liftlock-import.service changes the machine-id.
 first_word() { on "$1" sh -c 'journalctl --merge --output json --unit "$0" | head -n 1' "$2" | jq --raw-output .__MONOTONIC_TIMESTAMP; }
 
 # imported_first NODE: whether the import ended before containerd, the kubelet and the agent started

@@ -14,13 +14,14 @@ etcd_ruined() {
   on "$node" mv /srv/etcd.yaml /etc/kubernetes/manifests/etcd.yaml
 }
 
-# etcds_tools_hidden NODE..., etcds_tools_back NODE...: hide and restore etcdctl. Most real nodes
-# have it only in etcd's image, but the checks here need it on the node.
+# etcds_tools_hidden NODE..., etcds_tools_back NODE...: hide etcdctl on the nodes, and put it back.
+# Scenarios hide etcdctl because most real nodes have it only in etcd's image. Afterwards they put
+# it back, because the checks need it on the node.
 etcds_tools_hidden() { local node; for node in "$@"; do on "$node" mv /usr/bin/etcdctl /srv/etcdctl; done; }
 etcds_tools_back() { local node; for node in "$@"; do on "$node" mv /srv/etcdctl /usr/bin/etcdctl; done; }
 
-# followed FILE COMMAND...: runs the instructions that `liftlock etcd restore -o json` printed. The
-# command must succeed after each of them.
+# followed FILE COMMAND...: runs the instructions that `liftlock etcd restore -o json` printed into
+# FILE. COMMAND must succeed after each instruction.
 followed() {
   local file=$1 instruction node words
   shift

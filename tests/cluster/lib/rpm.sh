@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# Packages kubeadm, kubelet and kubectl as .rpm files with versions such as 1.20.2-150500.1.1, as
-# pkgs.k8s.io does, and installs them with Debian's dnf.
+# Builds .rpm packages of kubeadm, kubelet and kubectl, and installs them with Debian's dnf. Their
+# versions look like those on pkgs.k8s.io: 1.20.2-150500.1.1.
 
 RPM_RELEASE=150500.1.1
 RPMS_KEY=$(digest "${BASH_SOURCE[0]}" "$HERE"/packages/*)
@@ -54,9 +54,9 @@ dnf_download() { # INTO
   rm -rf "$1.status" "$1/partial" "$1/lock"
 }
 
-# dnf_install NODE VERSION: installs dnf, and with dnf the packages, which dpkg does not know.
-# Debian's rpm has its database in root's home, which is a protected path, so Red Hat's path is used
-# instead.
+# dnf_install NODE VERSION: installs dnf, and then installs the Kubernetes packages with dnf. dpkg
+# does not know these packages. The rpm database goes in /var/lib/rpm, as on Red Hat. By default,
+# Debian would put it in root's home folder, which is a protected path.
 dnf_install() {
   docker cp "$CACHE/dnf-$NODE_KEY" "$PREFIX$1:/srv/dnf"
   docker cp "$CACHE/$(rpms_name "$2")" "$PREFIX$1:/srv/rpms"
@@ -67,7 +67,7 @@ dnf_install() {
   on "$1" systemctl enable --quiet kubelet
 }
 
-# repo_file VERSION: the repository file of Kubernetes' documentation
+# repo_file VERSION: prints a .repo file for dnf like the one in Kubernetes' documentation
 repo_file() {
   cat << REPO
 # To change the minor by hand, use baseurl=$(split_url "$TO" rpm)
@@ -80,14 +80,16 @@ exclude=kubelet kubeadm kubectl cri-tools kubernetes-cni
 REPO
 }
 
-# dnf_used NODE: makes the repository of its minor the node's only source of packages
+# dnf_used NODE: configures the node to get packages only from the rpm repository for $FROM's minor
+# version
 dnf_used() {
   on "$1" sh -c ': > /etc/apt/sources.list'
   repo_file "$FROM" | on "$1" install -m 0640 /dev/stdin "$REPO_FILE"
   on "$1" dnf makecache
 }
 
-# repositories_of NODE: dnf's repository file, and the versions of kubeadm that dnf finds with it
+# repositories_of NODE: prints the checksum and permissions of dnf's repository file, and the
+# versions of kubeadm that dnf finds with this file
 repositories_of() {
   on "$1" sh -c 'sha256sum "$0" && stat --format "%n %U:%G %a" "$0" && dnf repoquery --quiet --cacheonly --disableexcludes=all kubeadm' "$REPO_FILE"
 }

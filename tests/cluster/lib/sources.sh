@@ -1,19 +1,20 @@
 # shellcheck shell=bash
-# Other sources of packages than the folder that all nodes see.
+# Alternative package sources, which nodes use instead of the shared folder of packages.
 
 SPLIT_LIST=/etc/apt/sources.list.d/kubernetes.list
 OFFLINE=/srv/offline
 
 minor_of() { cut -d. -f1-2 <<< "$1"; } # VERSION
 
-# split_url VERSION deb|rpm: the repository of its minor
+# split_url VERSION deb|rpm: prints the URL of the repository for this version's minor
 split_url() { echo "http://$(node_address repository)/core:/stable:/$(minor_of "$1")/$2/"; }
 
-# split_line VERSION: apt's line for this repository
+# split_line VERSION: prints the sources.list line that points apt to the repository for the minor
+# of VERSION
 split_line() { echo "deb [trusted=yes] $(split_url "$1" deb) /"; }
 
-# split_start deb|rpm: starts a machine that serves a repository for each minor over HTTP, as
-# pkgs.k8s.io does. There is none for minors after TO.
+# split_start deb|rpm: starts a machine that serves one repository per minor version over HTTP, as
+# pkgs.k8s.io does. Minor versions after $TO have no repository.
 split_start() {
   local version folder tree=$STATE/split
   rm -rf "$tree"
@@ -37,7 +38,8 @@ split_answers() {
   on cp1 curl --silent --fail --output /dev/null "$(split_url "$FROM" "$1")$index"
 }
 
-# split_used NODE: makes the repository of its minor the node's only source of packages
+# split_used NODE: configures the node to get packages only from the apt repository for $FROM's
+# minor version
 split_used() {
   on "$1" sh -c ': > /etc/apt/sources.list'
   {
@@ -47,13 +49,14 @@ split_used() {
   on "$1" apt-get -qq update
 }
 
-# sources_of NODE: apt's source files, and the versions of kubeadm that apt finds with them
+# sources_of NODE: prints the checksums and permissions of apt's source files, and the versions of
+# kubeadm that apt finds with these sources
 sources_of() {
   on "$1" sh -c 'sha256sum /etc/apt/sources.list /etc/apt/sources.list.d/*; stat --format "%n %U:%G %a" /etc/apt/sources.list.d/*; apt-cache madison kubeadm'
 }
 
-# offline NODE MANAGER: puts everything that an upgrade needs into a folder on the node, and removes
-# all other sources: repositories, imported images and the network to the outside
+# offline NODE MANAGER: puts everything that an upgrade needs into a folder on the node. Then
+# removes the node's repositories and imported images, and cuts its access to outside networks.
 offline() {
   local node=$1 version program image
   on "$node" mkdir -m 0755 "$OFFLINE"
@@ -85,8 +88,9 @@ TOML
   on "$node" systemctl restart liftlock-agent
 }
 
-# cut_off NODE: refuses and counts the node's packets to the outside. Those to the clouds' metadata
-# address, with which a kubelet looks for its cloud, are refused but not counted.
+# cut_off NODE: rejects and counts the packets that the node sends out of the test network. Packets
+# to the cloud metadata address are rejected but not counted, because a kubelet sends them to detect
+# its cloud.
 cut_off() {
   on "$1" bash -euc '
     iptables --new-chain OUTSIDE
@@ -97,8 +101,10 @@ cut_off() {
     iptables --insert OUTPUT --out-interface eth0 --jump OUTSIDE' "$SUBNET"
 }
 
-# sent_outside NODE: the number of refused packets
+# sent_outside NODE: the number of the node's outgoing packets that `cut_off` has rejected and
+# counted
 sent_outside() { on "$1" iptables --list OUTSIDE --numeric --verbose --exact | awk '$3 == "REJECT" { refused = $1 } END { print refused }'; }
 
-# all_offline MANAGER: whether all agents report that their packages come from the folder
+# all_offline MANAGER: whether all agents report that MANAGER installs their packages from the
+# folder $OFFLINE
 all_offline() { liftlock nodes -o json | jq --exit-status --arg words "$1 in $OFFLINE" '[.[].packages] | unique == [$words]'; }

@@ -2,14 +2,15 @@
 # Records the files of all nodes and the objects of the cluster, so that a scenario can show what an
 # upgrade or a rollback has changed.
 
-# Matches the beginnings of the lines in a record for files and objects that kubeadm upgrades.
+# A pattern that matches the start of certain lines in the output of `state`: the lines for the
+# files and objects that kubeadm changes in an upgrade.
 KUBEADMS='[a-z0-9]+ /etc/kubernetes/(manifests/(etcd|kube-[a-z-]+)\.yaml|[a-z-]+\.conf) |'
 KUBEADMS+='[a-z0-9]+ /etc/kubernetes/pki/(apiserver[a-z-]*|front-proxy-client|etcd/(server|peer|healthcheck-client))\.(crt|key) |'
 KUBEADMS+='[a-z0-9]+ /var/lib/kubelet/|'
 KUBEADMS+='(ConfigMap kube-system/(kubeadm-config|kubelet-config|kube-proxy)|Deployment kube-system/coredns|DaemonSet kube-system/kube-proxy) '
 
-# state: prints a line for each file with its digest, and one for each object with its content.
-# Leaves out backups, caches, and files that programs write all the time.
+# state: prints the digest of each file and the content of each Kubernetes object, one per line.
+# Leaves out backups, caches, and files that change constantly.
 state() {
   local node
   {
@@ -20,8 +21,9 @@ state() {
           find /var/lib/kubelet -maxdepth 1 \( -name "*.yaml" -o -name "*.env" \) -print0
         } | xargs -0 sha256sum' | sed -E "s|^([0-9a-f]+)  (.*)|$node \2 \1|"
     done
-    # API servers add fields to this ConfigMap themselves. The controller-manager creates a
-    # ServiceAccount in kube-system for each of its controllers.
+    # Two things are left out. One is the ConfigMap extension-apiserver-authentication, because API
+    # servers add fields to it. The other is the ServiceAccounts in kube-system, because the
+    # controller-manager creates one for each of its controllers.
     kubectl_ get nodes,configmaps,serviceaccounts,services,deployments,daemonsets,poddisruptionbudgets --all-namespaces -o json |
       jq --raw-output '.items[] | select(.metadata.name != "extension-apiserver-authentication")
         | select((.kind == "ServiceAccount" and .metadata.namespace == "kube-system") | not)

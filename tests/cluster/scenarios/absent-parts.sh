@@ -4,7 +4,8 @@ KUBE_PROXY=''
 
 before() {
   local forwarder=$LOGS/forwarder.json
-  # The other program is a kube-proxy whose objects kubeadm does not know.
+  # kube-proxy is replaced with a copy named "forwarder". Under that name, kubeadm does not
+  # recognise the copy's objects.
   kubectl_ --namespace kube-system get configmap/kube-proxy daemonset/kube-proxy -o json | jq '
     .items[] |= ({apiVersion, kind, metadata: {name: "forwarder", namespace: "kube-system"}, data, spec} | with_entries(select(.value != null)))
     | (.items[] | select(.spec).spec) |= (.selector.matchLabels = {app: "forwarder"} | .template.metadata.labels = {app: "forwarder"}
@@ -13,7 +14,8 @@ before() {
   kubectl_ apply --filename - < "$forwarder"
   kubectl_ --namespace kube-system rollout status daemonset forwarder --timeout=120s
   on cp1 mv "$CERTIFICATES/ca.key" /srv/ca.key
-  # Without the key, the controller manager must not sign certificates. kubeadm's manifest says so.
+  # Without the CA's key, the controller manager must not sign certificates. So kubeadm writes the
+  # controller manager's manifest again, now with signing turned off.
   on cp1 kubeadm init phase control-plane controller-manager --config /srv/kubeadm.yaml
   within 120 "the controller manager without the key" on cp1 pgrep --full -- '--cluster-signing-key-file= '
   certificates > "$LOGS/certificates.txt"

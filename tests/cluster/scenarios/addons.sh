@@ -1,8 +1,8 @@
 # shellcheck shell=bash disable=SC2034
 ABOUT="the new version's add-ons change a Deployment, add a ConfigMap and remove another: the plan shows the changes, and the upgrade makes them"
 
-# lay VERSION RELEASE MAP: writes the version's add-ons as root would: a Deployment, and a ConfigMap
-# with the name MAP
+# lay VERSION RELEASE MAP: writes the version's add-on manifests on cp1, as an administrator would.
+# They contain a Deployment, and a ConfigMap with the name MAP.
 lay() {
   local folder=/etc/liftlock/addons/$1
   on cp1 mkdir -p "$folder"
@@ -35,8 +35,8 @@ data: {of: "$1"}
 MANIFESTS
 }
 
-# The state after an upgrade to FROM: its add-ons, applied server-side by the same manager, and the
-# record of them.
+# Recreates the state that an upgrade to $FROM would have left. The add-ons of that version are
+# applied server-side with Liftlock's field manager, and Liftlock's record of them exists.
 before() {
   local digest
   lay "$FROM" first old
@@ -52,7 +52,7 @@ data:
   applied.json: '{"set":"$FROM","digest":"$digest","plan":"p-0123456789ab","complete":true,"objects":[{"apiVersion":"v1","kind":"Namespace","name":"metrics"},{"apiVersion":"apps/v1","kind":"Deployment","namespace":"metrics","name":"metrics"},{"apiVersion":"v1","kind":"ConfigMap","namespace":"metrics","name":"old"}]}'
 RECORD
   kubectl_ rollout status deployment metrics --namespace metrics --timeout=120s
-  # This one is no add-on.
+  # This ConfigMap does not belong to an add-on.
   kubectl_ create configmap theirs --namespace metrics
   lay "$TO" second new
 }

@@ -3,7 +3,8 @@ ABOUT="another process holds dpkg's lock for half a minute during the worker's f
 
 fault() {
   within 600 "cp1's last steps" at_step cp1 verify-node
-  # Holds the lock as dpkg does (F_SETLK with F_WRLCK) until the standard input ends.
+  # The Perl script takes dpkg's lock in the same way as dpkg (F_SETLK with F_WRLCK). It holds the
+  # lock until its standard input is closed.
   installation_waits | on w1 perl -e '
     my $whole = pack("s s x4 q q l x4", 1, 0, 0, 0, 0);
     open(my $lock, ">>", "/var/lib/dpkg/lock-frontend") or die $!;

@@ -32,17 +32,19 @@ proof() {
   [ "$(cat "$LOGS/w2-halted")" = "$FROM" ] || echo "w2 was not rolled back: $(cat "$LOGS/w2-halted")"
   [ "$(cat "$LOGS/pod-w2")" = "$(cat "$LOGS/pod-w2-halted")" ] || echo "the pod of w2 was moved although its budget allows no disruption"
   [ "$(pod w1)" != "$(cat "$LOGS/pod-w1")" ] || echo "the pod of w1 was never deleted"
-  # w1: upgraded; w2: skipped, rolled back, upgraded.
+  # w1 has one lease, for its upgrade. w2 has three: for the attempt in which it was skipped, for
+  # its rollback, and for its upgrade.
   [ "$(leases_of w1) $(leases_of w2)" = "1 3" ] || echo "the workers had $(leases_of w1) and $(leases_of w2) leases"
   grep -q last-w1 "$LOGS/forecast.txt" && grep -q last-w2 "$LOGS/forecast.txt" || echo "the forecast did not name both budgets: see $LOGS/forecast.txt"
 }
 
 is_counted() { [ "$(kubectl_ get poddisruptionbudget "last-$1" -o 'jsonpath={.status.currentHealthy}')" = 1 ]; }
 
-# pod WORKER: the uid of the pod that is pinned there
+# pod WORKER: prints the uid of the pod that is pinned to this worker
 pod() { kubectl_ get pods --selector "app=last-$1" -o 'jsonpath={.items[*].metadata.uid}'; }
 
-# pinned WORKER: a pod that can run only there, and a budget that never allows its eviction
+# pinned WORKER: prints the manifests of a Deployment whose pod can run only on this worker, and of
+# a disruption budget that never allows the pod's eviction
 pinned() {
   cat << END
 apiVersion: apps/v1

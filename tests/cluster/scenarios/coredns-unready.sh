@@ -1,7 +1,7 @@
 # shellcheck shell=bash disable=SC2034
 ABOUT="no CoreDNS pod is ready: the plan is refused; if CoreDNS is lost during kubeadm upgrade apply, the next node waits for it"
 
-# New pods are not scheduled. Running pods stay.
+# Taints all nodes, so that no new pod is scheduled. Running pods are not affected.
 no_place() { kubectl_ taint nodes --all --overwrite broken=yes:NoSchedule; }
 place_again() { kubectl_ taint nodes --all broken-; }
 dns_gone() { kubectl_ --namespace kube-system delete pods --selector k8s-app=kube-dns --wait=false; }
@@ -12,7 +12,8 @@ before() {
   no_place
   dns_gone
   within 60 "CoreDNS to be gone" dns_unready
-  # Without a place for pods, kubeadm could not run its own check either.
+  # The gate kubeadm-job is closed too: no node accepts new pods, so the Job with which kubeadm
+  # checks the cluster could not run.
   refused "coredns-unready kubeadm-job"
   place_again
   dns_ready
@@ -20,12 +21,13 @@ before() {
 
 fault() {
   kubeadm_upgrades cp1 kubeadm-upgrade-apply
-  # kubeadm's own checks need to schedule a pod. They have passed when kubeadm writes manifests.
+  # kubeadm's preflight checks need to schedule a pod, so do not taint the nodes until these checks
+  # are over. They are over when kubeadm writes the new manifests.
   within 120 "kubeadm's manifests" on cp1 sh -c 'ls -d /etc/kubernetes/tmp/kubeadm-upgraded-manifests*'
   within 300 "the API, while kubeadm replaces it" no_place
   within 300 "the API, while kubeadm replaces it" dns_gone
   if kubeadm_waits; then
-    # The agent ends kubeadm after six minutes without output.
+    # The agent stops kubeadm if kubeadm prints nothing for six minutes.
     within 900 "the agent to end the silent kubeadm" was_said "CoreDNS (0 of"
   else
     within 600 "the next node to wait for CoreDNS" is_on_hold

@@ -2,7 +2,7 @@
 ABOUT="the plan is an UpgradePlan in the cluster: kubectl creates it, waits for its condition, and shows why other plans are refused"
 MANIFESTS=/usr/share/doc/liftlock/kubernetes
 
-# The commands of docs/objects.md, except that kubectl runs on cp1.
+# Runs the commands from docs/objects.md, except that kubectl runs on cp1.
 before() {
   local manifest
   for manifest in upgradeplans rbac; do on coordinator cat "$MANIFESTS/$manifest.yaml" | kubectl_ apply -f -; done
@@ -13,7 +13,7 @@ before() {
   on coordinator systemctl restart liftlock
   within 60 "the agents of all nodes to connect again" agents_connected
 
-  # The account has no other rights.
+  # The coordinator's account has only the rights that it needs.
   [ "$(may list upgradeplans)" = yes ] || die "the coordinator's account may not list upgradeplans"
   [ "$(may update upgradeplans --subresource=status)" = yes ] || die "the coordinator's account may not write their status"
   [ "$(may update upgradeplans)$(may get nodes)$(may create pods --subresource=eviction)$(may list secrets)" = nononono ] ||
@@ -30,7 +30,7 @@ before() {
 
 begun() {
   wanted autumn "$TO" | kubectl_ apply -f - || return
-  # While the only API server is upgraded, kubectl gets no answer.
+  # kubectl gets no answer while the only API server is upgraded, so `within` repeats the command.
   within 900 "upgradeplan autumn to have succeeded" kubectl_ wait --for=condition=Succeeded --timeout=60s upgradeplan/autumn
   kubectl_ get upgradeplans -o wide
 }
@@ -58,14 +58,15 @@ proof() {
     echo "events for the start and the end of autumn's rollout are missing"
 }
 
-# wanted NAME VERSION [FIELD]: an UpgradePlan; FIELD is the name of the field with the accepted
-# rules
+# wanted NAME VERSION [FIELD]: prints an UpgradePlan. FIELD names the field that lists the accepted
+# rules; the default is `accepted`.
 wanted() {
   printf 'apiVersion: liftlock.dev/v1\nkind: UpgradePlan\nmetadata: {name: %s}\nspec:\n  toVersion: %s\n  policy: {%s: [%s], ignorePreflightErrors: [%s]}\n' \
     "$1" "$2" "${3:-accepted}" "$(consents | paste --serial --delimiters=,)" "$(passed_over "$TO" | paste --serial --delimiters=,)"
 }
 
-# is NAME CONDITION STATUS REASON
+# is NAME CONDITION STATUS REASON: whether this condition of the UpgradePlan NAME has this status
+# and reason
 is() {
   [ "$(kubectl_ get upgradeplan "$1" -o "jsonpath={.status.conditions[?(@.type==\"$2\")].status} {.status.conditions[?(@.type==\"$2\")].reason}")" = "$3 $4" ]
 }

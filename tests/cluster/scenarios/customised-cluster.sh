@@ -4,24 +4,27 @@ ABOUT="operators edited manifests, a kubelet's configuration, CoreDNS and kube-p
 before() {
   since 32 "$FROM" || die "a kubeadm before 1.32 does not keep all edits: run this with --programs"
   local manifests=/etc/kubernetes/manifests
-  # The objects come first, because the API does not answer for a moment when etcd restarts.
+  # Edit the Kubernetes objects first and the static pod manifests afterwards. The edit of etcd's
+  # manifest restarts etcd, and the API server is then briefly unavailable.
   kubectl_ --namespace kube-system set resources deployment coredns --limits=memory=300Mi
   kubectl_ --namespace kube-system scale deployment coredns --replicas=3
   change_map coredns '.data.Corefile |= sub("cache 30"; "cache 60")'
   change_map kube-proxy '.data["config.conf"] |= sub("metricsBindAddress: .*"; "metricsBindAddress: 0.0.0.0:10249")'
   # kube-proxy reads its configuration only at its start.
   kubectl_ --namespace kube-system delete pods --selector k8s-app=kube-proxy
-  # The kubelet ignores folders beside the manifests.
+  # The kubelet ignores subfolders of the manifest folder.
   on cp1 sh -c 'cp -r "$0" /srv/old && mv /srv/old "$0/old"' "$manifests"
   on cp1 sed -i "s/^    - --name=.*/&\n    - --quota-backend-bytes=8589934592/
     s|--listen-metrics-urls=.*|&,http://$(node_address cp1):2381|" "$manifests/etcd.yaml"
-  # NO_PROXY has every address, because otherwise it would reach the API server through the proxy.
+  # NO_PROXY matches every address. Otherwise the controller manager would try to reach the API
+  # server through the proxy.
   on cp1 sed -i 's|^    image: .*|    env:\n    - {name: HTTPS_PROXY, value: "http://proxy.invalid:3128"}\n    - {name: NO_PROXY, value: "*"}\n&|' \
     "$manifests/kube-controller-manager.yaml"
   on cp1 sed -i 's/--bind-address=127.0.0.1/--bind-address=0.0.0.0/' "$manifests/kube-scheduler.yaml"
   on w1 sed -i '$a maxPods: 250' /var/lib/kubelet/config.yaml
   on w1 systemctl restart kubelet
-  # Operators copy this file to workers, which stay workers.
+  # Operators sometimes copy admin.conf to a worker. Liftlock must still treat that node as a
+  # worker.
   on cp1 cat /etc/kubernetes/admin.conf | on w1 install -m 0600 /dev/stdin /etc/kubernetes/admin.conf
   counter_start
   within 180 "every edit to take effect" all_hold
@@ -30,7 +33,8 @@ before() {
   [ "$(jq --raw-output '[.edits[] | "\(.setting) \(.fate)"] | sort | join(", ")' "$LOGS/customised.json")" = "$EDITS" ] ||
     die "the plan does not say that every edit is kept: see $LOGS/customised.json"
   state > "$LOGS/state-before.txt"
-  # New kube-proxies can interrupt the app for a moment, so only later requests count.
+  # New kube-proxy pods can interrupt the app for a moment. Restart the client, so that only
+  # requests from now on are counted.
   client_stop > /dev/null 2>&1
   client_start > /dev/null
 }
@@ -41,8 +45,8 @@ change_map() {
   kubectl_ --namespace kube-system get configmap "$1" -o json | jq "$2" | kubectl_ replace --filename -
 }
 
-# counter_start: starts a program on w1 that counts in a file, and notices if anybody else changes
-# this file
+# counter_start: starts a program on w1 that keeps a counter in a file. The program notices if
+# another process changes the file.
 counter_start() {
   on w1 install -m 0755 /dev/stdin /usr/local/bin/count << 'PROGRAM'
 #!/bin/sh
@@ -59,7 +63,7 @@ PROGRAM
   on w1 systemd-run --unit=count /usr/local/bin/count
 }
 
-# settings: the effect of the edits on the running programs
+# settings: prints the current value of each setting that the operator has edited
 settings() {
   kubectl_ get node "${PREFIX}w1" -o 'jsonpath={.status.capacity.pods}{" pods on w1\n"}'
   on cp1 curl --silent --fail "http://$(node_address cp1):2381/metrics" | grep '^etcd_server_quota_backend_bytes'
@@ -82,7 +86,7 @@ all_hold() { [ "$(settings)" = "$HOLDING" ]; }
 
 proof() {
   local written=$KUBEADMS
-  # A rollback also restores what kubeadm has written.
+  # After a rollback nothing may differ, because a rollback also undoes kubeadm's changes.
   [ "$END" = raised ] || written=''
   diff <(echo "$HOLDING") <(settings) || echo "an edit is lost"
   state > "$LOGS/state-after.txt"

@@ -7,5 +7,5 @@ ON_FAILURE=roll-back-cluster
 # The drain fails permanently.
 fault() { unmanaged_pod w1; }
 
-# kubeadm changed this DaemonSet last, and its rollout needs a moment.
+# The kube-proxy DaemonSet is the last thing that kubeadm changed. Wait until its pods are replaced.
 after() { kubectl_ --namespace kube-system rollout status daemonset kube-proxy --timeout=120s; }

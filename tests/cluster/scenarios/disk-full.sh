@@ -2,7 +2,8 @@
 ABOUT="the file system of /etc/kubernetes is full when kubeadm copies etcd's data there: the operator frees space and retries the node"
 ASKS_FIRST=yes
 
-# A separate file system, as small as the plan allows.
+# Moves /etc/kubernetes to a separate file system, which is just large enough for Liftlock to accept
+# the plan.
 before() {
   on cp1 bash -euc '
     systemctl stop kubelet
@@ -14,7 +15,8 @@ before() {
     systemctl start kubelet'
 }
 
-# kubeadm backs up etcd before it changes manifests. So the full disk stops it before any change.
+# kubeadm backs up etcd before it changes any manifest. So the full disk makes kubeadm fail before
+# it has changed anything.
 fault() {
   kubeadm_upgrades cp1 kubeadm-upgrade-apply
   on cp1 sh -c 'cat /dev/zero > /etc/kubernetes/tmp/filler || true'

@@ -39,15 +39,15 @@ before() {
   done
 }
 
-# At this step the first node's file has the new minor. The other node has no lease, so its file has
-# the old one.
+# While kubeadm upgrades cp1, the repository file on cp1 names the new minor. w1 has had no lease
+# yet, so its file still names the old minor.
 fault() {
   kubeadm_upgrades cp1 kubeadm-upgrade-apply
   on cp1 grep -qxF "baseurl=$(split_url "$TO" rpm)" "$REPO_FILE"
   on w1 grep -qxF "baseurl=$(split_url "$FROM" rpm)" "$REPO_FILE"
 }
 
-# kubeadm changed this DaemonSet last, and its rollout needs a moment.
+# The kube-proxy DaemonSet is the last thing that kubeadm changed. Wait until its pods are replaced.
 after() { kubectl_ --namespace kube-system rollout status daemonset kube-proxy --timeout=120s; }
 
 proof() {

@@ -10,9 +10,10 @@ before() {
   on cp3 mv /srv/etcd.yaml /etc/kubernetes/manifests/etcd.yaml
   within 120 "etcd on cp3" check_etcd
   within 120 "the API server on cp3" api_server_is_ready cp3
-  # The kubelet on cp3 had no API server meanwhile, so its Node is not Ready yet.
+  # The kubelet on cp3 had no API server while etcd was down, so wait until its Node is Ready again.
   cluster_ready
 }
 
-# A stopping etcd still answers connected clients, so this checks the process.
+# Looks for the etcd process instead of sending a request, because etcd still answers connected
+# clients while it shuts down.
 member_is_down() { ! on cp3 pidof etcd; }

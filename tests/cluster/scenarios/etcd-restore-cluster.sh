@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2034
 ABOUT="the database of the only etcd member is damaged after the upgrade: the commands that liftlock etcd restore prints restore it from a snapshot"
-# The restored cluster starts its pods again.
+# Requests to the app may fail, because the restored cluster starts its pods again.
 APP_MAY_FAIL=yes
 
 before() { kubectl_ create configmap kept --from-literal=written=before; }
@@ -10,7 +10,8 @@ after() {
   kubectl_ create configmap lost --from-literal=written=after
   etcds_tools_hidden cp1
   etcd_ruined cp1 dd if=/dev/urandom of=/var/lib/etcd/member/snap/db bs=64k count=4 conv=notrunc
-  # Before the operator accepts the loss, the command prints how much is lost, but no instructions.
+  # Until the operator accepts the data loss, the command only reports how much would be lost. It
+  # prints no instructions.
   liftlock etcd restore --cluster -o json > "$LOGS/refused.json" 2> "$LOGS/refused.txt" || status=$?
   cat "$LOGS/refused.txt"
   if [ "$status" != 3 ] || [ -s "$LOGS/refused.json" ]; then die "the restore was not refused before the loss was accepted (exit status $status)"; fi

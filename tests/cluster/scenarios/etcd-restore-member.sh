@@ -12,10 +12,11 @@ before() {
   etcds_tools_back cp2 cp3
   check_etcd
   within 120 "the API server on cp3" api_server_is_ready cp3
-  # Meanwhile its kubelet could not report to an API server, so its Node and its pods count as not
-  # ready. The kubelet reports the pods later than the Node.
+  # While etcd was down, the kubelet on cp3 could not report to an API server. So the Node and its
+  # pods still count as not ready. Wait for the pods too, because the kubelet reports their status
+  # after that of the Node.
   cluster_ready
-  # The new member receives the data of the others.
+  # Checks that the new etcd member receives data from the other members.
   kubectl_ create configmap replaced --from-literal=member=cp3
   within 60 "the new ConfigMap in the etcd of cp3" etcdctl_ cp3 get --consistency=s /registry/configmaps/default/replaced --keys-only
 }

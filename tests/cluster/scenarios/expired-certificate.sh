@@ -3,8 +3,9 @@ ABOUT="the API server's client certificate for kubelets has expired: the plan is
 
 before() {
   local pki=/etc/kubernetes/pki
-  # Makes a certificate with the same key, subject and usage that expired yesterday. The one for
-  # etcd stays valid, because without it a newer API server does not answer.
+  # Replaces apiserver-kubelet-client.crt with a certificate that expired yesterday. The key,
+  # subject and usage stay the same. The API server's client certificate for etcd is left valid,
+  # because a newer API server would stop answering if that certificate expired.
   on cp1 bash -euc '
     cd "$0"
     openssl x509 -x509toreq -in apiserver-kubelet-client.crt -signkey apiserver-kubelet-client.key |

@@ -4,7 +4,7 @@ ABOUT="a policy refuses the Job with which kubeadm checks the cluster, and the o
 refuses_the_job() { (refused kubeadm-job) 2> /dev/null; }
 
 before() {
-  # Earlier releases have no such policies.
+  # Releases before 1.30 do not serve ValidatingAdmissionPolicy as v1.
   if since 30 "$FROM"; then
     kubectl_ apply -f - << END
 apiVersion: admissionregistration.k8s.io/v1

@@ -69,10 +69,10 @@ proof() {
 
 held_by_gate() { liftlock status | grep "On hold:.*gate.*nobody has said go"; }
 
-# program NODE NAME LINE: installs a shell script as root would
+# program NODE NAME LINE: installs a shell script with this one line in /usr/local/sbin on the node
 program() { printf '#!/bin/sh\n%s\n' "$3" | on "$1" install -m 0755 /dev/stdin "/usr/local/sbin/$2"; }
 
-# wanted NAME: a plan with this hook on the nodes
+# wanted NAME: prints an UpgradePlan in which the nodes call the hook NAME
 wanted() {
   cat << PLAN
 apiVersion: liftlock.dev/v1

@@ -9,7 +9,7 @@ fault() {
 proof() {
   [ "$(lease_resumed cp1)" -ge 1 ] || echo "the lease was not resumed"
   [ "$(leases_of cp1)" = 1 ] || echo "cp1 had more than one lease"
-  # The step starts again and waits for the running kubeadm. Each run of kubeadm leaves one such
-  # folder.
+  # The restarted step must wait for the kubeadm that is still running. Each run of kubeadm leaves
+  # one backup folder, so the number of folders is the number of runs.
   [ "$(on cp1 sh -c 'ls -d /etc/kubernetes/tmp/kubeadm-backup-manifests-* | wc -l')" = 1 ] || echo "kubeadm ran more than once"
 }

@@ -5,7 +5,8 @@ FOLLOW_ON=yes
 fault() {
   kubeadm_upgrades cp1 kubeadm-upgrade-apply
   docker kill "${PREFIX}coordinator"
-  # An operator or systemd may take this long. There is no condition to wait for.
+  # Simulates the time that an operator or systemd needs to restart the coordinator. The delay is
+  # fixed, because there is no condition to wait for.
   sleep 10
   docker start "${PREFIX}coordinator"
 }

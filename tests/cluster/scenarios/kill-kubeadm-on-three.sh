@@ -1,10 +1,12 @@
 # shellcheck shell=bash disable=SC2034
-# An operator who runs kubeadm upgrade node again does not repair such a node: kubeadm takes it for
-# a worker, exits with 0 and leaves it without an API server.
+# If a control plane lacks its API server's manifest, running `kubeadm upgrade node` again by hand
+# does not repair it. kubeadm mistakes the node for a worker, exits with 0 and leaves the node
+# without an API server.
 ABOUT="kubeadm upgrade node is killed on the second of three control planes, after it has moved the API server's manifest away and before the new one is there"
 CONTROL_PLANES=3
-# The drain runs while kube-proxy is replaced, one node after another. Without kube-proxy a node
-# still sends requests to deleted pods.
+# Requests to the app may fail, because the drain runs while kube-proxy is replaced on one node
+# after another. While kube-proxy is not running on a node, that node still routes requests to
+# deleted pods.
 APP_MAY_FAIL=yes
 
 fault() {

@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2034
-# LIFTLOCK_CLUSTER_TAINT=no does the same without Liftlock's taint, for comparison.
+# For comparison, LIFTLOCK_CLUSTER_TAINT=no runs the same scenario without Liftlock's taint.
 ABOUT="twelve pods run on three workers, and the first worker has the least free room: a pod that moves to an upgraded node stays there"
 CONTROL_PLANES=1 WORKERS=3
 TAINT=${LIFTLOCK_CLUSTER_TAINT:-yes}
@@ -25,9 +25,10 @@ spec:
         - {name: shop, image: "liftlock.test/app:1", imagePullPolicy: Never, resources: {requests: {cpu: 10m, memory: 16Mi}}}
 END_OF_SHOP
   four_each
-  # A pod that fills w1 and can run only there. Without the taint the scheduler therefore prefers
-  # the other workers, upgraded or not. The request for CPU costs w1 half of the score that the
-  # taint costs the others; if it were larger, both could score the same and chance would decide.
+  # This pod loads w1 and can run only there. Without Liftlock's taint, the scheduler therefore
+  # prefers the other workers, whether they are upgraded or not. The pod's CPU request lowers w1's
+  # score. The taint lowers the scores of the other workers twice as much. With a larger request,
+  # the scores could be equal, and the scheduler would choose at random.
   kubectl_ apply -f - << END_OF_BALLAST
 apiVersion: apps/v1
 kind: Deployment
@@ -48,8 +49,8 @@ END_OF_BALLAST
   bound | wc -l > "$LOGS/bound-before"
 }
 
-# four_each: starts four pods on each worker. The scheduler does not choose, so runs can be
-# compared.
+# four_each: starts four pods on each worker. The other workers are cordoned meanwhile, so that
+# every run starts with the same placement and runs can be compared.
 four_each() {
   local worker other pods=0
   for worker in $(workers); do
@@ -64,7 +65,8 @@ four_each() {
 # of_first: the number of the shop's pods on the worker that is drained first
 of_first() { kubectl_ get pods -l app=shop --field-selector "spec.nodeName=${PREFIX}w1" -o name | wc -l; }
 
-# bound: the time and the node of each binding of one of the shop's pods, one a line
+# bound: prints a line for each time that the scheduler assigned a shop pod to a node. The line has
+# the time and the node.
 bound() {
   kubectl_ get events --field-selector reason=Scheduled -o json |
     jq --raw-output '.items[] | select(.message | test("assigned default/shop-"))
@@ -73,7 +75,7 @@ bound() {
 
 moves() { echo $(($(bound | wc -l) - $(cat "$LOGS/bound-before"))); }
 
-# drains: the seconds of each worker's drain, by the coordinator's history
+# drains: prints how many seconds each worker's drain took, according to the coordinator's history
 drains() {
   jq --compact-output '[group_by(.node)[] | select(any(.[]; .text | endswith(" drain")))
     | {node: .[0].node,
@@ -95,6 +97,7 @@ proof() {
   local moves
   ! marked > /dev/null || echo "a node still has Liftlock's taint"
   moves=$(moves)
-  # When the first worker is drained, no other worker is upgraded yet, so its pods move twice.
+  # The pods of the first worker move twice, because no upgraded worker exists yet when that worker
+  # is drained.
   [ "$TAINT" = no ] || ((moves <= 12 + $(cat "$LOGS/of-first"))) || echo "pods were moved $moves times, but $((12 + $(cat "$LOGS/of-first"))) times are enough"
 }

@@ -1,8 +1,8 @@
 # shellcheck shell=bash disable=SC2034
 ABOUT="an autoscaler deletes a worker while the control plane is upgraded: the other workers are upgraded, and no operator is asked"
-# The app needs another node than the one that is drained.
+# Three workers: while one is deleted and one is drained, the app runs on the third.
 CONTROL_PLANES=1 WORKERS=3
-# Requests through a deleted machine fail.
+# Requests to the app fail if they go through the deleted worker.
 APP_MAY_FAIL=yes
 
 fault() {

@@ -5,10 +5,10 @@ CERTIFICATES=/etc/kubernetes/ssl ETCD_DATA=/var/lib/etcd-data
 named() { echo "$PREFIX$1.liftlock.test"; }
 
 before_kubeadm() {
-  # The kubelet looks up its Node's name.
+  # The kubelet resolves the name of its Node, so the name must be in /etc/hosts.
   echo "$(node_address "$1") $(named "$1")" | on "$1" tee --append /etc/hosts
-  # Kubespray makes this link too, because `kubeadm join` writes the CA to /etc/kubernetes/pki and
-  # ignores certificatesDir.
+  # /etc/kubernetes/pki becomes a link to certificatesDir, as with Kubespray. The link is needed
+  # because `kubeadm join` ignores certificatesDir and writes the CA to /etc/kubernetes/pki.
   on "$1" mkdir -p "$CERTIFICATES" /srv/etcd
   on "$1" ln -s "$CERTIFICATES" /etc/kubernetes/pki
   on "$1" ln -s /srv/etcd "$ETCD_DATA"
@@ -16,8 +16,9 @@ before_kubeadm() {
 
 before() {
   local node
-  # The second runtime starts only now, because `kubeadm init` and `join` refuse to choose between
-  # two. It must answer, because a starting kubelet waits for that.
+  # The second container runtime starts only now, because `kubeadm init` and `kubeadm join` refuse
+  # to choose between two runtimes. The second runtime must answer on its socket, because a starting
+  # kubelet waits for the answer.
   for node in $(nodes); do
     on "$node" mkdir -p /run/crio
     on "$node" systemd-run --unit=crio containerd --address /run/crio/crio.sock --root /var/lib/crio --state /run/crio/state

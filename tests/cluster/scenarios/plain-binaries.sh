@@ -1,7 +1,8 @@
 # shellcheck shell=bash disable=SC2034
 ABOUT="no package owns kubeadm, kubelet and kubectl: they are replaced in place by files from a folder on each node"
 
-# Only unpacks the packages, so that dpkg and apt do not know them. /lib stays a symbolic link.
+# Unpacks the packages instead of installing them, so that dpkg and apt have no record of them. tar
+# must keep /lib as a symbolic link.
 node_install() { # NODE VERSION
   on "$1" bash -euc '
     for package in kubeadm kubelet kubectl; do

@@ -2,8 +2,9 @@
 ABOUT="protected files change during the upgrade: changes that packages could have made are undone, or reported if there is no copy; other changes stay and are reported"
 ASKS_FIRST=yes
 
-# An operator sealed a folder on each node, in a place where packages may write. The agent makes no
-# copy of a file of 20 MiB. It may not create setuid files itself, so a service restores the tool.
+# On each node, an operator protects a folder in a place where packages may write. On w1, the folder
+# has a file of 20 MiB, which is too large for the agent to copy. On cp1, the folder has a setuid
+# program, which the agent must restore with its set-id bits.
 before() {
   on cp1 bash -euc '
     mkdir -p /etc/default/shop /etc/liftlock/protect.d

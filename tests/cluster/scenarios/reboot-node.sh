@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2034
 ABOUT="the only control plane loses power during kubeadm upgrade apply, and starts again"
-# Requests through a node that is off fail.
+# Requests to the app may fail, because some go through the node that is off.
 APP_MAY_FAIL=yes
 
 fault() {

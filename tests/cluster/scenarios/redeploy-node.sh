@@ -1,11 +1,12 @@
 # shellcheck shell=bash disable=SC2034
 ABOUT="the whole system of each node is replaced: its container is removed with all files, and a container of another image continues the lease as the same node"
 POLICY=(--redeploy) SIGNED=yes
-# Requests through a removed node fail.
+# Requests to the app fail if they are routed through a node whose container was removed.
 APP_MAY_FAIL=yes
 
-# containerd still runs during the export and may write to its database, so its folder must outlive
-# the system.
+# containerd's folder must survive the replacement of the system. The agent cannot safely copy it,
+# because containerd still runs and may write to its database while the agent saves the node's
+# files.
 kept() {
   echo /var/lib/containerd
   [ "$1" != cp1 ] || echo /var/lib/etcd
@@ -33,7 +34,8 @@ before() {
   within 60 "all agents to report how their host is replaced" planned "${POLICY[@]}"
 }
 
-# identity NODE: the identity of the node, and files that must not change
+# identity NODE: prints what must not change on the node: the UID and creation time of its Node, and
+# the checksums and attributes of some files
 identity() {
   kubectl_ get node "$PREFIX$1" -o 'jsonpath={.metadata.uid} {.metadata.creationTimestamp}{"\n"}'
   on "$1" bash -euc '

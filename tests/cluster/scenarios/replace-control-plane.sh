@@ -11,7 +11,8 @@ before() {
   docker rm --force --volumes "${PREFIX}cp3"
   echo cp3 > "$STATE/gone"
   within 180 "the Node of cp3 to become unknown" is_missed cp3
-  # Only an operator can know that cp3 does not come back.
+  # Without `--accept node-is-gone`, Liftlock must refuse the plan. Only an operator can know that
+  # cp3 will not come back.
   [ "$(replace_ cp3 cp4 --dry-run -o json | jq --raw-output '[.refusals[].rule] | join(" ")')" = node-is-gone ]
 }
 
@@ -22,7 +23,7 @@ proof() {
   ! etcdctl_ cp1 member list | grep -q "${PREFIX}cp3" || echo "etcd still has the member of cp3"
   etcdctl_ cp1 member list | grep -q "${PREFIX}cp4, .*" || echo "etcd has no member of cp4"
   api_server_is_ready cp4 || echo "the API server of cp4 is not ready"
-  # cp1 kept a snapshot before etcd's members changed.
+  # cp1 must have saved a snapshot of etcd before etcd's members changed.
   on cp1 sh -c 'ls /etc/kubernetes/tmp/liftlock-*/*.db' > /dev/null || echo "cp1 has no snapshot from before the change"
   [ "$(leases_of cp1) $(leases_of cp4)" = "1 1" ] || echo "a node had more than one lease"
   keeps_secrets

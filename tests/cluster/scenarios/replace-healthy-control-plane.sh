@@ -2,7 +2,7 @@
 ABOUT="one of three healthy control planes is replaced, although the new machine loses power during kubeadm join"
 CONTROL_PLANES=4 WORKERS=1 FRESH=cp4 SIGNED=yes
 AT=$FROM
-# Requests through nodes that are off or removed fail.
+# Requests to the app fail if they are routed through a node that is off or was removed.
 APP_MAY_FAIL=yes
 
 shown() { replace_ cp2 cp4 --dry-run; }
@@ -12,8 +12,8 @@ before() { liftlock nodes | grep "^${PREFIX}cp4 .*not joined" || die "cp4 has jo
 
 fault() {
   within 600 "kubeadm join on cp4" at_step cp4 kubeadm-join
-  # kubeadm adds the member to etcd before the member runs. From now on the quorum needs three of
-  # four.
+  # kubeadm adds the new member to etcd before that member runs. From then on, the quorum needs
+  # three of the four members.
   within 120 "the fourth member of etcd" has_members 4
   docker kill "${PREFIX}cp4"
   docker start "${PREFIX}cp4"

@@ -3,12 +3,13 @@ ABOUT="the cluster's certificates are in /etc/kubernetes/ssl, and a new machine 
 CONTROL_PLANES=1 WORKERS=2 FRESH=w2
 AT=$FROM
 CERTIFICATES=/etc/kubernetes/ssl
-# Requests through a node that has left are not answered.
+# Requests to the app get no answer if they go through a node that has left the cluster.
 APP_MAY_FAIL=yes
 
 before_kubeadm() {
   [ "$1" != "$FRESH" ] || return 0
-  # `kubeadm join` writes the CA to /etc/kubernetes/pki whatever certificatesDir says. Kubespray makes this link for that reason.
+  # `kubeadm join` ignores certificatesDir and writes the CA to /etc/kubernetes/pki. Kubespray works
+  # around this with the same symbolic link.
   on "$1" mkdir -p "$CERTIFICATES"
   on "$1" ln -s "$CERTIFICATES" /etc/kubernetes/pki
 }

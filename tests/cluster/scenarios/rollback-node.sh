@@ -8,7 +8,8 @@ before() { unmanaged_pod cp1; }
 after() {
   liftlock rollback --node "${PREFIX}cp1"
   liftlock status --watch || true
-  # kubeadm changed this DaemonSet last, and its rollout needs a moment.
+  # The kube-proxy DaemonSet was the last thing that kubeadm changed. Wait until its pods are
+  # replaced.
   kubectl_ --namespace kube-system rollout status daemonset kube-proxy --timeout=120s
 }
 

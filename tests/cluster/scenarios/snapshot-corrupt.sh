@@ -2,9 +2,10 @@
 ABOUT="a byte of etcd's database has changed on the disk, and etcd does not notice: the trial restore of the snapshot fails, and the upgrade changes nothing"
 END=asks
 
-# Changes the first of the many revisions of the node's Lease: the revision number in the value no
-# longer matches that of the key. bbolt leaves old copies of a page in the file, which look like the
-# current one, so the same byte is flipped in each copy.
+# Corrupts etcd's database, which holds many revisions of the node's Lease object. The script
+# changes one byte of the first revision, so that its value and its key have different revision
+# numbers. bbolt leaves old copies of a page in the file, and they look like the current page. So
+# the script changes the same byte in every copy.
 before() {
   on cp1 perl -e '
     my ($file, $key) = @ARGV;

@@ -18,15 +18,15 @@ before() {
   done
 }
 
-# At this step the first node's sources have the new minor. The other node has no lease, so its
-# sources have the old one.
+# While kubeadm upgrades cp1, apt's sources on cp1 must name the new minor version. w1 has no lease
+# yet, so its sources must still name the old minor version.
 fault() {
   kubeadm_upgrades cp1 kubeadm-upgrade-apply
   on cp1 grep -qxF "$(split_line "$TO")" "$SPLIT_LIST"
   on w1 grep -qxF "$(split_line "$FROM")" "$SPLIT_LIST"
 }
 
-# kubeadm changed this DaemonSet last, and its rollout needs a moment.
+# The kube-proxy DaemonSet is the last thing that kubeadm changed. Wait until its pods are replaced.
 after() { kubectl_ --namespace kube-system rollout status daemonset kube-proxy --timeout=120s; }
 
 proof() {

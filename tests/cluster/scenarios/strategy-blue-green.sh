@@ -2,14 +2,14 @@
 ABOUT="an upgrade with the strategy blue-green: a new machine joins, the worker's pods move to it, and after the soak time the worker leaves"
 CONTROL_PLANES=1 WORKERS=2 FRESH=w2
 POLICY=(--strategy blue-green --soak 30s --ignore-preflight-errors Swap)
-# Requests through a removed node fail.
+# Requests to the app fail if they are routed through a node whose container was removed.
 APP_MAY_FAIL=yes
 
 before() { liftlock nodes | grep "^${PREFIX}w2 .*not joined" || die "w2 has joined already"; }
 
 fault() {
   within 900 "the new node to soak" status_says "the soak time of the new nodes ends"
-  # The old node still exists then, cordoned and without pods.
+  # During the soak time, the old node still exists. It is cordoned and has no pods.
   kubectl_ get node "${PREFIX}w1" -o json | jq --exit-status .spec.unschedulable
 }
 

@@ -2,7 +2,7 @@
 ABOUT="an upgrade with the strategy surge: a new machine replaces the first worker, and then the machine of the first worker replaces the second worker"
 CONTROL_PLANES=1 WORKERS=3 FRESH=w3
 POLICY=(--strategy surge --ignore-preflight-errors Swap)
-# Requests through a removed node fail.
+# Requests to the app fail if they are routed through a node whose container was removed.
 APP_MAY_FAIL=yes
 
 before() {
@@ -19,7 +19,8 @@ proof() {
   has_no_node w2 || echo "the Node of w2 is still there"
   on w2 test ! -e /etc/kubernetes/kubelet.conf || echo "w2 was not reset"
   [ "$(on w2 systemctl is-active kubelet)" != active ] || echo "the kubelet of w2 runs"
-  # cp1: upgraded, and removed a worker from the cluster twice; w1: left, and joined again.
+  # cp1 has three leases: one for its upgrade, and one for each worker that it removes from the
+  # cluster. w1 has two: one to leave and one to join again.
   [ "$(leases_of cp1) $(leases_of w1) $(leases_of w2) $(leases_of w3)" = "3 2 1 1" ] || echo "the nodes did not have one lease for each part of the plan"
   ! kubectl_ get nodes -o json | grep --quiet liftlock.dev/not-raised || echo "a node still has Liftlock's taint"
   keeps_secrets

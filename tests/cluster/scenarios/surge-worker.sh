@@ -2,7 +2,7 @@
 ABOUT="a new machine replaces a worker: the machine joins, the worker is drained and reset, and the worker's Node is deleted"
 CONTROL_PLANES=1 WORKERS=2 FRESH=w2 SIGNED=yes
 AT=$FROM
-# Requests through a removed node fail.
+# Requests to the app fail if they are routed through a node whose container was removed.
 APP_MAY_FAIL=yes
 
 shown() { replace_ w1 w2 --dry-run; }
@@ -16,7 +16,8 @@ proof() {
   has_no_node w1 || echo "the Node of w1 is still there"
   on w1 test ! -e /etc/kubernetes/kubelet.conf || echo "w1 was not reset"
   [ "$(on w1 systemctl is-active kubelet)" != active ] || echo "the kubelet of w1 runs"
-  # The sandboxes stay, because kubeadm ends them with a real crictl, which these nodes do not have.
+  # Pod sandboxes are ignored here. kubeadm needs a real crictl to stop them, and these nodes have
+  # only a stand-in.
   ! containers w1 | grep --invert-match /pause: | grep --quiet . || echo "containers of the cluster run on w1"
   [ "$(leases_of w1) $(leases_of w2) $(leases_of cp1)" = "1 1 1" ] || echo "a node had more than one lease"
   keeps_secrets
