@@ -134,15 +134,15 @@ fn set_aside(number: u64, (key, value): &Write) -> Write {
     (aside_key(number), [&length, key.as_slice(), value].concat())
 }
 
-/// Returns the temporary key for one entry of a large batch. `number` is the number of the entry.
-/// The store keeps the entry under this key until the batch is complete.
+/// Returns the temporary key for one write of a large batch. `number` is the number of the write.
+/// The store keeps the write under this key until the batch is complete.
 pub(super) fn aside_key(number: u64) -> Vec<u8> {
     [ASIDE, format!("{number:08}").as_bytes()].concat()
 }
 
-/// Decodes one key-value pair of a large batch. Until the batch is complete, the store keeps each
-/// pair under a temporary key. `value` is the data under that temporary key. Returns `None` if
-/// `value` is invalid.
+/// Decodes one write of a large batch. Until the batch is complete, the store keeps each write
+/// under a temporary key. `value` is the data under that temporary key. Returns `None` if `value`
+/// is invalid.
 pub(super) fn taken_up(value: &[u8]) -> Option<Write> {
     let (length, rest) = value.split_first_chunk()?;
     let (key, value) = rest.split_at_checked(usize::try_from(u32::from_be_bytes(*length)).ok()?)?;

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn store_falls_back_to_the_previous_commit_counter_if_the_newest_counter_is_damaged() {
+    fn witness_returns_the_previous_commit_count_if_the_newest_count_is_damaged() {
         let folder = tempfile::tempdir().unwrap();
         let witness = Witness::open(&folder.path().join("witness")).unwrap();
         assert_eq!(witness.read().unwrap(), None);
