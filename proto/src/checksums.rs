@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path};
 
-/// Parses a list with one file on each line: `DIGEST NAME` or `DIGEST *NAME`. Returns a map from
+/// Parses a list with one file on each line: `DIGEST  NAME` or `DIGEST *NAME`. Returns a map from
 /// each file name to the file's lower-case digest. Every name must be a relative path without `..`.
 /// An error gives the number of the invalid line.
 pub fn parse(text: &str) -> Result<BTreeMap<String, String>, String> {
