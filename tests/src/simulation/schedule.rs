@@ -293,9 +293,9 @@ impl Schedule {
             1 | 2 => OnFailure::RollBackCluster,
             _ => OnFailure::Halt,
         };
-        // Use a separate random sequence to decide whether workers are upgraded in parallel. A draw
-        // from the main sequence would shift all later draws, and so change the schedules of the
-        // recorded seeds that have only one worker.
+        // Use a separate random sequence to decide whether workers are upgraded in parallel. This
+        // decision does not shift the draws of the main sequence. So a recorded seed with only one
+        // worker still produces the same schedule.
         let side_by_side = workers > 1 && Dice::apart(seed, 5).percent(60);
         let mut schedule = Self {
             seed,

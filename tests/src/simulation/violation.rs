@@ -14,8 +14,8 @@ pub struct Violation {
 /// The invariants. The comment on each variant describes a violation of that invariant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Law {
-    /// Several nodes hold leases at the same time, although one of them must be upgraded alone.
-    /// Only workers can be allowed to upgrade in parallel.
+    /// Several nodes hold leases at the same time, although they may not be upgraded in parallel.
+    /// Only workers of the same pool and zone may be upgraded in parallel, up to the pool's limit.
     OneLease,
     /// A worker gets a lease although its pool has too many unavailable workers.
     Budget,

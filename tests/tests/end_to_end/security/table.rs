@@ -110,7 +110,7 @@ fn table() -> Vec<Vec<&'static str>> {
 }
 
 #[test]
-fn every_attack_scenario_in_the_security_documentation_has_tests() {
+fn every_row_of_the_attacker_table_in_security_md_has_tests() {
     assert_eq!(table().iter().map(|row| row[0]).collect::<Vec<_>>(), ROWS);
     assert!(table().iter().all(|row| row.len() == 4));
 }
