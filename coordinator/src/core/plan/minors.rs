@@ -262,10 +262,10 @@ mod tests {
         assert_eq!(minors, (19..=38).collect::<Vec<u16>>());
     }
 
-    /// For example, suppose that the entries for two minor versions list removed kubelet flags.
-    /// Then the entry for the minor between them must also say whether it removes kubelet flags. If
-    /// an entry fails this test, probably nobody has compared it with the changes in its minor
-    /// version.
+    /// Finds recent entries in minors.toml that probably nobody has compared with the changes in
+    /// their minor version. For example, suppose that the previous and the next entry both list
+    /// removed kubelet flags. Then the entry between them must also say whether its minor version
+    /// removes kubelet flags.
     #[test]
     fn minors_toml_entry_covers_a_kind_of_removal_if_the_previous_and_next_entries_do() {
         let table = read();

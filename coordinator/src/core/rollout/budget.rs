@@ -320,8 +320,9 @@ impl Rollout {
             && !self.dismissed.contains(&planned.name)
     }
 
-    /// Returns a reason to halt the rollout if the failed workers exceed the failure budget and no
-    /// other node can get a lease. Otherwise returns `None`.
+    /// Returns a reason to halt the rollout if some workers have failed and no other node can get a
+    /// lease. Otherwise returns `None`. Only failures that the failure budget can tolerate count
+    /// here. The rollout continues despite such failures as long as other nodes can get leases.
     pub(super) fn at_the_end_of_the_failure_budget(&self) -> Option<String> {
         let mut failures: Vec<String> =
             self.bearable().map(|(planned, failure)| format!("{}: {failure}", planned.name)).collect();

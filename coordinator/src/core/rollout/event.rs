@@ -134,8 +134,8 @@ pub enum Event {
         /// The node to roll back, or `None` for every changed node.
         node: Option<NodeName>,
     },
-    /// The next rollout of a multi-version upgrade starts. The store saves this event and the new
-    /// rollout together.
+    /// The rollout to the next stop of the upgrade path starts. The store saves this event and the
+    /// new rollout together.
     NextStopBegun {
         /// The time at which the next rollout starts, in milliseconds since the Unix epoch.
         at_ms: u64,

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::core::lists::listed;
 
 /// How many days ahead to search for the next window. Windows repeat weekly, but searching one week
-/// is not enough: a change to daylight saving time can make next week's window too short to use.
+/// is not enough: a change to or from daylight saving time can make next week's window too short.
 const DAYS_AHEAD: i64 = 16;
 
 /// The time zones that are compiled into this program. They are the same on every machine.

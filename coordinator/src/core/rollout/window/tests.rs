@@ -179,7 +179,7 @@ proptest! {
 
     // Invariant: HOLD-4
     #[test]
-    fn node_upgrade_may_start_when_the_next_maintenance_window_opens_and_not_earlier(
+    fn node_upgrade_may_start_when_the_next_long_enough_window_opens_and_not_earlier(
         windows in some_windows(),
         now in 1_267_000_000_i64..1_900_000_000,
         takes in 1_i64..600,
