@@ -179,7 +179,7 @@ impl Keeper {
 
     /// Signs a certificate. Normally its validity starts at the current second. If the subject's
     /// earlier certificates were revoked in this same second, the validity starts one second later.
-    /// Otherwise the revocation would also apply to the new certificate.
+    /// Without this delay, the revocation would also apply to the new certificate.
     fn certify(
         &self,
         state: &State,

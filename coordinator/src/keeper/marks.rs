@@ -59,8 +59,8 @@ struct Order {
     wanted: BTreeSet<NodeName>,
     /// The time at which the order was sent, in milliseconds of the steady clock.
     at_ms: u64,
-    /// True if the keeper must wait for the agent's answer to this order. Until the answer arrives,
-    /// no node gets its first lease.
+    /// True while the keeper waits for the agent's answer to this order. Meanwhile no node gets its
+    /// first lease. The keeper waits at most [`PATIENCE_MS`].
     awaited: bool,
 }
 

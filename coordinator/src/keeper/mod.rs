@@ -143,9 +143,8 @@ struct State {
     /// The state of the taint that marks nodes that are not upgraded yet. `None` if the coordinator
     /// does not manage this taint.
     marks: Option<marks::Marks>,
-    /// The time of the keeper's last question about disconnected nodes, in milliseconds on the
-    /// monotonic clock. With this question, the keeper asks a control plane whether these nodes
-    /// have left the cluster.
+    /// When the keeper last asked a control plane whether disconnected nodes have left the cluster.
+    /// The time is in milliseconds on the steady clock.
     asked_for_absent_ms: Option<u64>,
     last_seen_ms: BTreeMap<NodeName, u64>,
     /// The time at which a node's last session ended, in milliseconds since the Unix epoch.

@@ -98,8 +98,8 @@ impl Keeper {
     /// Starts the rollout for a watched `UpgradePlan`. `document` is the hash of the `UpgradePlan`.
     /// Makes the same checks as [`Keeper::apply_conducted`].
     ///
-    /// One `UpgradePlan` cannot start a rollout twice. No `UpgradePlan` can start a rollout while
-    /// another rollout is active, or while a path is between two stops.
+    /// An `UpgradePlan` starts no second rollout until its hash changes. No `UpgradePlan` can start
+    /// a rollout while another rollout is active, or while a path is between two stops.
     pub fn apply_document(
         &self,
         path: &Path,

@@ -874,7 +874,6 @@ fn coordinator_restored_from_an_old_backup_never_grants_two_leases_at_once() {
 }
 
 // Invariant: BACK-1
-/// "Unknown lease" means a lease that is not recorded in the coordinator's store.
 #[test]
 fn rollback_includes_a_node_whose_reported_lease_is_missing_from_the_store() {
     let (coordinator, _agents) = running();

@@ -43,7 +43,7 @@ pub(crate) struct Visitor {
     pub(crate) form_token: String,
 }
 
-/// A session of the web page. It has just been created for an operator who signed in.
+/// A new session of the web page.
 pub(crate) struct Session {
     /// The secret of the session, which the browser sends in a cookie.
     pub(crate) secret: String,
