@@ -109,10 +109,10 @@ impl Folder {
         Ok(names.iter().map(|name| Self { path: backups.join(name) }).collect())
     }
 
-    /// Returns the name of the backup folder for this node and this plan. Reuses the newest
-    /// existing folder for both, but ignores folders that a rollback has marked as closed. If no
-    /// folder can be reused, returns a new name that contains the current time. If that name is
-    /// taken, increases the time in the name until the name is unique.
+    /// Returns the name of the backup folder for this node and this plan. Reuses the newest such
+    /// folder, but ignores folders that a rollback has marked as closed. If no folder can be
+    /// reused, returns a new name that contains the current time. If that name is taken, increases
+    /// the time in the name until the name is unique.
     pub async fn choose(cx: &Context) -> HostResult<String> {
         if let Some(folder) = Self::newest(cx).await? {
             return Ok(folder.name().to_owned());

@@ -15,7 +15,7 @@ use crate::host::{Host, HostResult};
 pub struct Wish {
     /// The limits that determine which backups are kept.
     pub retention: Retention,
-    /// Whether to also remove kubeadm's own backup folders, which are next to Liftlock's backups.
+    /// Whether to also remove the folders that kubeadm has left next to Liftlock's backups.
     pub kubeadm_leftovers: bool,
     /// Whether the folders are only listed and not removed.
     pub dry_run: bool,

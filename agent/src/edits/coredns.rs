@@ -11,7 +11,7 @@ use super::{Compared, Patch, PatchType, edit, pod};
 const PATCHED: u16 = 32;
 
 /// The fields of the `CoreDNS` pod template that the agent checks for an operator's changes. The
-/// agent skips the check if kubeadm is too old to patch the Deployment, because such a kubeadm
+/// agent ignores these fields if kubeadm is too old to patch the Deployment, because such a kubeadm
 /// writes values that the agent does not expect.
 const FIELDS: [&str; 4] = ["affinity", "nodeSelector", "tolerations", "topologySpreadConstraints"];
 

@@ -44,7 +44,7 @@ pub(super) fn changed(earlier: &Value, node: &Value) -> Value {
 }
 
 /// Compares this node's kubelet configuration with the cluster's. Returns the node's settings that
-/// are missing from the cluster's configuration or have a different value there.
+/// the cluster's configuration does not set.
 pub(super) fn own_settings(cluster: &Value, node: &Value) -> Value {
     Value::Object(own(cluster, node, "", &mut Vec::new()))
 }

@@ -158,8 +158,8 @@ impl Journals {
     /// paths of the removed journals.
     ///
     /// Keeps all journals of the plans in `needed`, because these plans can still be rolled back.
-    /// Also keeps all journals of a plan with a lease that has not ended. Those journals contain
-    /// the states that the steps have captured, and the plan's next lease inherits these states.
+    /// Also keeps all journals of a plan that has an open journal. Those journals contain the
+    /// states that the steps have captured, and the plan's next lease inherits these states.
     pub fn prune(&self, _: &Idle, needed: &BTreeSet<PlanId>) -> Result<Vec<Utf8PathBuf>, JournalError> {
         let (open, mut over): (Vec<Entry>, Vec<Entry>) =
             self.entries()?.into_iter().partition(|entry| entry.open);

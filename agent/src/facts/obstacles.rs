@@ -17,7 +17,8 @@ use crate::steps::missing_space;
 /// The names of the static pods whose manifests kubeadm writes.
 const STATIC_PODS: [&str; 4] = ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"];
 
-/// Finds all problems on this node that must be fixed before an upgrade.
+/// Finds these obstacles to an upgrade of this node: stray manifests, expired certificates,
+/// unreadable files and full disks.
 ///
 /// # Errors
 ///

@@ -1,5 +1,6 @@
-//! Finds admission webhooks whose pods all run on one node. A drain of that node evicts all pods of
-//! the webhook. The API server then refuses every new pod, even the webhook's own pods.
+//! Finds admission webhooks that could block a cluster after a drain. All pods of such a webhook
+//! run on one node, so a drain of that node evicts them all. The API server then refuses every new
+//! pod, even the webhook's own pods.
 
 use std::collections::BTreeMap;
 

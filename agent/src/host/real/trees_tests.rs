@@ -399,6 +399,6 @@ async fn restore_does_not_follow_a_symlink_that_replaces_its_temporary_file() {
 
 #[tokio::test]
 #[ignore = "takes minutes"]
-async fn restore_is_safe_from_a_symlink_race_on_its_temporary_file_in_ten_million_attempts() {
+async fn restore_is_safe_from_a_link_race_on_its_temporary_file_in_ten_million_attempts() {
     restore_during_swaps(10_000_000).await;
 }
