@@ -21,8 +21,8 @@ use crate::host::{HostError, HostResult, Lines};
 /// The folder for downloaded packages, inside the state folder.
 pub(super) const RPMS: &str = "rpms";
 
-/// The name of a file that lists package versions, one on each line. These versions are available
-/// in the repositories of later Kubernetes minors.
+/// The name of a file that lists Kubernetes versions, one on each line. These versions are
+/// available in the repositories of later Kubernetes minors.
 const OFFERS: &str = "offers";
 
 /// A package manager that installs rpm packages.

@@ -1,15 +1,13 @@
 //! Protected paths: files and folders that an upgrade must not change. The module [`class`] defines
-//! the classes of protection. The agent protects the paths in three ways.
+//! the classes of protection. The agent protects the paths in three ways:
 //!
-//! It prevents changes. kubeadm and the package manager run without write access to paths of the
-//! class `sealed` ([`rules::Rules::bounds`]).
-//!
-//! It detects changes. Before the agent changes the node, it records the metadata and BLAKE3
-//! digests of the paths. At the end of the lease, it compares the paths with this record
-//! ([`manifest`], [`compare`]).
-//!
-//! It restores changed files of the class `sealed`. For this, it uses copies that it made together
-//! with the record ([`findings`], [`repair`]).
+//! * It prevents changes. kubeadm and the package manager run without write access to paths of the
+//!   class `sealed` ([`rules::Rules::bounds`]).
+//! * It detects changes. Before the agent changes the node, it records the metadata and BLAKE3
+//!   digests of the paths. At the end of the lease, it compares the paths with this record
+//!   ([`manifest`], [`compare`]).
+//! * It restores changed files of the class `sealed`. For this, it uses copies that it made
+//!   together with the record ([`findings`], [`repair`]).
 
 pub mod class;
 pub mod compare;

@@ -24,9 +24,9 @@ impl Pack {
         Self { file, hasher: blake3::Hasher::new(), length: 0 }
     }
 
-    /// Appends the content of the file at `place` to the combined file that this writer creates.
-    /// Returns the content's offset and length in the combined file. Returns `None` if the file at
-    /// `place` no longer exists, or if its content does not match `hash`.
+    /// Appends the content of the file at `place` to the output file. Returns the content's offset
+    /// and length in the output file. Returns `None` if the file at `place` no longer exists, or if
+    /// its content does not match `hash`.
     pub async fn add(&mut self, cx: &Context, place: &Place, hash: Hash) -> HostResult<Option<Slice>> {
         let offset = self.length;
         self.hasher.reset();
@@ -35,7 +35,7 @@ impl Pack {
         Ok(whole.then_some(Slice { offset, length: self.length - offset }))
     }
 
-    /// Syncs the file with the copies to disk, and then gives it its final name.
+    /// Syncs the output file to disk, and then gives it its final name.
     pub async fn finish(self) -> HostResult<()> {
         self.file.finish().await
     }

@@ -91,8 +91,8 @@ pub async fn export(cx: &Context, replacement: &Replacement) -> Result<Export, S
     Ok(export)
 }
 
-/// Adds the state of each path that must be saved to `index`. These paths are saved before the
-/// node's operating system is replaced.
+/// Reads the state of each path that must be saved before the node's operating system is replaced.
+/// Adds the results to `index`.
 async fn look(cx: &Context, replacement: &Replacement, index: &mut Index) -> Result<(), StepFailure> {
     let (host, layout) = (&cx.host, &cx.host.layout);
     let rules = Rules::load(host).await?;

@@ -102,8 +102,8 @@ struct Held {
 }
 
 enum Stage {
-    /// The lease has not ended, but no step is running: the agent was restarted, or could not renew
-    /// the lease in time. The agent continues when the coordinator grants the lease again.
+    /// The lease's journal is open, but no step is running: the agent was restarted, or could not
+    /// renew the lease in time. The agent continues when the coordinator grants the lease again.
     Open,
     /// The engine is running the steps of the lease.
     Running(Running),
@@ -288,9 +288,9 @@ impl Duties {
         }
     }
 
-    /// Starts a new session with the coordinator. The agent does not answer any request for facts
-    /// from the previous session. The agent sends its step reports again, because the coordinator
-    /// may have missed them.
+    /// Starts a new session with the coordinator. The agent still sends the facts that were
+    /// requested in the previous session, but they no longer count as the answer to a request. The
+    /// agent also sends its step reports again, because the coordinator may have missed them.
     pub(crate) fn of_another_session(&mut self) {
         self.inquiry.of_another_session();
         self.outbox.forget_what_facts_answer();

@@ -9,8 +9,8 @@ use liftlock_proto::v1::agent_message::Message;
 use liftlock_proto::v1::{OutputLine, StepReport};
 use tokio::sync::Notify;
 
-/// The maximum number of output lines in the queue. There is no limit on step reports, because
-/// there are only a few.
+/// The maximum number of output lines in the queue. There is no limit on other messages, such as
+/// step reports, because there are only a few.
 const LINES: usize = 512;
 
 /// The longest line that is sent, in bytes. The rest is cut off.

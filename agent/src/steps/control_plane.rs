@@ -73,9 +73,9 @@ pub(super) async fn wait_until_kubeadm_can_run(cx: &Context, backup: &Backup) ->
     missing_mirror_pods::wait_until_created(cx, &static_pods::expected(cx, Some(backup)).await?).await
 }
 
-/// Waits until every control plane is Ready. One may not be, for example after a power cut. There
-/// are two reasons to wait. kubeadm refuses to run until all control planes are Ready. And this
-/// node's control plane must not be stopped while another control plane is still starting.
+/// Waits until every control plane is Ready. kubeadm refuses to run while a control plane is not
+/// Ready, for example after a power cut. Also, this node's control plane must not be stopped while
+/// another control plane is still starting.
 async fn wait_until_all_are_ready(cx: &Context) -> HostResult<()> {
     let clock = &cx.host.clock;
     let deadline = clock.monotonic() + READY_WITHIN;

@@ -21,8 +21,8 @@ use crate::host::{HostError, HostResult};
 #[serde(deny_unknown_fields)]
 pub(super) struct Mark {
     pub(super) version: KubernetesVersion,
-    /// The state of the machine when the step wrote this marker file. The file is valid only while
-    /// the machine still has this state.
+    /// The state of the machine when the step wrote this mark. The mark is valid only while the
+    /// machine still has this state.
     pub(super) seen: BTreeMap<String, String>,
 }
 
