@@ -86,12 +86,13 @@ struct Authorities {
 }
 
 impl Authorities {
-    /// Chooses the CA and the next CA for the restored state. The choice must not undo a CA
-    /// rotation. Normally both CAs come from the backup.
+    /// Chooses the CA and the next CA for the restored state. Normally both CAs come from the
+    /// backup.
     ///
     /// The folder `present` holds the current CA. If the backup also contains the current CA, the
     /// restored state keeps that CA. The next CA then comes from `present`. If `present` has no
-    /// next CA, the backup's next CA is used.
+    /// next CA, the backup's next CA is used. This keeps the progress that a CA rotation has made
+    /// since the backup.
     fn choose(backup: &Backup, present: &Path, clock: &dyn Clock) -> Result<Self, FileError> {
         let (in_use, present_next) = (ca_fingerprint(present)?, rotation::intact_next_ca(present, clock)?);
         let used = [in_use.clone(), present_next.as_ref().and_then(KeyAndCertificate::fingerprint)];

@@ -126,8 +126,8 @@ mod tests {
         assert_eq!(obstacle(&[Event::Aborted { at_ms: 1 }]), "");
     }
 
-    /// An agent can be upgraded as soon as its own node is prepared, even if other nodes are still
-    /// downloading packages.
+    /// In a paused rollout, an agent can be upgraded as soon as its own node is prepared. Other
+    /// nodes may still be downloading packages.
     #[test]
     fn agent_cannot_be_upgraded_while_its_node_still_downloads_packages() {
         let nodes = ["w1", "w2"].map(|node| planned(node, Role::Worker, Vec::new()));

@@ -1,4 +1,4 @@
-//! Tests that a lease stops before it changes anything if the condition of a gate is not met.
+//! Tests that a lease stops before it changes anything if a required condition is not met.
 
 use std::time::Duration;
 

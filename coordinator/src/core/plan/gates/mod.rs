@@ -78,7 +78,7 @@ pub enum When {
     /// The gate is checked only before the rollout starts.
     Before,
     /// The gate is checked before the rollout starts, and again before each node is upgraded. Use
-    /// this variant for a condition that can change during a rollout.
+    /// this variant for a condition that can fail and then recover during a rollout.
     Between,
     /// The gate is checked before the rollout starts, and again before each worker is upgraded. Its
     /// condition does not matter for the upgrade of control planes.
@@ -198,8 +198,8 @@ pub enum Verdict {
     Refused,
 }
 
-/// All gates except [`LAST`]. Each gate detects a problem that would stop an upgrade at some point.
-/// The gates are sorted by this point, earliest first.
+/// All gates except [`LAST`]. A gate comes earlier in the list if its problem would stop an upgrade
+/// sooner.
 pub static GATES: [&Gate; 51] = [
     &planning::ROLLOUT_ACTIVE,
     &planning::NO_CONTROL_PLANE,
