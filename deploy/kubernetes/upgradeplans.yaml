@@ -72,8 +72,8 @@ spec:
                       minItems: 1
                       type: array
                     description: |-
-                      Only alerts with all of these labels delay the upgrade of the next node. Each label must
-                      have one of its listed values.
+                      An alert delays the upgrade of the next node only if it has all of these labels. For each
+                      label, the alert must have one of the listed values.
                     type: object
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
@@ -91,8 +91,8 @@ spec:
                   strategy:
                     description: |-
                       `in-place`: the control planes are upgraded and stay in the cluster. `surge`: the control
-                      planes are upgraded first. Then new machines replace the control planes that are not listed
-                      in `nodes`, one at a time.
+                      planes are upgraded first, and then replaced with new machines, one at a time. Control
+                      planes that are listed in `nodes` are not replaced.
                     enum:
                     - in-place
                     - surge
@@ -324,7 +324,7 @@ spec:
                       The upgrade may start even if these gates are closed. `liftlock gates` lists
                       all gates.
                     items:
-                      description: A gate that can be accepted.
+                      description: The name of a gate that an operator may accept.
                       enum:
                       - api-server-unready
                       - external-etcd
@@ -387,7 +387,7 @@ spec:
                     - force
                     type: string
                   onFailure:
-                    description: What to do when the upgrade of a node has failed in all attempts.
+                    description: What to do when all attempts to upgrade a node have failed.
                     enum:
                     - halt
                     - roll-back-node
@@ -395,13 +395,14 @@ spec:
                     type: string
                   redeploy:
                     description: |-
-                      Replace the whole system of each host by running the command that is set in the host's
-                      /etc/liftlock/agent.toml. Protected paths are kept.
+                      Replace the whole operating system of each host, but keep the protected paths. The host's
+                      /etc/liftlock/agent.toml sets the command that does this.
                     type: boolean
                   workersSkipStops:
                     description: |-
                       In an upgrade over several minor versions, upgrade workers directly to the final version. A
-                      worker is upgraded earlier if its kubelet would otherwise become too old.
+                      worker is upgraded to an intermediate version only if its kubelet would otherwise be too old
+                      for the control planes, or if the catalogue of approved versions requires a stop there.
                     type: boolean
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
@@ -441,8 +442,8 @@ spec:
                       type: string
                     to:
                       description: |-
-                        The time at which the window closes. If it is not after `from`, the window closes on the
-                        next day.
+                        The time at which the window closes. If `to` is earlier than `from` or equal to it, the
+                        window closes on the next day.
                       pattern: ^([01][0-9]|2[0-3]):[0-5][0-9]$
                       type: string
                   required:
@@ -492,9 +493,10 @@ spec:
                     x-kubernetes-int-or-string: true
                   maxUnavailable:
                     description: |-
-                      How many workers of a pool may be unavailable at once, such as 2 or "20%". A percentage of
-                      the pool is rounded down, but is at least one worker. A worker also counts as unavailable if
-                      it failed, is not Ready or was cordoned by someone else. Workers are upgraded zone by zone.
+                      How many workers of a pool may be unavailable at once, such as 2 or "20%". A percentage
+                      refers to the pool's size. The result is rounded down, but is at least one worker. A worker
+                      also counts as unavailable if it failed, is not Ready or was cordoned by someone other than
+                      Liftlock. Workers are upgraded zone by zone.
                     maximum: 4294967295
                     minimum: 1
                     pattern: ^([1-9]|[1-9][0-9]|100)%$
@@ -594,8 +596,8 @@ spec:
                   strategy:
                     description: |-
                       `in-place`: the workers are upgraded and stay in the cluster. `surge`: new machines replace
-                      the workers, a few at a time. `blue-green`: all new machines join first and are observed;
-                      then all old workers leave.
+                      the workers, a few at a time. `blue-green`: all new machines join first; all old workers
+                      leave after a waiting period (`soakSeconds`).
                     enum:
                     - in-place
                     - surge

@@ -14,10 +14,7 @@ pub fn parse(text: &str) -> Result<BTreeMap<String, String>, String> {
         }
         let refuse = |why: &str| format!("line {number}, {line:?}: {why}");
         let (sum, name) = line.split_once(' ').ok_or_else(|| {
-            refuse(
-                "the line does not have sha256sum's format (checksum, two spaces, file \
-                name)",
-            )
+            refuse("the line does not have sha256sum's format (checksum, two spaces, file name)")
         })?;
         let name = name.strip_prefix([' ', '*']).unwrap_or(name);
         let name = name.strip_prefix("./").unwrap_or(name);

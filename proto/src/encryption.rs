@@ -2,8 +2,7 @@
 
 #![expect(
     deprecated,
-    reason = "age deprecates X25519 keys in favour of post-quantum keys, but most users \
-    have X25519 keys"
+    reason = "age deprecates X25519 keys in favour of post-quantum keys, but most users have X25519 keys"
 )]
 
 use std::fmt;

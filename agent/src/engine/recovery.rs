@@ -207,8 +207,8 @@ impl Journals {
             (None, true) => self.open(entry).map(Box::new).map(Begun::Run),
             (None, false) => Err(self.foreign(
                 entry,
-                "this lease was not finished, and the coordinator has revoked it. To get a new lease, run \
-                 `liftlock retry` for this node",
+                "the coordinator revoked this lease before the agent had finished its steps. To get a new \
+                 lease, run `liftlock retry` for this node",
             )),
         }
     }
@@ -237,7 +237,7 @@ impl Journals {
         if (&header.plan, header.token) != (&entry.plan, entry.token) {
             return Err(self.foreign(
                 entry,
-                "its file name and its content have different lease numbers: restore the original \
+                "its file name and its content refer to different leases: restore the original \
                  name of the file and restart liftlock-agent",
             ));
         }

@@ -18,7 +18,7 @@ pub enum HostError {
     /// An operation on a file or a folder failed.
     #[error("{doing} {path}: {source}")]
     File {
-        /// The failed operation: `cannot write`.
+        /// The start of the error message, such as `cannot write`.
         doing: &'static str,
         /// The path of the file or folder.
         path: Utf8PathBuf,

@@ -104,7 +104,7 @@ mod tests {
 
     /// For an external etcd, `kubeadm config images list` gets the endpoints but no certificates.
     #[test]
-    fn kubeadm_config_images_list_is_not_given_the_certificates_of_an_external_etcd() {
+    fn kubeadm_lists_images_without_the_certificates_of_an_external_etcd() {
         let configuration = "apiVersion: kubeadm.k8s.io/v1beta3\nkind: ClusterConfiguration\nkubernetesVersion: v1.32.1\n\
                              dns: {}\netcd:\n  external:\n    caFile: /etc/ca.crt\n    endpoints: ['https://10.0.0.7:2379']\n";
         let given = given(configuration);

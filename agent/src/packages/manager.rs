@@ -165,8 +165,8 @@ impl Machine {
         match self.refresh(unit, argv, lines).await {
             Err(error) if error.ended_badly() => {
                 lines.line(&format!(
-                    "cannot list the available versions from v1.{minor} on, because the package \
-                     repository for v1.{minor} does not answer: {error}"
+                    "the package repository for v1.{minor} does not answer, so the agent lists only older \
+                     versions: {error}"
                 ));
                 Ok(false)
             }

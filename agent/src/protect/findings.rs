@@ -39,8 +39,8 @@ pub enum Cure {
     /// Restore only the metadata. This is enough for folders and links, because they have no
     /// content to restore.
     Metadata(Entry),
-    /// Replace the changed file with a hard link. The field names the link's target, a file below
-    /// the same protected path.
+    /// Replace the changed file with a hard link to the given file. Both files are below the same
+    /// protected path.
     Link(Name),
     /// Move the file or folder to the backup folder, because it did not exist before the upgrade.
     Aside,

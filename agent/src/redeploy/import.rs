@@ -119,9 +119,9 @@ pub enum ImportError {
     NotKept(Utf8PathBuf),
     /// The content of a file in the export is damaged or missing.
     #[error(
-        "the saved files in {folder} are damaged: the content of {path} has changed or is missing. The import stopped; \
-         replace the folder with an intact copy, then run `systemctl start liftlock-agent`, which also restores \
-         the files"
+        "the saved files in {folder} are damaged: the content of {path} has changed or is missing. The \
+         import has stopped. Replace the folder with an intact copy. Then run `systemctl start \
+         liftlock-agent` to repeat the import"
     )]
     Damaged {
         /// The folder of the export.
@@ -319,8 +319,7 @@ impl Import<'_> {
         let root = Record::path(&self.host.layout);
         let json = serde_json::to_vec(&record)
             .map_err(|error| HostError::Malformed { what: root.to_string(), why: error.to_string() })?;
-        // This file is the record that the system was replaced. Give the file the same owner as the
-        // agent's state folder.
+        // The file is in the agent's state folder, so it gets the same owner as this folder.
         let folders = self.index.trees.iter().filter_map(|exported| {
             let below = root.parent()?.strip_prefix(self.host.layout.at(exported.path.as_str())).ok()?;
             exported.tree.entry(&below.as_str().into())

@@ -208,7 +208,7 @@ mod tests {
     /// of this volume is mounted separately, that folder survives too.
     // Invariant: HOST-1
     #[test]
-    fn mount_belongs_to_a_volume_only_if_its_root_is_the_volume_or_a_subfolder() {
+    fn mount_belongs_to_a_volume_only_if_the_volume_contains_the_mounted_folder() {
         let mount = |root: &str| Mount {
             point: "/x".to_owned(),
             kind: "ext4".to_owned(),

@@ -85,8 +85,7 @@ async fn carry_out(host: Host, order: Order) -> HostResult<Marked> {
         }
     };
     if marked != Marked::default() {
-        tracing::info!(added = ?marked.added, removed = ?marked.removed, "updated the taint on the Nodes \
-            that are not upgraded yet");
+        tracing::info!(added = ?marked.added, removed = ?marked.removed, "updated the taint that marks a Node as not yet upgraded");
     }
     Ok(marked)
 }

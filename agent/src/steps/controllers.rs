@@ -37,8 +37,7 @@ pub(super) async fn wait_until_led(cx: &Context) -> HostResult<()> {
     }
     cx.reporter.line(
         cx.step,
-        "waiting up to 6 min for kube-controller-manager and kube-scheduler to elect their \
-            leaders",
+        "waiting up to 6 min for kube-controller-manager and kube-scheduler to elect their leaders",
     );
     led_within(cx, LIMIT).await
 }

@@ -144,9 +144,8 @@ fn one_minor_apart(members: &[EtcdMember]) -> Result<(), StepFailure> {
     }
     let all: Vec<&str> = versions.iter().map(|(_, _, version)| *version).collect();
     Err(StepFailure::Refused(format!(
-        "etcd's members run the versions {}: upgrade all members to the same version first. The upgrade \
-         can continue only if the members run one version, or two versions that are at most one minor \
-         version apart",
+        "etcd's members run these versions: {}. Liftlock allows at most two etcd versions, and they may \
+         differ by at most one minor version. Upgrade all members to the same version first",
         all.join(", ")
     )))
 }

@@ -90,8 +90,8 @@ impl StepRunner for InstallPackages {
         let (names, packages) = (self.present(&before), &cx.host.packages);
         if names.is_empty() {
             return Err(StepFailure::Refused(format!(
-                "on {}, the package {} is not installed. Liftlock can upgrade only programs that were \
-                 installed from a package: install the package, then make a new plan",
+                "on {}, the package {} is not installed, so the package manager cannot upgrade it: install \
+                 the package, then make a new plan",
                 cx.node,
                 self.names.join(" or ")
             )));

@@ -75,10 +75,7 @@ pub(super) async fn wait_until_stopped(cx: &Context, missing: &[&str]) -> HostRe
         Err(timeout @ HostError::Timeout { .. }) => {
             cx.reporter.line(
                 cx.step,
-                &format!(
-                    "{timeout}. The agent stops waiting, and restores the \
-                missing manifests"
-                ),
+                &format!("{timeout}. The agent stops waiting, and restores the missing manifests"),
             );
             Ok(())
         }

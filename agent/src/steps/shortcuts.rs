@@ -34,10 +34,8 @@ pub(super) async fn taken_during<T>(
         if allowed.end_useless_api_server
             && let Err(error) = useless_api_server::end_each_time(cx, backup).await
         {
-            let text = format!(
-                "cannot stop this node's API server early; this only makes kubeadm slower: \
-                {error}"
-            );
+            let text =
+                format!("cannot stop this node's API server early; this only makes kubeadm slower: {error}");
             cx.reporter.line(cx.step, &text);
         }
     };
@@ -45,10 +43,8 @@ pub(super) async fn taken_during<T>(
         if allowed.delete_outdated_mirror_pods
             && let Err(error) = outdated_mirror_pods::delete_each(cx).await
         {
-            let text = format!(
-                "cannot delete an outdated mirror pod; this only makes kubeadm slower: \
-                {error}"
-            );
+            let text =
+                format!("cannot delete an outdated mirror pod; this only makes kubeadm slower: {error}");
             cx.reporter.line(cx.step, &text);
         }
     };
@@ -57,8 +53,7 @@ pub(super) async fn taken_during<T>(
             && let Err(error) = pending_mirror_pods::report_each(cx).await
         {
             let text = format!(
-                "cannot set the phase of a mirror pod to Running; this only makes kubeadm slower: \
-                    {error}"
+                "cannot set the phase of a mirror pod to Running; this only makes kubeadm slower: {error}"
             );
             cx.reporter.line(cx.step, &text);
         }

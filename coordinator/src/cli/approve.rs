@@ -36,8 +36,8 @@ pub(super) struct SignArgs {
     /// private key.
     #[arg(long, value_name = "KEY")]
     sign: Option<PathBuf>,
-    /// How long the signature is valid, from 1m to 90d. After it expires, no further node is
-    /// upgraded until somebody signs again.
+    /// How long the signature is valid, from 1m to 90d. After it expires, the next node waits
+    /// until somebody signs again.
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = validity, requires = "sign")]
     valid_for: u32,
 }
@@ -104,8 +104,8 @@ pub(crate) async fn run(desk: &Desk, args: ApproveArgs) -> Result<Exit, CliError
         args.digests.begin(&mut proposal)?;
     } else if args.digests.read()?.is_some_and(|digests| digests != proposal.terms.package_digests) {
         return Err(CliError::Refused(
-            "the plan is already signed with other package digests: leave out --package-digests, or run `liftlock abort` and \
-             apply the plan again"
+            "the plan already has a signature that covers different package digests: leave out \
+             --package-digests, or run `liftlock abort` and apply the plan again"
                 .to_owned(),
         ));
     }

@@ -32,8 +32,7 @@ pub struct PlaygroundArgs {
 /// Replaces this process by the playground's program. Returns only if that fails.
 #[expect(
     clippy::disallowed_methods,
-    reason = "the playground is a separate program, which this \
-    subcommand starts"
+    reason = "the playground is a separate program, which this subcommand starts"
 )]
 pub(crate) fn run(args: PlaygroundArgs) -> Result<Exit, CliError> {
     let PlaygroundArgs { version, to, pace } = args;

@@ -46,8 +46,8 @@ impl SigningKey {
         Ok(Self { file: file.to_owned(), public, private, fingerprint })
     }
 
-    /// Signs a text, and returns the signature as `ssh-keygen -Y sign` would print it. `agent` is the
-    /// socket of ssh-agent.
+    /// Signs a text, and returns the signature as `ssh-keygen -Y sign` would print it. `agent` is
+    /// the socket of ssh-agent.
     pub(super) async fn sign(&self, text: &str, agent: Option<&Path>) -> Result<String, CliError> {
         let signature = match (&self.private, agent) {
             (Some(private), _) => {

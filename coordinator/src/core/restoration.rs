@@ -543,7 +543,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_to_replace_a_broken_etcd_member_remove_and_add_it_through_a_healthy_member() {
+    fn broken_etcd_member_is_removed_and_added_again_through_a_healthy_member() {
         let mut situation = situation(3, &[2, 3]);
         let lines = replaced(&situation, "cp1");
         let remove = position(&lines, "cp2: etcdctl --endpoints");

@@ -57,8 +57,7 @@ fn label_values<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String
     let values = Vec::deserialize(deserializer)?;
     if values.is_empty() {
         return Err(de::Error::custom(
-            "the label has an empty list of values, so no alert would match: \
-            give at least one value",
+            "the label has an empty list of values, so no alert would match: give at least one value",
         ));
     }
     Ok(values)

@@ -1,4 +1,5 @@
-//! Asks the control planes which changes the add-ons of an upgrade path would make in the cluster.
+//! Asks the control planes for a preview of the add-ons in an upgrade path. The preview shows what
+//! would change in the cluster.
 
 use std::time::Duration;
 

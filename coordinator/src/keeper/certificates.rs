@@ -224,7 +224,8 @@ impl Keeper {
             return Ok(());
         };
         Err(KeeperError::Denied(format!(
-            "this certificate of {} {why}: enrol again with a new join token",
+            "the coordinator refuses this certificate of {}, because it {why}: enrol again with a new \
+             join token",
             peer.subject
         )))
     }

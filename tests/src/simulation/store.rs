@@ -66,8 +66,8 @@ impl SimulatedStore {
         lock(&self.state).full
     }
 
-    /// Prepares the store for the start of a coordinator. If the store was full, it has room again, as
-    /// if an operator had made room.
+    /// Prepares the store for the start of a coordinator. If the store was full, it has room again,
+    /// as if an operator had made room.
     pub(super) fn coordinator_starts(&self) {
         let mut state = lock(&self.state);
         state.dead = None;

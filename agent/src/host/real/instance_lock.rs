@@ -13,12 +13,7 @@ use crate::host::HostResult;
 /// The exclusive lock of a folder. The kernel releases it when the process ends.
 #[derive(Debug)]
 pub struct InstanceLock(
-    #[expect(
-        dead_code,
-        reason = "the kernel releases the lock when this file \
-    descriptor is closed"
-    )]
-    OwnedFd,
+    #[expect(dead_code, reason = "the kernel releases the lock when this file descriptor is closed")] OwnedFd,
 );
 
 /// Takes the lock of a folder, and waits while another process has it. The folder must exist.

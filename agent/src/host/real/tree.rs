@@ -403,8 +403,7 @@ fn times(status: &Stat) -> Timestamps {
 #[cfg(test)]
 #[expect(
     clippy::disallowed_methods,
-    reason = "tests inspect files directly, so that their checks do not \
-    depend on the code under test"
+    reason = "tests inspect files directly, so that their checks do not depend on the code under test"
 )]
 mod tests {
     use super::*;

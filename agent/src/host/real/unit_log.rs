@@ -142,7 +142,7 @@ impl UnitLog {
         let any = end > self.at;
         if end.saturating_sub(self.at) > AT_ONCE {
             let next = end - AT_ONCE;
-            lines.line(&format!("({} bytes of output before this were skipped)", next - self.at));
+            lines.line(&format!("({} bytes of earlier output were skipped)", next - self.at));
             self.file.seek(SeekFrom::Start(next)).map_err(failed("cannot read", &self.path))?;
             self.at = next;
             self.rest.clear();
@@ -155,7 +155,7 @@ impl UnitLog {
             bytes.windows(2).enumerate().filter(|(_, pair)| matches!(pair, [last, b'\n'] if *last != b'\n'));
         let skipped = line_ends.nth_back(LINES_AT_ONCE).map_or(0, |(at, _)| at + 2);
         if skipped > 0 {
-            lines.line(&format!("({skipped} bytes of output before this were skipped)"));
+            lines.line(&format!("({skipped} bytes of earlier output were skipped)"));
             self.rest.clear();
         }
         for byte in bytes.into_iter().skip(skipped) {
@@ -274,7 +274,7 @@ mod tests {
         file.write_all(&vec![b'\n'; most]).unwrap();
         file.write_all(b"the end\n").unwrap();
         log.read(&lines).unwrap();
-        assert_eq!(lines.take(), ["(8 bytes of output before this were skipped)", "the end"]);
+        assert_eq!(lines.take(), ["(8 bytes of earlier output were skipped)", "the end"]);
         assert!(!log.is_too_long().unwrap());
         file.as_file().set_len(LARGEST + 1).unwrap();
         assert!(log.is_too_long().unwrap());
@@ -285,7 +285,7 @@ mod tests {
         let (_file, mut log, lines) = log(&b"y\n".repeat(LINES_AT_ONCE + 3));
         log.read(&lines).unwrap();
         let passed_on = lines.take();
-        assert_eq!(passed_on[0], "(6 bytes of output before this were skipped)");
+        assert_eq!(passed_on[0], "(6 bytes of earlier output were skipped)");
         assert_eq!(passed_on[1..], vec!["y"; LINES_AT_ONCE]);
     }
 

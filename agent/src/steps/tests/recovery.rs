@@ -82,7 +82,7 @@ fn lose_mirror_pods(leased: &Leased, time: Duration) {
 }
 
 #[test]
-fn upgrade_and_rollback_start_kubeadm_only_after_the_mirror_pods_exist() {
+fn agent_waits_for_the_mirror_pods_before_kubeadm_upgrades_or_rolls_back() {
     let mut leased = Leased::new(&Twin::new(shape(1, 1)), "cp1", Role::FirstControlPlane);
     let apply = leased.step("kubeadm-upgrade-apply");
     leased.carry_until(apply.name());

@@ -83,8 +83,7 @@ pub(in crate::cli) async fn log(service: &str) -> Option<String> {
 /// Runs a read-only command, and returns its output. Returns `None` if the command fails.
 #[expect(
     clippy::disallowed_methods,
-    reason = "the state and the log of a service are read with systemd's \
-    own commands"
+    reason = "the state and the log of a service are read with systemd's own commands"
 )]
 async fn output(argv: &Argv) -> Option<String> {
     let (program, arguments) = argv.split_first()?;

@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn table_of_minor_versions_does_not_contradict_itself_about_removals() {
+    fn no_minor_version_lists_a_removal_and_also_claims_to_have_none() {
         for row in read().rows {
             for what in row.nothing_removed.iter().flat_map(|nothing| &nothing.what) {
                 assert!(row.removed.iter().all(|removal| removal.what != *what), "1.{}: {what:?}", row.minor);

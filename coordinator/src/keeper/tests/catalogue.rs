@@ -126,7 +126,7 @@ fn plan_cannot_be_applied_after_the_catalogue_marks_its_version_as_bad() {
 
 // Invariant: PATH-5
 #[test]
-fn path_halts_if_the_catalogue_now_lists_the_next_stop_as_bad() {
+fn upgrade_path_halts_if_its_next_version_was_marked_as_bad() {
     let mut journey = Journey::new();
     journey.coordinator = journey.coordinator.keeping_a_catalogue(BOTH);
     journey.coordinator.apply();

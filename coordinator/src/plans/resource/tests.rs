@@ -358,8 +358,8 @@ async fn upgradeplan_object_that_is_being_deleted_starts_no_upgrade() {
     assert!(matches!(&acceptance, Acceptance::Waiting(why) if why.contains("deleted")), "{acceptance:?}");
 }
 
-/// A changed spec waits if the coordinator cannot apply the change to the active rollout. Meanwhile
-/// the object's status must not report success.
+/// Some changes of the spec apply only after the active rollout has ended. Until then, the object's
+/// status must not report success.
 #[test]
 fn changed_upgradeplan_is_shown_as_waiting_while_the_previous_rollout_runs() {
     let waiting = Acceptance::Waiting("the rollout of plan p-0123456789ab has not ended yet".to_owned());

@@ -186,7 +186,7 @@ fn modified_plan_in_an_upgrade_path_no_longer_matches_its_hash() {
 }
 
 #[test]
-fn difference_between_two_plans_for_a_stop_is_described() {
+fn message_says_how_the_new_plan_differs_from_the_applied_plan() {
     let planned = path(&report(3, 3, minor(19, 7)), minor(20, 7)).first;
     let ahead = Stop::of(&planned);
     assert_eq!(ahead.difference(&planned, &BTreeSet::new()), None);
