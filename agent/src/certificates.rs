@@ -78,8 +78,8 @@ pub async fn end(host: &Host, path: &Utf8Path) -> HostResult<Option<ASN1Time>> {
     Ok(content.and_then(|content| match path.extension() {
         Some("conf") => match client_certificate(&content)? {
             ClientCertificate::Inside(pem) => not_after(&pem),
-            // The kubeconfig refers to a separate certificate file, so kubeadm did not create it.
-            // kubeadm puts the certificate inside the kubeconfig.
+            // kubeadm embeds the certificate in each kubeconfig that it creates. This kubeconfig
+            // refers to a separate file instead, so kubeadm did not create it.
             ClientCertificate::File(_) => None,
         },
         _ => not_after(&content),

@@ -34,10 +34,9 @@ const NEXT_KEY: &str = "next-key.pem";
 /// two files.
 const RENEWED_KEY: &str = "renewed-key.pem";
 
-/// The longest time for which the agent uses one key, in milliseconds: 12 hours. Without this
-/// limit, the agent would keep a certificate and its key until half of the certificate's validity
-/// has passed. Older coordinators issue certificates for 30 days, so the agent would use one key
-/// for 15 days.
+/// How long the agent may use one key, in milliseconds: 12 hours. Without this limit, the agent
+/// would replace its key only halfway through the certificate's lifetime. That would be after 15
+/// days with older coordinators, which issue 30-day certificates.
 const LONGEST_USE_MS: u64 = 12 * 3600 * 1000;
 
 /// Asks the coordinator for a certificate, on a connection without a client certificate.

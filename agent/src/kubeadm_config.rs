@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn underscore_in_an_extra_args_name_is_read_as_a_hyphen() {
+    fn underscores_in_extra_args_names_become_hyphens() {
         let given = arguments("kube-scheduler", "scheduler: {extraArgs: {log_dir: /var/log}}");
         assert_eq!(given, [("--log-dir".to_owned(), "/var/log".to_owned())]);
     }

@@ -230,8 +230,8 @@ async fn run(relay: Option<Relay>, args: NodeArgs) -> Result<()> {
     Ok(result?)
 }
 
-/// Runs the agent's network half. If `listen` is `None`, it uses the socket that systemd passes as
-/// standard input.
+/// Runs the agent's network half. If `listen` is `None`, the network half gets its socket from
+/// systemd as standard input.
 async fn network(listen: Option<Utf8PathBuf>) -> Result<()> {
     let listener = match &listen {
         Some(path) => UnixListener::bind(path).with_context(|| {

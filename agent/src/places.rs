@@ -13,21 +13,20 @@ pub const CERTIFICATES: &str = "/etc/kubernetes/pki";
 /// kubeadm's default folder for etcd's data.
 const ETCD_DATA: &str = "/var/lib/etcd";
 
-/// The two static pods whose flags show where kubeadm's certificate folder is. Each entry has the
-/// pod's name, a flag that contains the path of a certificate, and this certificate's file name.
-/// During an upgrade, at least one of the two manifests exists, because kubeadm replaces only one
-/// manifest at a time.
+/// The flags of these two static pods show where kubeadm's certificate folder is. Each entry has
+/// three parts: the pod's name, a certificate flag, and the certificate's file name. At least one
+/// of the two manifests exists even during an upgrade, because kubeadm replaces them one at a time.
 const WITNESSES: [(&str, &str, &str); 2] = [
     ("kube-apiserver", "kubelet-client-certificate", "apiserver-kubelet-client.crt"),
     ("kube-controller-manager", "root-ca-file", "ca.crt"),
 ];
 
-/// The absolute path of the folder with this node's certificates. On a simulated node, the path
-/// does not start with the folder that holds the node's files.
+/// The absolute path of this node's certificate folder. On a simulated node, the path is not
+/// prefixed with the node's root folder.
 ///
-/// On a worker, the result is always kubeadm's default folder, even if the kubelet's CA is in
-/// another folder. That other folder may contain files that must stay, and `kubeadm reset` would
-/// delete them: it empties the folder that this function returns.
+/// On a worker, this is always kubeadm's default folder, even if the kubelet's CA is elsewhere. The
+/// reason is that `kubeadm reset` empties the returned folder. Another folder might contain files
+/// that must stay.
 pub async fn certificates(files: &dyn Files, layout: &Layout) -> HostResult<Utf8PathBuf> {
     for (pod, flag, name) in WITNESSES {
         let pod = manifest(files, layout, pod).await?;
@@ -42,7 +41,8 @@ pub async fn certificates(files: &dyn Files, layout: &Layout) -> HostResult<Utf8
 }
 
 /// The absolute path of this node's etcd data folder. The data folder may be a symbolic link. On a
-/// simulated node, the path does not start with the folder that holds the node's files.
+/// simulated node, the path is as the node sees it, without the prefix of the simulated root
+/// folder.
 pub async fn etcd_data(files: &dyn Files, layout: &Layout) -> HostResult<Utf8PathBuf> {
     let etcd = manifest(files, layout, "etcd").await?;
     let folder = etcd.as_ref().and_then(|etcd| etcd.flag("data-dir")).map(Utf8Path::new);

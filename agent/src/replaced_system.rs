@@ -27,8 +27,8 @@ pub struct Record {
     pub plan: PlanId,
     /// The fencing token of the lease under which the system was replaced.
     pub token: FencingToken,
-    /// The absolute paths that were exported and then restored. A folder's path also covers its
-    /// content. On a simulated node, the paths do not begin with the node's root folder.
+    /// The absolute paths that were exported and then restored. A folder's path stands for
+    /// everything in the folder. On a simulated node, the paths omit the node's root folder.
     pub paths: Vec<Utf8PathBuf>,
 }
 

@@ -1,5 +1,5 @@
-//! Values that only some steps need. They include this node's settings and a source of join
-//! credentials. A new machine needs these credentials to join the cluster.
+//! Values that only some steps need, such as this node's settings and a source of credentials for
+//! joining the cluster.
 
 use std::sync::Arc;
 

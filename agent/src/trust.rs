@@ -5,12 +5,11 @@ use camino::Utf8Path;
 use crate::host::trees::{Kind, Survey};
 use crate::host::{HostResult, Layout, Trees};
 
-/// Checks whether a file can be trusted. If not, returns a message that gives the reason and says
-/// what to do.
+/// Checks whether a file can be trusted. If not, returns a message with the reason and the remedy.
 ///
-/// The file and the folders above it must have the same owner as `/`. Only the owner and the group
-/// of `/` may have write access to them. This limit on write access does not apply to folders with
-/// the sticky bit. The file's path must not contain a symbolic link.
+/// The file and the folders above it must have the same owner as `/`. Only this owner and the group
+/// of `/` may write to them. As an exception, anyone may write to a folder with the sticky bit. The
+/// file's path must not contain a symbolic link.
 pub async fn distrust(trees: &dyn Trees, layout: &Layout, place: &Utf8Path) -> HostResult<Option<String>> {
     let look = async |path: &Utf8Path| HostResult::Ok(trees.survey(Survey::at(path)).await?.root);
     // Find the owner of the node's root folder. If that folder is `/`, the lookup returns nothing,

@@ -6,12 +6,12 @@ use serde_saphyr::{DuplicateKeyPolicy, Error};
 
 use crate::host::{HostError, HostResult};
 
-/// Parses YAML from a file or from an object of the cluster. `what` is the source's name in error
-/// messages, such as an absolute path or `the ConfigMap kubelet-config`.
+/// Parses YAML from a file or from a Kubernetes object. Error messages call the source `what`, for
+/// example an absolute path or `the ConfigMap kubelet-config`.
 ///
 /// # Errors
 ///
-/// If the content is not text in UTF-8, is not valid YAML, or does not have the form of `T`.
+/// If the content is not UTF-8 text, is not valid YAML, or cannot be deserialized as `T`.
 pub fn parse<T: DeserializeOwned>(what: &str, content: &[u8]) -> HostResult<T> {
     let malformed = |why: String| HostError::Malformed { what: what.to_owned(), why };
     read(text(content).map_err(malformed)?).map_err(malformed)

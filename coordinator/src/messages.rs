@@ -368,8 +368,8 @@ pub fn history_event(sequence: u64, record: HistoryRecord) -> v1::HistoryEvent {
     }
 }
 
-/// Converts a join token to its entry in the list of tokens. The entry shows a revoked token as
-/// used: like a used token, it is no longer valid.
+/// Converts a join token to an entry of the token list. A revoked token is shown as used, because
+/// revoked and used tokens are both invalid.
 pub fn token_entry(id: String, token: TokenRecord) -> v1::TokenEntry {
     v1::TokenEntry {
         id,

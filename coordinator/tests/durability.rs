@@ -41,9 +41,9 @@ fn batch(number: u32) -> Batch {
     batch
 }
 
-/// Opens a store and returns a function that commits one number to the store. The child process of
-/// these tests calls that function, and acknowledges each number once it is committed. If `kind` is
-/// `flush-only`, the store relies only on sled's `flush`.
+/// Opens a store and returns a function that commits one number. The tests' child process calls
+/// this function and then acknowledges the number. If `kind` is `flush-only`, the store relies only
+/// on sled's `flush`.
 fn open(kind: &str, folder: &Path) -> Box<dyn Fn(u32)> {
     if kind == "flush-only" {
         let db = sled::Config::new().path(folder).flush_every_ms(None).open().unwrap();
@@ -183,8 +183,8 @@ struct Trace {
     acknowledgements: u32,
     /// All files of the store that were written.
     written: BTreeSet<String>,
-    /// Counts, for each file of the store, the commits that were acknowledged before the file's
-    /// writes were synced. A file with a count of 0 has no entry.
+    /// For each file of the store, the number of commits that were acknowledged too early: before
+    /// the file was synced. Files with a count of 0 are left out.
     unsynced: BTreeMap<String, u32>,
     dirty: BTreeSet<String>,
 }

@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn find_cause_finds_an_error_that_is_wrapped_in_an_io_error() {
+    fn cause_is_found_inside_an_io_error() {
         assert!(matches!(find_cause(&wrapped()), Some(rustls::Error::InvalidCertificate(_))));
     }
 

@@ -1,6 +1,5 @@
-//! Liftlock waits for new kube-proxy pods only in small clusters. This module defines the size
-//! limit. After kubeadm has changed the `DaemonSet` of kube-proxy, Kubernetes replaces the pods one
-//! by one.
+//! The size limit for waiting on kube-proxy. After kubeadm changes the kube-proxy `DaemonSet`,
+//! Kubernetes replaces its pods one by one. Liftlock waits for the new pods only in small clusters.
 
 /// Liftlock waits for the new kube-proxy pods only if the cluster has at most this many nodes. In a
 /// larger cluster, replacing all pods can take longer than the upgrade itself: kubelets of 1.20 can

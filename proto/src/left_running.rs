@@ -1,5 +1,5 @@
-//! The message that reports that a command is still running although its lease was revoked.
-//! Liftlock does not change the node again until this command has ended.
+//! The message about a command that is still running after its lease was revoked. Liftlock does not
+//! change the node again until this command has ended.
 
 /// This text is part of every message about a command that outlives its lease. `liftlock status`
 /// recognises such a message by this text.

@@ -65,13 +65,12 @@ pub fn cleaned(name: &str, value: Value) -> Value {
     }
 }
 
-/// Returns whether `words` is an operator's command with at least one argument. An operator's
-/// command is a command that an operator has configured. `words` is the value of a JSON field, and
-/// `name` is that field's name.
+/// Returns whether `words` is a command that an operator has configured, with at least one
+/// argument. `words` is the value of the JSON field `name`.
 ///
-/// The field `command` always holds an operator's command. The field `commands` can also contain
-/// Liftlock's own commands. Liftlock's commands start with the bare name of a program, whereas an
-/// operator's command starts with an absolute path.
+/// The field `command` always holds an operator's command. The field `commands` can also hold
+/// Liftlock's own commands. These start with a bare program name. An operator's command starts with
+/// an absolute path.
 fn is_own_command(name: &str, words: &[Value]) -> bool {
     let Some(program) = words.first().and_then(Value::as_str) else { return false };
     words.len() > 1 && (name == "command" || (name == "commands" && is_operators_own(program)))
@@ -374,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn hook_output_in_a_log_is_masked_up_to_the_next_log_entry() {
+    fn masking_of_hook_output_ends_at_the_next_log_entry() {
         let log = "2026-01-01T12:00:00.000000Z  WARN a hook failed: `/opt/x`; its last output: a\nplain secret\n\
                    2026-01-01T12:00:01.000000Z  INFO next\n";
         let shown = masked_lines(log, starts_entry);
@@ -388,7 +387,7 @@ mod tests {
     /// The arguments of a command are masked. File paths and host names in the settings stay
     /// visible.
     #[test]
-    fn secret_masking_hides_the_arguments_of_custom_commands_in_the_settings() {
+    fn arguments_of_custom_commands_are_masked_when_settings_are_shown() {
         let settings = json!({
             "names": ["lift.example"],
             "hooks": {

@@ -139,9 +139,9 @@ pub enum Step {
     Redeploy {
         /// The target version.
         version: KubernetesVersion,
-        /// The command that replaces the node's operating system. The plan copies this command from
-        /// the node's configuration and shows it. The agent refuses the step if the configuration
-        /// now has a different command.
+        /// The command that replaces the node's operating system. It is copied from the node's
+        /// configuration and shown in the plan. The agent refuses the step if the configured
+        /// command has changed since then.
         command: Vec<String>,
         /// If true, the operator accepts an outage of the Kubernetes API. An outage cannot be
         /// avoided if etcd has only one or two members.

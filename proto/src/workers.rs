@@ -22,9 +22,9 @@ pub const SOAK_SECONDS: u32 = 600;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Workers {
-    /// How many workers of a pool may be unavailable at once. A worker also counts as unavailable
-    /// if it has failed, is not Ready or is cordoned. If this field is `None`, workers are upgraded
-    /// one at a time, no matter how many other workers are unavailable.
+    /// How many workers of a pool may be unavailable at once. The count includes workers that have
+    /// failed, are not Ready or are cordoned. If this field is `None`, workers are upgraded one at
+    /// a time, no matter how many other workers are unavailable.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_unavailable: Option<Share>,
     /// How many workers may fail without stopping the rollout. If more workers fail, no further

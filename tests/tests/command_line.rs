@@ -195,9 +195,8 @@ fn write_document(path: &Utf8Path) {
 }
 
 /// Makes the printed history independent of timing. Sorts the events of nodes that work in
-/// parallel, and removes each event's sequence number. Also replaces `step-adopted` with
-/// `step-succeeded`, because timing decides whether a step is already complete when the agent
-/// checks it.
+/// parallel, and removes the sequence numbers. Also replaces `step-adopted` (the agent found the
+/// step already complete) with `step-succeeded`, because timing decides which of the two occurs.
 fn ordered(history: &str) -> String {
     let mut lines: Vec<String> = history
         .lines()

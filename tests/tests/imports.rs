@@ -96,9 +96,9 @@ fn follow(path: Utf8PathBuf, name: &Ident) -> Utf8PathBuf {
     }
 }
 
-/// Finds two sibling modules: one contains the module `user`, and the other contains the module
-/// `target`. For `a/x` and `b/y`, the siblings are `a` and `b`. The file `a.rs` counts as part of
-/// the folder `a`. Returns `None` if `user` is inside `target`, or `target` is inside `user`.
+/// Finds where the module paths `user` and `target` diverge, and returns the two sibling modules at
+/// that level. For `a/x` and `b/y`, these are `a` and `b`. The file `a.rs` counts as part of the
+/// folder `a`. Returns `None` if one module contains the other.
 fn neighbours<'a>(user: &'a Utf8Path, target: &'a Utf8Path) -> Option<(&'a Utf8Path, &'a Utf8Path)> {
     let folder = user.ancestors().find(|folder| target.starts_with(folder))?;
     let inside = |path: &'a Utf8Path| path.ancestors().find(|part| part.parent() == Some(folder));

@@ -258,9 +258,9 @@ fn write_restarted_store(folder: &Path, acknowledge: &mut dyn FnMut(&str)) {
     }
 }
 
-/// Writes commits, and calls only sled's `flush` after each commit. Unlike the coordinator's store,
-/// this function does not make the commits durable. So the power cut test must find a problem in
-/// the result.
+/// Commits data to sled, with only a `flush` after each commit. This does not make the commits
+/// durable, so the power cut test must detect a problem. The coordinator's real store does make its
+/// commits durable.
 fn write_unsynced_store(folder: &Path, acknowledge: &mut dyn FnMut(&str)) {
     wait_to_be_followed().unwrap();
     let db = sled::Config::new().path(folder).flush_every_ms(None).open().unwrap();
@@ -391,8 +391,8 @@ fn furnish(root: &Path) {
     }
 }
 
-/// Returns the root folder of the simulated node. This root folder is a sibling of `folder`. The
-/// node keeps its backups in `folder`, and the test records all changes to `folder`.
+/// Returns the root folder of the simulated node, a sibling of `folder`. The node keeps its backups
+/// in `folder`. The test records all changes in `folder`.
 fn node_of(folder: &Path) -> Utf8PathBuf {
     utf8(folder).with_file_name("node")
 }

@@ -1,9 +1,9 @@
 //! Tests that repeat a simulated rollout, with a crash at a different point in each run.
 //!
-//! In the tests that replace a node, an agent or its machine crashes. The first run crashes after
-//! the first journal record, the second run after the second record, and so on. In the tests that
-//! upgrade workers in parallel, the coordinator crashes before or after a different commit in each
-//! run.
+//! Some tests replace a node, and crash an agent or its machine. The first run crashes after the
+//! first journal record, the second run after the second record, and so on. Other tests upgrade
+//! workers in parallel, and crash the coordinator. Each run crashes just before or just after a
+//! different commit.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 

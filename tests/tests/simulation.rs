@@ -52,7 +52,7 @@ fn rollout_recovers_automatically_from_a_crash_at_any_point() {
 const LESSONS: [u64; 4] = [7_009_532, 19_330, 36_574, 2_432];
 
 #[test]
-fn simulation_breaks_no_invariant_when_it_replays_previously_failing_seeds() {
+fn seeds_that_failed_in_the_past_now_pass() {
     let authority = authority().unwrap();
     for seed in LESSONS {
         let ended = run(&Schedule::of(seed), None, &authority, false);

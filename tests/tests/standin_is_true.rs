@@ -536,8 +536,8 @@ async fn fake_systemd_handles_units_like_the_real_one() {
     let real = recorded_shape().await;
     let root = real.cluster.machine("cp1").unwrap().tree.root();
     let path = std::env::var("PATH").unwrap();
-    // The recorded commands use ordinary system programs, which a stand-in node does not have. So
-    // look for each program in the test process's `PATH`.
+    // The recorded commands use ordinary system programs, which a simulated node does not have.
+    // Take these programs from the `PATH` of the test process.
     let start = |name: &str, command: &[&str]| -> Vec<String> {
         let program = path
             .split(':')

@@ -37,9 +37,8 @@ const LEFT: [&str; 4] =
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
 pub struct Addons {
-    /// The absolute path of the add-ons' folder, which has one subfolder for each Kubernetes
-    /// version. If the agent's configuration sets `root`, the agent looks for this path below
-    /// `root`.
+    /// The absolute path of the add-on folder. The folder has one subfolder for each Kubernetes
+    /// version. If the agent's configuration sets `root`, the path is prefixed with `root`.
     #[serde(deserialize_with = "directory")]
     pub directory: Utf8PathBuf,
     /// Whether add-ons may also change fields that other field managers own.

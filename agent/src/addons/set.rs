@@ -166,7 +166,8 @@ async fn file(host: &Host, path: &Utf8Path, room: &mut u64) -> HostResult<Result
     }
     let Some(left) = room.checked_sub(entry.stamp.size) else {
         return Ok(Err(format!(
-            "with {path}, the add-on files for one version exceed their total size limit of {LARGEST} bytes"
+            "the add-on files for one version may have at most {LARGEST} bytes in total, and {path} \
+             brings the total above this limit"
         )));
     };
     *room = left;

@@ -10,8 +10,8 @@ use crate::host::{ChunkSink, Host, HostError, HostResult, NewFile};
 /// The size of the SHA-256 that etcd appends to a snapshot.
 const TRAILER: usize = 32;
 
-/// Without the SHA-256 that etcd appends, a snapshot's size in bytes is a multiple of this number.
-/// The reason is that bbolt writes whole pages.
+/// An etcd snapshot's size in bytes is a multiple of this number, because bbolt writes whole pages.
+/// This size excludes the SHA-256 that etcd appends.
 const SECTOR: u64 = 512;
 
 /// The size and SHA-256 of a file.

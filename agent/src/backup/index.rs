@@ -59,8 +59,9 @@ pub struct Entry {
     pub digest: FileDigest,
 }
 
-/// The content of the index file. `sha256` is the digest of the compact JSON of `index`. The digest
-/// is reproducible, because the same index always produces the same JSON.
+/// The content of the index file. The field `index` is serialised as compact JSON, and `sha256` is
+/// the digest of that JSON. The same index always produces the same JSON, and therefore the same
+/// digest.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Sealed {

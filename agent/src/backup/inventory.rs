@@ -81,8 +81,8 @@ fn removed_name(name: &str) -> Option<&str> {
 }
 
 impl Stored {
-    /// The newest complete backup of this node. `None` if there is none. Backups that are older
-    /// than the returned backup are not read.
+    /// The newest complete backup of this node, or `None` if there is none. Older backups are not
+    /// read.
     pub async fn newest(host: &Host, node: &NodeName) -> HostResult<Option<Self>> {
         let names = host.files.list(&host.layout.backups()).await?;
         let names = names.iter().filter_map(|name| name.parse::<BackupName>().ok());

@@ -39,7 +39,7 @@ impl PackageState {
         state.ok_or_else(|| malformed(&backup.folder.path().join(NAME), "it is missing".to_owned()))
     }
 
-    /// Returns the names in `packages` that the package manager had on hold.
+    /// Returns those of `packages` that were on hold when the backup was made.
     pub fn held_of(&self, packages: &[&str]) -> Vec<String> {
         self.held.iter().filter(|held| packages.contains(&held.as_str())).cloned().collect()
     }

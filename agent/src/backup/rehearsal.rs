@@ -62,11 +62,11 @@ pub async fn rehearse<C: Clearance>(
     let scratch = folder.path().join(SCRATCH);
     let restore = argv::etcd_rehearse(tool.program, path.as_str(), scratch.as_str());
     if host.files.exists(&scratch).await? {
-        // An interrupted trial restore has left the temporary folder behind. The restore command of
-        // that trial may still be running, and the folder must not be removed until the command
-        // ends. `run_undisturbing` waits for the command. If the command has already ended,
-        // `run_undisturbing` starts it again, but the new run fails at once because the folder
-        // exists.
+        // An interrupted trial restore has left the temporary folder behind. Its restore command
+        // may still be running. So wait with `run_undisturbing` before removing the folder.
+        //
+        // If the command has already ended, `run_undisturbing` starts it again. That run fails at
+        // once, because the folder exists.
         if let Err(error) = host.commands.run_undisturbing(unit, &restore, RESTORE, lines).await {
             tracing::debug!(%error, "a trial restore was interrupted and cannot be completed; the agent starts the trial again");
         }

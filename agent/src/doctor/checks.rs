@@ -178,8 +178,8 @@ async fn api_server(host: &Host, node: &NodeName) -> Check {
     }
 }
 
-/// Uses the administrator's credentials to ask the API server on this control plane whether it is
-/// ready.
+/// Checks whether the API server on this control plane is ready. Uses the administrator's
+/// credentials.
 async fn own_api_server(host: &Host, node: &NodeName) -> Check {
     const NAME: &str = "own-api-server";
     let fix =

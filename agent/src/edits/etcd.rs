@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn changed_etcd_flags_are_reported_unless_they_come_from_the_kubeadm_configuration() {
+    fn changed_etcd_flag_is_reported_unless_it_is_set_in_kubeadm_config() {
         let metrics = "http://127.0.0.1:2381,http://10.0.0.1:2381";
         let edited = REAL
             .replace("http://127.0.0.1:2381", metrics)

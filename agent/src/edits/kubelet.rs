@@ -10,8 +10,8 @@ use super::{Compared, Patch, PatchType, edit};
 /// The fields that kubeadm sets separately on each node.
 const KUBEADMS: [&str; 3] = ["apiVersion", "containerRuntimeEndpoint", "kind"];
 
-/// The target name of a kubeadm patch to the kubelet's configuration. kubeadm looks for this name
-/// in the file name of a patch.
+/// The patch target for the kubelet's configuration. kubeadm looks for this word in the names of
+/// patch files.
 pub(super) const TARGET: &str = "kubeletconfiguration";
 
 /// The name and value of a field in the kubelet's configuration. kubeadm sets this field if
@@ -43,8 +43,7 @@ pub(super) fn changed(earlier: &Value, node: &Value) -> Value {
     Value::Object(settings)
 }
 
-/// Compares this node's kubelet configuration with the cluster's. Returns the node's settings that
-/// the cluster's configuration does not set.
+/// Returns the kubelet settings that are set on this node but not in the cluster's configuration.
 pub(super) fn own_settings(cluster: &Value, node: &Value) -> Value {
     Value::Object(own(cluster, node, "", &mut Vec::new()))
 }
@@ -112,7 +111,7 @@ mod tests {
     /// If the `ConfigMap` kubelet-config and a node's file both have a setting, the upgrade uses
     /// the value from the `ConfigMap`.
     #[test]
-    fn upgrade_keeps_node_local_kubelet_settings_unless_the_config_map_also_sets_them() {
+    fn kubelet_setting_of_a_node_is_kept_unless_the_config_map_overrides_it() {
         let (cluster, mut node) = real();
         node["maxPods"] = json!(250);
         node["evictionHard"]["memory.available"] = json!("500Mi");

@@ -141,13 +141,13 @@ impl Edits {
         Ok(Some(edits))
     }
 
-    /// Finds an operator's changes to the file at `path`, which is one of [`REWRITTEN`]. `copy` is
-    /// the file's earlier content, with which the file is compared. `kubeadm` is the version of the
-    /// kubeadm that is about to overwrite the file.
+    /// Finds an operator's changes to the file at `path`, which is one of [`REWRITTEN`]. Compares
+    /// the file with its earlier content, `copy`. `kubeadm` is the kubeadm version that is about to
+    /// overwrite the file.
     ///
     /// The result includes patches that preserve the operator's changes. [`late_patches`] returns
-    /// the file names of these patches. The result is `None` if the file at `path` is missing or
-    /// damaged, for example after a power cut.
+    /// their file names. The result is `None` if the file at `path` is missing or damaged, for
+    /// example after a power cut.
     pub async fn since(
         host: &Host,
         kubeadm: KubernetesVersion,
@@ -187,9 +187,9 @@ impl Edits {
     }
 }
 
-/// The suffix that follows the component's name in the patch files that [`Edits::since`] creates,
-/// as in `kube-apiserver-late+strategic.json`. kubeadm recognizes the component despite the suffix.
-/// It applies the patches without the suffix first, and the patches with the suffix afterwards.
+/// [`Edits::since`] adds this suffix to the component's name in patch file names, as in
+/// `kube-apiserver-late+strategic.json`. kubeadm still recognizes the component. It applies these
+/// patches after those without the suffix.
 const LATE: &str = "-late";
 
 /// The names of all patches that [`Edits::since`] can make for a file.

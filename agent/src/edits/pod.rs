@@ -105,11 +105,11 @@ fn flags(command: &[String]) -> BTreeMap<String, Vec<String>> {
     flags
 }
 
-/// Finds the operator's changes to a component's flags, and adds these changes to `edits`. To find
-/// them, compares the current flags with the flags that kubeadm would write.
+/// Compares a component's current flags with the flags that kubeadm would write. Adds the
+/// operator's changes to `edits`.
 ///
-/// Returns the flags that preserve the operator's changes. A patch must append them to the
-/// component's command.
+/// Returns the flags that a patch must append to the component's command. These flags preserve the
+/// operator's changes.
 fn compare_flags(
     made: &Own,
     found: &Own,
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn generated_patch_preserves_manifest_flags_that_an_operator_added_or_changed() {
+    fn generated_patch_keeps_manually_added_and_changed_flags() {
         let mut found = real();
         command(&mut found).retain(|word| word != "--bind-address=127.0.0.1");
         command(&mut found).extend([json!("--bind-address=0.0.0.0"), json!("--profiling=false")]);

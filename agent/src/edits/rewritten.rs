@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn manifest_edits_are_reported_as_unknown_if_the_agent_cannot_read_them() {
+    fn unreadable_manifest_edits_are_reported_as_unknown() {
         let edits = EditFacts { unread: "the API server hangs".to_owned(), files: Vec::new() };
         assert_eq!(reported(SCHEDULER, Some(&edits), &[]).lost, ["unknown changes (the API server hangs)"]);
     }

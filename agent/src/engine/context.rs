@@ -13,8 +13,8 @@ use crate::host::lease::{Lease, LeaseLost, Permit};
 use crate::host::outputs::Origin;
 use crate::host::{Bounds, Host, HostResult, Lines};
 
-/// Receives reports from steps: their output, and how long they spend on commands and on waiting.
-/// Outside tests, the implementation sends the output to the coordinator.
+/// Receives each step's output, and the time that the step spends running commands and waiting. In
+/// production, the implementation sends the output to the coordinator.
 pub trait Reporter: Send + Sync {
     /// Reports a line of output. The line comes from a child process or from the step itself. For
     /// example, a drain lists the pods that it waits for.
@@ -102,16 +102,15 @@ impl Context {
         self.timed(TimeSpent::Child, self.host.commands.run(&permit, &unit, argv, bounds, self)).await
     }
 
-    /// Whether a command from an earlier agent process is still running, or has ended with a result
-    /// that no agent has read yet. `what` is the command's short name.
+    /// Whether a command from an earlier agent process is still running. Also true if the command
+    /// has ended but no agent has read its result yet. `what` is the command's short name.
     pub async fn is_running(&self, what: &str) -> HostResult<bool> {
         Ok(self.running(what).await?.is_some())
     }
 
-    /// Looks for a command that an earlier agent process started, and returns its full command
-    /// line. `what` is the command's short name. The command line is split at every space, even at
-    /// a space inside an argument. Returns `None` if there is no such command, or if an agent has
-    /// already read the command's result.
+    /// Returns the full command line of a command from an earlier agent process. `what` is the
+    /// command's short name. The line is split at every space, even inside an argument. Returns
+    /// `None` if there is no such command, or if an agent has already read its result.
     pub async fn running(&self, what: &str) -> HostResult<Option<Argv>> {
         let unit = format!("{}.service", self.unit(what));
         let state = self.timed(TimeSpent::Child, self.host.commands.unit_state(&unit)).await?;
@@ -120,9 +119,8 @@ impl Context {
     }
 }
 
-/// The data that the engine passes to a preparation. A preparation is a step that runs before any
-/// lease, such as a download. Because it has no lease, it cannot call a method that takes a
-/// [`Permit`].
+/// The data that the engine passes to a preparation step, such as a download. Such a step runs
+/// before any lease. So it cannot call a method that takes a [`Permit`].
 #[derive(Clone)]
 pub struct PrepareContext {
     /// The machine on which the step runs.

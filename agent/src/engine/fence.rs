@@ -148,9 +148,9 @@ mod tests {
         assert_eq!(fence.highest(), FencingToken(0));
     }
 
-    // The error tells the operator to overwrite the damaged file instead of removing it. Without
-    // this file, `liftlock-agent redeploy import` would treat the system as newly installed. The
-    // import would then fail if all the saved files that it finds belong to other nodes.
+    // The error tells the operator to overwrite the damaged file, not to remove it. Without the
+    // file, `liftlock-agent redeploy import` would treat the system as newly installed. The import
+    // would then fail if it found only other nodes' saved files.
     #[test]
     fn error_explains_how_to_replace_a_damaged_fencing_token_file() {
         let error = FenceError::Damaged(PATH.into()).to_string();

@@ -44,8 +44,8 @@ pub struct Header {
     pub step_list: u32,
     /// The lease's steps, in order.
     pub steps: Vec<Step>,
-    /// The states that steps captured during earlier leases of this plan. Each entry describes the
-    /// node as it was before one step ran. A step that was rolled back has no entry.
+    /// The node's state before each step, as captured during this plan's earlier leases. A step
+    /// that was rolled back has no entry.
     pub inherited: Captured,
     /// The time at which the agent received the lease, in milliseconds since the Unix epoch.
     pub granted_at_ms: u64,

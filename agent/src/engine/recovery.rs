@@ -100,8 +100,7 @@ impl Journals {
         Ok(self.entries()?.iter().any(|entry| entry.plan == *plan && entry.token == token))
     }
 
-    /// Whether this machine has received a lease that belongs to `plan` and contains the step
-    /// `kubeadm-join`.
+    /// Whether one of this machine's leases for `plan` contains the step `kubeadm-join`.
     pub(crate) fn joined_under(&self, plan: &PlanId) -> Result<bool, JournalError> {
         for entry in self.entries()?.iter().filter(|entry| entry.plan == *plan) {
             if self.read(entry)?.header.steps.iter().any(|step| matches!(step, Step::KubeadmJoin { .. })) {
@@ -179,8 +178,8 @@ impl Journals {
     }
 
     fn create(&self, mut lease: Header, entries: &[Entry]) -> Result<Journal, JournalError> {
-        // An older lease of this plan may have left the node half changed. That lease captured the
-        // node's state before any change was made. So the new lease inherits the captured state.
+        // An older lease of this plan may have left the node half changed. The new lease therefore
+        // inherits the node's original state, which the older lease captured.
         let earlier = entries.iter().filter(|entry| entry.plan == lease.plan && entry.token < lease.token);
         let newest = earlier.max_by_key(|entry| entry.token).map(|entry| self.read(entry)).transpose()?;
         if lease.purpose == Purpose::RollBack && newest.as_ref().is_none_or(lacks_first_lease) {
@@ -198,8 +197,8 @@ impl Journals {
         if !header.same_lease(granted) {
             return Err(self.foreign(
                 entry,
-                "the coordinator sent different steps for this lease earlier. To get a new lease, run \
-                 `liftlock retry` for this node",
+                "the coordinator has already sent this lease with different steps. To get a new lease, \
+                 run `liftlock retry` for this node",
             ));
         }
         match (state.end(), entry.open) {
@@ -271,9 +270,9 @@ impl Journals {
 
 /// Whether the journal of a plan's first lease is lost. The argument is the plan's newest journal.
 ///
-/// The first journal counts as lost if the step `back-up-node` found an existing backup, but no
-/// journal records that this backup was made. An earlier lease must have made it. That lease may
-/// also have run other steps that a rollback must undo.
+/// The first journal counts as lost if the step `back-up-node` found an existing backup that no
+/// journal records. An earlier lease must have made this backup. That lease may also have run other
+/// steps, which a rollback must undo.
 fn lacks_first_lease(Reading { header, state, .. }: &Reading) -> bool {
     header.steps.iter().enumerate().any(|(index, step)| {
         matches!(step, Step::BackUpNode { .. })
@@ -386,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn journal_prevents_an_ended_lease_from_running_again() {
+    fn journal_prevents_rerunning_a_lease_that_has_ended() {
         let disk = MemoryDisk::default();
         let mut journal = begin(&disk, 7);
         journal.append(1, &ended()).unwrap();
@@ -488,8 +487,8 @@ mod tests {
         let open = disk.content(Utf8Path::new("/journal/p-0123456789ab-2.journal"));
         close(&disk, 2);
         (10..30).for_each(|token| over(&disk, "p-dddddddddddd", token));
-        // This journal is damaged, so its lease never counts as ended, even though newer leases
-        // have started.
+        // Write a damaged journal. Its lease never counts as ended, even after newer leases have
+        // started.
         let path = Utf8Path::new("/journal/p-0123456789ab-3.journal");
         disk.put(path, &open[..open.len() / 2]);
         let went = prune(&disk, &[]);

@@ -77,7 +77,8 @@ pub enum StepFailure {
     /// the step was interrupted too many times.
     #[error("{0}")]
     Unproven(String),
-    /// The state that the step saved before it changed the node cannot be parsed.
+    /// The step's saved state cannot be parsed. The step saved this state before it changed the
+    /// node.
     #[error("cannot parse the state that this step saved before it changed the node: {0}")]
     PreState(#[from] serde_json::Error),
 }

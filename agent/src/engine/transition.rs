@@ -210,7 +210,7 @@ impl State {
                 if captured.or_insert_with(|| pre.clone()) != pre {
                     return Err(self.refuse(
                         *index,
-                        "has started again, but with a different saved state than in its first attempt",
+                        "has started again, but its saved state has changed since the first attempt",
                     ));
                 }
                 (*index, StepState::Started(Runs { started: *attempt, ..runs }))

@@ -23,8 +23,8 @@ const FLAG_FILES: [&str; 3] =
 /// the agent skips /lib if it has already found the kubelet's drop-in files in /usr/lib.
 const UNIT_FOLDERS: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 
-/// The agent reports this text as the source of a kubelet setting if the setting comes from the
-/// cluster-wide configuration. For other settings, the source is usually a file.
+/// The source that the agent reports for kubelet settings from the cluster-wide configuration. For
+/// other settings, the source is usually a file.
 const CLUSTERS: &str = "the ConfigMap kubelet-config";
 
 /// Collects facts about the flags and the configuration of this node's kubelet.
@@ -241,7 +241,7 @@ mod tests {
 
     /// A later configuration file overrides an earlier file. Flags override all files.
     #[test]
-    fn kubelet_setting_that_is_set_several_times_gets_the_last_value() {
+    fn later_value_of_a_kubelet_setting_overrides_earlier_values() {
         let version = "v1.30.4".parse().unwrap();
         let twin = Twin::new(Shape { control_planes: 1, workers: 1, version, offered: version });
         let put = |path: &str, text: &str| {

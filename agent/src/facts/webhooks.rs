@@ -1,6 +1,6 @@
-//! Finds admission webhooks that could block a cluster after a drain. All pods of such a webhook
-//! run on one node, so a drain of that node evicts them all. The API server then refuses every new
-//! pod, even the webhook's own pods.
+//! Finds admission webhooks whose pods all run on one node. A drain of that node could block the
+//! cluster: it evicts all pods of the webhook, and the API server then refuses every new pod. Even
+//! the webhook's own pods are refused.
 
 use std::collections::BTreeMap;
 
@@ -110,7 +110,7 @@ mod tests {
     /// If all pods of a webhook run on one node, a drain of this node makes the webhook
     /// unavailable.
     #[test]
-    fn facts_list_a_webhook_if_all_its_pods_run_on_the_same_node() {
+    fn webhook_is_reported_if_all_its_pods_run_on_one_node() {
         let version = "v1.30.4".parse().unwrap();
         let twin = Twin::new(Shape { control_planes: 1, workers: 2, version, offered: version });
         let put = |path: &str, object: Value| twin.world().cluster.stored.put(path, Some("kubectl"), object);

@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn error_for_a_failed_command_mentions_output_only_if_the_command_printed_something() {
+    fn command_error_omits_empty_output() {
         let message = |output: &str| {
             let (argv, output) = (vec!["kubeadm".to_owned()], output.to_owned());
             let limit = Duration::from_secs(9);

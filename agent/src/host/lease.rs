@@ -62,9 +62,9 @@ impl Lease {
         Self { token, state: Arc::new(Mutex::new(State::Held { deadline })), known: Vec::new() }
     }
 
-    /// Stores a description of the files that kubeadm will overwrite. [`Self::known`] returns this
-    /// description. The agent reported it before the lease, and the coordinator sent it back with
-    /// the lease.
+    /// Stores a description of the files that kubeadm will overwrite. The agent reported this
+    /// description before it got the lease. The coordinator then sent the description back with the
+    /// lease. [`Self::known`] returns it.
     #[must_use]
     pub fn knowing(self, known: Vec<RewrittenFile>) -> Self {
         Self { known, ..self }

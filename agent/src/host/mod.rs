@@ -519,7 +519,7 @@ pub trait Kube: Send + Sync {
     /// Reads `kubernetesVersion` from the `ConfigMap` kubeadm-config. A node's own credentials are
     /// enough for this request.
     async fn kubeadm_config_version(&self) -> HostResult<KubernetesVersion>;
-    /// Reads etcd's release and image registry from kubeadm-config.
+    /// Reads etcd's version and image registry from the `ConfigMap` kubeadm-config.
     async fn etcd_pin(&self) -> HostResult<EtcdPin>;
     /// Sets the tag of etcd's image in kubeadm-config. If `tag` is `None`, restores the operator's
     /// own setting. If the tag is already as requested, succeeds without a change. Needs

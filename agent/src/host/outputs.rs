@@ -73,14 +73,13 @@ pub struct End {
 }
 
 impl Record {
-    /// The common base name, without extension, of the command's two files: the record and the
-    /// output.
+    /// The file name of the command's record, without the extension. The command's output file has
+    /// the same base name.
     pub fn name(&self) -> String {
         format!("{}.{}.{}", self.plan, self.step, self.number)
     }
 
-    /// The path of the file that stores this record about a command. The command's output is in a
-    /// separate file.
+    /// The path of this record's file. The command's output is in a separate file.
     pub fn path(&self, folder: &Utf8Path) -> Utf8PathBuf {
         folder.join(self.name() + RECORD)
     }

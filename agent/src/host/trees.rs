@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn file_path_counts_as_within_itself_and_its_ancestors_but_no_other_path() {
+    fn path_is_within_only_itself_and_its_ancestors() {
         let path = Name::from("pki/etcd/ca.crt");
         for above in ["", "pki", "pki/etcd", "pki/etcd/ca.crt"] {
             assert!(path.is_within(&above.into()), "{above}");

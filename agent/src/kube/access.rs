@@ -131,10 +131,9 @@ impl Access {
         self.call(request, |client, request| async move { client.request_events(request).await }).await
     }
 
-    /// Sends a request. If the server rejects the credentials, this method reads the kubeconfig
-    /// again and repeats the request, because the kubelet or `kubeadm certs renew` may have
-    /// replaced the credentials. After a connection error, the next request also reads the
-    /// kubeconfig again.
+    /// Sends a request. If the server rejects the credentials, rereads the kubeconfig and repeats
+    /// the request. The kubelet or `kubeadm certs renew` may have replaced the credentials in the
+    /// meantime. The kubeconfig is also reread for the first request after a connection error.
     async fn call<T, F>(
         &self,
         request: &Request<Vec<u8>>,

@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn node_affinity_check_evaluates_only_rules_about_the_node_name_or_the_hostname_label() {
+    fn node_affinity_is_evaluated_only_for_node_names_and_hostname_labels() {
         let is = |key: &str, values: &[&str]| json!({"key": key, "operator": "In", "values": values});
         let hosts = |values: &[&str]| json!({"matchExpressions": [is(HOSTNAME, values)]});
         let some = |names: &[&str]| Some(names.iter().map(|&name| name.to_owned()).collect());

@@ -397,7 +397,7 @@ impl Evictable {
         }
     }
 
-    /// Restricts each pod with volumes to the nodes where all of the pod's volumes are available.
+    /// Restricts each pod to the nodes on which all of its volumes are available.
     fn bind(&mut self) {
         for (mut alike, on) in std::mem::take(&mut self.pods) {
             let own = Bounds { only_on: alike.only_on.take(), otherwise: alike.bound_otherwise };

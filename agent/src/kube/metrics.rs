@@ -1,8 +1,9 @@
 //! Reads an API server's metrics to find out which deprecated API versions clients have requested.
 
-/// The prefix of each line of the API server's metric for deprecated API versions. The metric is 1
-/// if a client has requested that version since the API server started. Kubernetes added the metric
-/// in 1.19 (<https://kubernetes.io/blog/2020/09/03/warnings/>).
+/// The API server has a metric for deprecated API versions. Each line of the metric starts with
+/// this prefix. The value is 1 if a client has requested the deprecated version since the API
+/// server started. Kubernetes added the metric in 1.19
+/// (<https://kubernetes.io/blog/2020/09/03/warnings/>).
 const REQUESTED: &str = "apiserver_requested_deprecated_apis{";
 
 /// Parses one line of the API server's metrics. Returns the deprecated API that the line names,
@@ -39,7 +40,7 @@ mod tests {
     }
 
     #[test]
-    fn metrics_are_ignored_unless_they_name_a_deprecated_api() {
+    fn parser_ignores_lines_that_report_no_deprecated_api() {
         for line in [
             "# HELP apiserver_requested_deprecated_apis [STABLE] Gauge of deprecated APIs",
             "apiserver_request_total{code=\"200\",resource=\"pods\",version=\"v1\"} 7",

@@ -195,7 +195,7 @@ async fn pod_list_of_the_kubelet_is_read_through_the_api_server() {
 }
 
 #[tokio::test]
-async fn static_pod_uid_and_container_names_are_read_from_a_mirror_pod() {
+async fn mirror_pod_provides_the_uid_and_the_container_names_of_its_static_pod() {
     let pods: Value = serde_json::from_str(recorded!("api/pods-kube-system")).unwrap();
     let pod = |prefix: &str| {
         let is_named = |pod: &&Value| pod["metadata"]["name"].as_str().unwrap().starts_with(prefix);
@@ -288,7 +288,7 @@ async fn pod_deletion_has_the_uid_as_a_precondition() {
 }
 
 #[tokio::test]
-async fn agent_does_not_retry_an_eviction_that_is_refused_because_the_pod_is_on_another_node() {
+async fn agent_does_not_retry_evicting_a_pod_on_another_node() {
     let error = evict([replay(recorded!("api/eviction-refused-other-node"))]).await.0.unwrap_err();
     let HostError::Api { what, why, transient: false, .. } = &error else { panic!("{error}") };
     assert_eq!(what, "cannot evict default/app");
@@ -373,7 +373,7 @@ fn pod(uid: &str) -> Value {
 
 /// `wait_for_pods_gone` returns the pods that still exist.
 #[tokio::test]
-async fn waiting_for_pod_deletions_ends_as_soon_as_one_of_the_pods_is_deleted() {
+async fn wait_for_pods_gone_returns_as_soon_as_one_pod_is_deleted() {
     let uids = ["a".to_owned(), "b".to_owned()];
     let changes = [("MODIFIED", pod("a")), ("DELETED", pod("c")), ("DELETED", pod("b"))];
     let server = Server::start([list(&["a", "b", "c"].map(pod)), events(&changes)]).await;
@@ -610,9 +610,8 @@ fn bound_pod(name: &str, changes: &Value) -> Value {
     pod
 }
 
-/// Serves `pods` from a test server, one pod per page. The client groups similar pods, and this
-/// function returns the groups. The server also lists one node, w1, and one disruption budget
-/// (policy/v1) that covers all pods.
+/// Returns the groups that the client forms from `pods`. A test server serves the pods, one per
+/// page. The server also lists the node w1 and a disruption budget (policy/v1) for all pods.
 async fn groups(pods: &[Value]) -> Vec<liftlock_proto::v1::PodGroup> {
     let node = json!({"metadata": {"name": "w1"}, "status": {"allocatable": {"cpu": "4"}}});
     let last = pods.len() - 1;

@@ -17,7 +17,7 @@ use super::minor::{SplitFile, led_to, minors_of};
 use crate::host::real::scratch::Folder;
 use crate::host::{HostResult, Lines};
 
-/// The agent passes this path to apt in place of a source file or folder that apt must not read.
+/// To hide a source file or folder from apt, the agent gives apt this path instead.
 const NOTHING: &str = "/dev/null";
 
 /// The folder with apt's source files and package lists for later minor versions.

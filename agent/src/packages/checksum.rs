@@ -9,9 +9,9 @@ use sha2::{Digest, Sha256, Sha512};
 
 use crate::host::{ChunkSink, Files, HostResult};
 
-/// The checksum of a package in the repository's list, in lower-case hexadecimal. The variants are
-/// the algorithms that apt trusts. apt also prints SHA1 and `MD5Sum` checksums, but it downloads a
-/// package only if the package has a stronger checksum too.
+/// A package's checksum according to the repository's index, in lower-case hexadecimal. Each
+/// variant is an algorithm that apt trusts. apt also prints SHA1 and `MD5Sum` checksums, but does
+/// not download a package that has only these.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Checksum {
     Sha256(String),

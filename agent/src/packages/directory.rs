@@ -555,7 +555,7 @@ mod tests {
     }
 
     #[test]
-    fn program_name_and_version_are_parsed_from_the_name_of_a_package_file() {
+    fn package_file_name_is_parsed_into_program_and_version() {
         use PackageFormat::{Deb, Program, Rpm};
         for (format, file, expected) in [
             (Deb, "kubeadm_1.31.2-1.1_amd64.deb", Some(("kubeadm", "1.31.2-1.1"))),

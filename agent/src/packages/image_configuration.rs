@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn only_image_settings_are_passed_to_kubeadm_when_it_lists_the_required_images() {
+    fn kubeadm_gets_only_the_image_settings_when_it_lists_images() {
         let configuration = "apiServer: {extraArgs: [{name: v, value: '2'}]}\napiVersion: kubeadm.k8s.io/v1beta4\n\
                              controlPlaneEndpoint: lb:6443\ndns: {imageRepository: registry:5000/dns, imageTag: '1.10'}\n\
                              encryptionAlgorithm: RSA-2048\netcd:\n  local: {dataDir: /var/lib/etcd, imageTag: 3.5.26-0}\n\
@@ -104,7 +104,7 @@ mod tests {
 
     /// For an external etcd, `kubeadm config images list` gets the endpoints but no certificates.
     #[test]
-    fn kubeadm_lists_images_without_the_certificates_of_an_external_etcd() {
+    fn image_configuration_omits_the_certificates_of_an_external_etcd() {
         let configuration = "apiVersion: kubeadm.k8s.io/v1beta3\nkind: ClusterConfiguration\nkubernetesVersion: v1.32.1\n\
                              dns: {}\netcd:\n  external:\n    caFile: /etc/ca.crt\n    endpoints: ['https://10.0.0.7:2379']\n";
         let given = given(configuration);

@@ -31,9 +31,9 @@ pub(super) const INSTALL: Limits = Limits { time: Duration::from_mins(20), silen
 /// The time limit for queries.
 pub(super) const ASKING: Duration = Duration::from_mins(1);
 
-/// The maximum number of Kubernetes minor versions for which the agent looks for a package
-/// repository. The agent looks only at minors that are newer than every minor in the node's package
-/// sources. For comparison, Kubernetes releases about three minors a year.
+/// How many Kubernetes minor versions the agent looks ahead when it searches for package
+/// repositories. The search starts after the newest minor version in the node's package sources.
+/// For comparison, Kubernetes releases about three minor versions a year.
 pub(super) const FURTHEST: u16 = 8;
 
 /// The operations that differ between package managers. A method without a comment does the same as
@@ -174,8 +174,8 @@ impl Machine {
         }
     }
 
-    /// Returns the limits that apply while packages are installed. Protected paths of the class
-    /// `sealed` are read-only, except for the paths where packages may install files.
+    /// Returns the restrictions for the package manager during an installation. Protected paths of
+    /// the class `sealed` are read-only, except where packages may install files.
     pub(super) async fn bounds(&self) -> HostResult<Bounds> {
         let rules = Rules::load_from(self.files.as_ref(), &self.layout).await?;
         Ok(rules.bounds(Program::PackageManager, &self.layout, INSTALL))
@@ -187,12 +187,11 @@ impl Machine {
         split_files(self.files.as_ref(), &self.layout).await
     }
 
-    /// Fills the folder `to` with the package source files for another Kubernetes minor version.
+    /// Fills the folder `to` with package source files for another Kubernetes minor version.
     ///
-    /// `from` is the node's folder with the original files. `led` lists the files that need
-    /// different content for the other version, each with that content. This method writes the
-    /// listed files to `to`. If `all` is true, it also creates a link in `to` for each remaining
-    /// file of `from`.
+    /// The original files are in the folder `from`. If a file has an entry in the argument `led`,
+    /// this method writes the entry's content to `to`. The other files are linked into `to` if
+    /// `all` is true, and left out otherwise.
     pub(super) async fn copy_sources(
         &self,
         from: &str,

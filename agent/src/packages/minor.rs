@@ -97,9 +97,8 @@ fn led(content: &str, from: u16, to: u16) -> String {
     words(content).map(lead).collect()
 }
 
-/// Splits a package source file into words. Each word includes the separator that follows it. Each
-/// word is paired with a flag that says whether its line is active. A line is active unless it is
-/// commented out or disabled.
+/// Splits a package source file into words. Each word includes its trailing separator, and comes
+/// with a flag. The flag is false if the word's line is commented out or disabled.
 fn words(content: &str) -> impl Iterator<Item = (&str, bool)> {
     lines(content)
         .into_iter()

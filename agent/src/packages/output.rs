@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn file_path_of_a_package_is_parsed_only_if_the_repository_is_local() {
+    fn only_packages_from_a_local_repository_have_a_local_path() {
         let sum = "0b49b1e868178e44b5f673aa6f550c8a30560f09f87429093e786b3cc70657fc";
         let local = format!(
             "'file:/srv/x y/./kubectl_1.20.2-00_amd64.deb' kubectl_1.20.2-00_amd64.deb 7859752 SHA256:{sum}\n"
@@ -312,7 +312,7 @@ mod tests {
         }
 
         #[test]
-        fn offered_versions_are_sorted_and_each_is_available_for_all_three_packages(
+        fn version_is_offered_only_if_all_three_packages_have_it(
             rows in proptest::collection::vec((0_usize..3, 0_u16..4, 0_u16..4), 0..30)
         ) {
             let row = |(package, minor, patch): &(usize, u16, u16)| {

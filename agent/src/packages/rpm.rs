@@ -21,8 +21,7 @@ use crate::host::{HostError, HostResult, Lines};
 /// The folder for downloaded packages, inside the state folder.
 pub(super) const RPMS: &str = "rpms";
 
-/// The name of a file that lists Kubernetes versions, one on each line. These versions are
-/// available in the repositories of later Kubernetes minors.
+/// The name of the file that lists the available versions of later Kubernetes minors, one per line.
 const OFFERS: &str = "offers";
 
 /// A package manager that installs rpm packages.
@@ -111,9 +110,8 @@ impl Rpm {
         self.ahead.write(OFFERS, &offers.join("\n")).map(drop)
     }
 
-    /// Runs a dnf or zypper command that changes packages. If an earlier package transaction was
-    /// interrupted, the command also completes that transaction. The command runs in a systemd unit
-    /// whose name ends with `name`.
+    /// Runs a dnf or zypper command that changes packages or refreshes the repository metadata. The
+    /// command runs in a systemd unit whose name ends with `name`.
     async fn change(&self, permit: &Permit, name: &str, argv: &Argv, lines: &dyn Lines) -> HostResult<()> {
         let unit = format!("liftlock-{}-{}-{name}", permit.token(), self.name().name());
         let bounds = self.machine.bounds().await?;

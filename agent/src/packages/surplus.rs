@@ -112,8 +112,8 @@ mod tests {
         inventory.backups.into_iter().map(|backup| backup.name).collect()
     }
 
-    /// Creates the files of Kubernetes packages and binaries for each of `versions`. It does so for
-    /// every supported package manager.
+    /// Creates the Kubernetes package files and binaries for each of `versions` and for every
+    /// supported package manager.
     fn put_all(twin: &Twin, versions: &[&str]) {
         let mut world = twin.world();
         world.change(NODE, |machine| {
@@ -171,7 +171,7 @@ mod tests {
 
     // Invariant: PKG-5
     #[test]
-    fn cleanup_deletes_no_package_file_if_a_finished_backup_has_no_package_list() {
+    fn cleanup_keeps_all_packages_if_a_finished_backup_lacks_its_package_list() {
         let twin = node_with_backups(&[(9, true)]);
         put_all(&twin, &["1.26.0"]);
         assert_eq!(removed(&twin), 0);

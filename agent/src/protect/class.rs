@@ -19,8 +19,8 @@ pub enum Class {
     /// The agent never reads the folder's content. If the path is a log file, the only allowed
     /// change is appending to the file.
     Live,
-    /// The class for exceptions. The agent ignores changes to such a path, although it lies inside
-    /// a protected path.
+    /// The class for a path that is exempt from protection. The agent ignores changes to this path,
+    /// even though it lies inside a protected folder.
     Except,
 }
 

@@ -75,8 +75,8 @@ impl Finding {
         !matches!(self.cure, Cure::Follows | Cure::None(_) | Cure::Left)
     }
 
-    /// Whether the agent saves the changed version of this file to the backup folder before it
-    /// restores the original.
+    /// Whether the agent saves the changed file before it restores the original. The saved file
+    /// goes to the backup folder.
     pub fn is_kept_aside(&self) -> bool {
         let replaced = [Difference::Content, Difference::Type];
         self.cure == Cure::Aside || replaced.iter().any(|difference| self.differences.contains(difference))
@@ -135,9 +135,8 @@ async fn sealed(
     written: bool,
 ) -> HostResult<Vec<Finding>> {
     let now = look(host, rules, &tree.path, tree.class, Some(Arc::clone(&tree.tree))).await?;
-    // Collect the nested paths that have their own protection rules, so that the comparison below
-    // can skip these paths. Use both the current rules and the rules from the time when `manifest`
-    // was recorded.
+    // The comparison below skips nested paths that have their own protection rules. Collect these
+    // paths from both the current rules and `manifest`.
     let mut others = rules.below(&tree.path);
     others.extend(below(&tree.path, manifest.trees.iter().map(|other| other.path.as_path())));
     let skip = |path: &Name| {

@@ -54,9 +54,9 @@ pub async fn pack(cx: &Context, folder: &Folder, manifest: &mut Manifest) -> Res
             let place = Place { root: cx.host.layout.at(tree.path.as_str()), path };
             let slice = pack.add(cx, &place, hash).await?.ok_or_else(|| {
                 StepFailure::Unproven(format!(
-                    "{} changed while the agent was copying it. Either stop the program that writes to \
-                     this path or, if the path is allowed to change, add the line `except PATH` to a \
-                     .conf file in /etc/liftlock/protect.d. Then run `liftlock retry {}`",
+                    "{} changed while the agent was copying it. Stop the program that writes to this \
+                     path. Or, if the path is allowed to change, add the line `except PATH` to a .conf \
+                     file in /etc/liftlock/protect.d. Then run `liftlock retry {}`",
                     place.display(),
                     cx.node
                 ))

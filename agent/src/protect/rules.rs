@@ -52,10 +52,9 @@ pub struct Rules(Vec<Rule>);
 /// The program whose write access is restricted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Program {
-    /// kubeadm. It must not write to any protected path of the class `sealed`.
+    /// kubeadm. It must not write to paths with the protection class `sealed`.
     Kubeadm,
-    /// The package manager. It is allowed to install files in some of the protected paths that have
-    /// the protection class `sealed`.
+    /// The package manager. It may install files in some protected paths of the class `sealed`.
     PackageManager,
 }
 
@@ -328,7 +327,7 @@ mod tests {
     /// `/etc/default/kubelet`.
     // Invariant: PROTECT-5
     #[test]
-    fn sealed_paths_are_read_only_for_kubeadm() {
+    fn kubeadm_cannot_write_to_protected_paths_of_the_class_sealed() {
         let rules = read(None, &[("a.conf", "/srv\nlive /srv/spool\n")]).unwrap();
         let layout = Layout { root: "/node".into(), state_dir: "/node/var/lib/liftlock".into() };
         let kubeadm = rules.bounds(Program::Kubeadm, &layout, limits());

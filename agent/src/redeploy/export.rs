@@ -22,9 +22,9 @@ use crate::host::trees::{Depth, Kind, Name, Place, Survey, Tree};
 use crate::protect::pack::Pack;
 use crate::protect::rules::{REDEPLOY, Rules};
 
-/// Two paths that the agent always saves before the node's system is replaced. The first is the
-/// agent's configuration folder. The second is a file of the hosting platform Jelastic. It lists
-/// the paths that must survive the replacement.
+/// The agent always saves these two paths before the node's operating system is replaced. The first
+/// is the agent's configuration folder. The second is a file in which the hosting platform Jelastic
+/// lists the paths to keep.
 const OURS: [&str; 2] = ["/etc/liftlock", REDEPLOY];
 
 /// The extra space that an export needs for its index, in bytes.

@@ -31,14 +31,14 @@ const FENCE: &str = "fence";
 /// The name of the journals' folder, which is inside the agent's state folder.
 const JOURNALS: &str = "journal";
 
-/// The suffix for files that the import renames. The new system may already have a file of another
-/// type at the path of a saved file. The import then renames the existing file to
+/// The suffix for files that the import renames. An existing file is in the way if it has the same
+/// path as a saved file but a different type. The import renames such a file to
 /// `.NAME.liftlock-found`.
 const FOUND: &str = ".liftlock-found";
 
-/// Proof that this node's operating system is freshly installed, so that restoring the saved files
-/// cannot overwrite newer data. The system counts as fresh if it has no record of the lease that
-/// saved the files, and no record of a newer lease.
+/// Proof that this node's operating system is freshly installed. On a fresh system, an import
+/// cannot overwrite newer data. The system counts as fresh if it has seen neither the export's
+/// lease nor a newer lease.
 struct Bare(());
 
 impl Clearance for Bare {}
@@ -68,13 +68,12 @@ pub enum ImportError {
     /// The folder for saved files is missing. So the agent cannot tell whether any files were saved
     /// before the host's system was replaced.
     #[error(
-        "the folder {0} is missing, so the agent cannot tell whether any files were saved before this \
-         node's operating system was replaced. Nothing was changed; mount the folder, then run `systemctl \
-         start liftlock-agent`, which also restores the saved files"
+        "the folder {0} is missing. Without it, the agent cannot tell whether this node saved files \
+         before its operating system was replaced. Nothing was changed. Mount the folder. Then run \
+         `systemctl start liftlock-agent` to restore any saved files and start the agent"
     )]
     NoStore(Utf8PathBuf),
-    /// The folder contains files that other nodes have saved, but no files that this node has
-    /// saved.
+    /// The folder contains saved files of other nodes, but none of this node.
     #[error(
         "the folder {store} contains files saved by {others}, but no files saved by {node}. Nothing was \
          changed. If this machine is {node}, find the folder that contains its saved files, and mount \
@@ -112,9 +111,9 @@ pub enum ImportError {
     Distrusted(String),
     /// Data that should have survived the replacement of the node's system is missing.
     #[error(
-        "{0} should have survived the replacement of the operating system but is missing or empty. \
-         Nothing was changed; mount this path, then run `systemctl start liftlock-agent`, which also \
-         restores the saved files"
+        "{0} is missing or empty, but it should have survived the replacement of the operating system. \
+         Nothing was changed. Mount this path. Then run `systemctl start liftlock-agent` to restore the \
+         saved files and start the agent"
     )]
     NotKept(Utf8PathBuf),
     /// The content of a file in the export is damaged or missing.
@@ -155,9 +154,9 @@ pub async fn import(
     }
     let Some(export) = whole.iter().rfind(|export| export.node == *node) else {
         let others: Vec<&str> = whole.iter().map(|export| export.node.as_str()).collect();
-        // The folder `store` has no export of this node. This is an error only if the operating
-        // system is newly installed and the folder contains exports of other nodes. If the node has
-        // a stored fencing token, its system has already had a lease and is not new.
+        // The folder `store` has no export of this node. That is an error only if two conditions
+        // hold: the folder contains exports of other nodes, and the operating system is newly
+        // installed. A stored fencing token proves that the system is not new.
         if others.is_empty() || fence.is_some() {
             return Ok(Imported::Nothing(format!("the folder {store} contains no saved files of {node}")));
         }
@@ -197,12 +196,11 @@ pub async fn import(
     Import { host, export, index: &index, key, by: Bare(()) }.all().await
 }
 
-/// Checks whether the node's current system knows the export's lease or a newer lease. The export's
-/// lease is the one under which the files were exported. A system that knows such a lease is not
-/// newly installed.
+/// Checks whether the node's current system has seen the lease that made the export, or a newer
+/// lease. If so, the system is not newly installed.
 ///
 /// `fence` is the content of the fencing token file. If that file is missing or damaged, the
-/// function searches the journals for such a lease.
+/// function searches the journals instead.
 ///
 /// If the token file is missing, an open journal of the export's lease does not count. An
 /// interrupted import may have restored that journal without writing the token file.
@@ -319,7 +317,7 @@ impl Import<'_> {
         let root = Record::path(&self.host.layout);
         let json = serde_json::to_vec(&record)
             .map_err(|error| HostError::Malformed { what: root.to_string(), why: error.to_string() })?;
-        // The file is in the agent's state folder, so it gets the same owner as this folder.
+        // Give the file the same owner as its parent, the agent's state folder.
         let folders = self.index.trees.iter().filter_map(|exported| {
             let below = root.parent()?.strip_prefix(self.host.layout.at(exported.path.as_str())).ok()?;
             exported.tree.entry(&below.as_str().into())
@@ -341,8 +339,8 @@ impl Import<'_> {
         }
     }
 
-    /// Moves the file or folder at `place` aside if its file type differs from that of `entry`, the
-    /// saved entry that will replace it. Returns whether something was moved.
+    /// Prepares `place` for the saved `entry`. If `place` contains something of a different file
+    /// type, this function moves it aside. Returns whether something was moved.
     async fn gave_way(&self, place: &Place, entry: &Entry) -> HostResult<bool> {
         let path = place.display();
         let there = self.host.trees.survey(Survey::at(&*path)).await?.root;

@@ -87,7 +87,7 @@ impl TryFrom<Words> for Replacement {
 }
 
 impl Replacement {
-    /// The path at which this machine finds the folder for the exported data.
+    /// The path of the export folder on this machine.
     pub fn store(&self, layout: &Layout) -> Utf8PathBuf {
         layout.at(self.store.as_str())
     }
@@ -97,10 +97,12 @@ impl Replacement {
         self.keeps.iter().any(|kept| path.starts_with(kept))
     }
 
-    /// Whether `path` survives the replacement of the system. A path survives if `keeps` lists the
-    /// path or one of its ancestor folders. A path also survives if it is on the same mount as the
-    /// node's saved files, unless that mount is the root file system. `path` is absolute, and is
-    /// not prefixed with the root folder of a simulated node.
+    /// Whether `path` survives when the operating system is replaced. It survives in two cases:
+    ///
+    /// - `keeps` lists the path or a folder above it.
+    /// - The path shares a mount with the node's saved files. The root file system does not count.
+    ///
+    /// `path` is absolute. It does not include the root folder of a simulated node.
     pub async fn outlives(&self, host: &Host, path: &Utf8Path) -> HostResult<bool> {
         if self.keeps(path) {
             return Ok(true);
@@ -227,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn redeploy_settings_require_only_the_keys_command_and_store() {
+    fn redeploy_section_has_only_two_required_keys() {
         let text =
             "command = ['/usr/local/sbin/replace-system', '--all']\nstore = '/mnt/persistent/liftlock/'\n";
         let replacement = read(text).unwrap();

@@ -10,8 +10,8 @@ use super::{index, key};
 use crate::host::idle::Idle;
 use crate::host::{Host, HostResult};
 
-/// The folder in which a node saves its data before its system is replaced. This folder is inside
-/// the store folder, which holds all exports. The saved data may be incomplete.
+/// One export: a folder with the data that a node saves before its operating system is replaced.
+/// The data may be incomplete. All exports are subfolders of the store folder.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Export {
     /// The node whose system was exported.
@@ -23,8 +23,8 @@ pub struct Export {
 }
 
 impl Export {
-    /// Returns the `Export` for the files that `node` saves during the lease `token`. The export's
-    /// folder is inside the folder `store`.
+    /// Returns the `Export` that holds the saved files of `node`. `token` is the fencing token of
+    /// the lease in which they are saved. The export's folder is inside the folder `store`.
     pub fn of(store: &Utf8Path, node: &NodeName, token: FencingToken) -> Self {
         Self { node: node.clone(), token, folder: store.join(format!("{node}-{token}")) }
     }
@@ -43,8 +43,8 @@ impl Export {
     }
 }
 
-/// Lists the saved files (exports) that any node has written to the folder `store`. The oldest
-/// export comes first.
+/// Lists the exports of all nodes in the folder `store`, oldest first. An export holds the files
+/// that a node saved for a redeploy.
 pub async fn exports(host: &Host, store: &Utf8Path) -> HostResult<Vec<Export>> {
     let names = host.files.list(store).await?;
     let mut exports: Vec<Export> = names.iter().filter_map(|name| Export::parse(store, name)).collect();

@@ -174,7 +174,7 @@ async fn restored_files_keep_their_metadata() {
 }
 
 #[tokio::test]
-async fn redeploy_saves_identical_files_only_once_in_a_private_folder() {
+async fn redeploy_export_is_private_and_deduplicated() {
     let bench = Bench::new();
     bench.put("data/one", &"x".repeat(100_000));
     bench.put("data/two", &"x".repeat(100_000));
@@ -216,7 +216,7 @@ async fn restore_renames_an_existing_entry_if_it_has_the_wrong_file_type() {
 /// A folder counts as persistent if the setting `keeps` lists it.
 // Invariant: HOST-4
 #[tokio::test]
-async fn restore_after_a_redeploy_fails_if_a_persistent_folder_has_lost_its_content() {
+async fn import_after_a_redeploy_fails_if_a_persistent_folder_was_emptied() {
     let mut bench = Bench::new();
     for (kept, inside) in [("var/lib/etcd", "var/lib/etcd/db"), ("data/large", "data/large/file")] {
         fs::create_dir_all(bench.at(kept)).unwrap();
@@ -289,7 +289,7 @@ async fn kubelet_cannot_start_before_all_saved_files_are_restored() {
 }
 
 #[tokio::test]
-async fn redeploy_ignores_unknown_files_and_incomplete_copies_when_it_restores_saved_files() {
+async fn import_ignores_unknown_files_and_incomplete_exports() {
     let bench = Bench::new();
     bench.put("data/one", "content");
     bench.export().await;
@@ -301,7 +301,7 @@ async fn redeploy_ignores_unknown_files_and_incomplete_copies_when_it_restores_s
 }
 
 #[tokio::test]
-async fn import_that_finds_no_files_for_its_node_fails_only_on_a_newly_installed_system() {
+async fn only_a_new_system_treats_a_missing_export_as_an_error() {
     let bench = Bench::new();
     bench.export().await;
     let store = bench.replacement.store(&bench.host.layout);
@@ -365,7 +365,7 @@ async fn encrypted_saved_files_can_be_read_only_with_the_right_key() {
 /// The attacker who forges the saved files knows the public key, and can compute every checksum.
 // Invariant: HOST-8
 #[tokio::test]
-async fn redeploy_refuses_to_restore_forged_files_if_the_node_has_an_encryption_key() {
+async fn node_with_an_encryption_key_refuses_to_import_forged_files() {
     let mut bench = Bench::new();
     bench.put("root/authorized_keys", "the forger's key");
     let folder = bench.export().await;

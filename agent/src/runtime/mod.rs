@@ -238,8 +238,8 @@ fn transient(status: &Status) -> bool {
 fn in_our_words(container: &Container, images: &[Image]) -> RunningContainer {
     let label = |key: &str| container.labels.get(key).cloned().unwrap_or_default();
     let asked_for = container.image.as_ref().map(|image| image.image.clone()).unwrap_or_default();
-    // containerd refers to a container's image by its id, and CRI-O refers to it by a digest. Both
-    // do so even if the pod requested the image by a tag.
+    // containerd identifies a container's image by the image id. CRI-O uses a digest. Neither uses
+    // the tag, even if the pod specifies one.
     let is_it = |image: &&Image| {
         let names = || std::iter::once(&image.id).chain(&image.repo_digests);
         names().any(|name| *name == container.image_ref || *name == asked_for)

@@ -53,8 +53,8 @@ pub(crate) enum Refused {
     )]
     OtherCluster { signed: String, own: String },
     #[error(
-        "this node refuses to run `kubeadm reset`, because the coordinator's order lacks {0} before the \
-         reset. Check who has access to the coordinator's machine"
+        "this node refuses to run `kubeadm reset`: {0} must come first, but the coordinator did not order \
+         one. Check who has access to the coordinator's machine"
     )]
     BareReset(&'static str),
     #[error("the key of the joining machine is invalid: {0}")]
@@ -109,9 +109,9 @@ pub(crate) async fn preparations(
     Ok(share.package_digests)
 }
 
-/// Checks whether this node may run a lease. The check happens before the lease's first step
-/// starts. Also stores the signed lease and the cluster's CA, so that the agent can check later
-/// orders against both.
+/// Checks whether this node may run the steps of a lease. The agent calls this function before the
+/// first step. The function also stores the signed lease and the cluster's CA. The agent checks
+/// later orders against both.
 pub(crate) async fn lease(
     place: &Workplace,
     journals: &Journals,
@@ -206,11 +206,11 @@ async fn signed_lease(
     Ok(Last { token: lease.token, share, is_rollback, is_done: is_done && !is_rollback })
 }
 
-/// Parses `approval`. Returns the node's part of the signed plan, and the signatures. The caller
+/// Parses `approval`. Returns the signatures and this node's part of the signed plan. The caller
 /// must check the signatures.
 ///
-/// Fails if the part is for a node other than `node`, or for another cluster. Also fails if the
-/// node's last signed lease had a newer part.
+/// Fails if that part names a different node or cluster. Also fails if the node has already
+/// accepted a lease with a newer part.
 async fn open(
     place: &Workplace,
     node: &NodeName,

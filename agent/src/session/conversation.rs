@@ -214,9 +214,9 @@ impl Agent {
                 talk.renew_at = self.place.host.clock.monotonic();
             }
             Order::LeaseRenewed(renewed) => {
-                // The coordinator answers renewal requests in the order in which they were sent. So
-                // this answer belongs to the oldest unanswered request that has the answer's
-                // fencing token. Unanswered requests for earlier leases are dropped.
+                // The coordinator answers renewal requests in order. So match this answer with the
+                // oldest pending request that has the same fencing token. Drop pending requests for
+                // earlier leases.
                 let token = FencingToken(renewed.fencing_token);
                 while let Some((asked, sent)) = talk.renewals.pop_front() {
                     if asked == token {

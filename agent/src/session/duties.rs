@@ -60,8 +60,7 @@ pub struct Workplace {
     pub steps: Arc<LeasedSteps>,
     /// Finds the code that runs a preparation step, such as a download.
     pub preparations: Arc<PreparationTable>,
-    /// Starts background tasks. They run concurrently with the agent's session with the
-    /// coordinator.
+    /// Starts background tasks. The tasks run concurrently with the coordinator session.
     pub tasks: Arc<dyn Tasks>,
     /// How the agent reaches the coordinator.
     pub line: Arc<dyn Line>,
@@ -288,9 +287,9 @@ impl Duties {
         }
     }
 
-    /// Starts a new session with the coordinator. The agent still sends the facts that were
-    /// requested in the previous session, but they no longer count as the answer to a request. The
-    /// agent also sends its step reports again, because the coordinator may have missed them.
+    /// Starts a new session with the coordinator. The agent still sends facts that the previous
+    /// session requested, but does not mark them as an answer. It also resends its step reports,
+    /// because the coordinator may have missed them.
     pub(crate) fn of_another_session(&mut self) {
         self.inquiry.of_another_session();
         self.outbox.forget_what_facts_answer();
@@ -673,8 +672,8 @@ async fn carry_out(fence: &Mutex<Fence>, journals: &Journals, mut header: Header
     }
 }
 
-/// Creates the result of a lease whose end is not recorded in any journal. `failure` says why the
-/// lease failed, or is `None` if there was nothing to do.
+/// Creates the result of a lease. Used if no journal records the end of this lease. `failure` says
+/// why the lease failed, or is `None` if there was nothing to do.
 fn not_run(failure: Option<String>) -> End {
     End { failure, lease_ms: 0, spent: Spent::default(), blocked: false }
 }

@@ -36,13 +36,12 @@ use crate::session::duties::Workplace;
 use crate::session::inquiry::ToLog;
 use crate::session::tasks::{Task, TaskFailed};
 
-/// The maximum number of questions from operators that the agent answers at the same time. For each
-/// answer, the agent may have to read a whole disk.
+/// The maximum number of operator questions that the agent answers at the same time. A single
+/// answer may require reading a whole disk.
 const AT_ONCE: usize = 4;
 
-/// The maximum size, in bytes, of the message that describes the cluster's workloads. The limit is
-/// needed because a coordinator from Liftlock's first release accepts at most 1 MiB in a message
-/// from an agent.
+/// The maximum size of the workload description that the agent sends, in bytes. In Liftlock's first
+/// release, the coordinator accepts at most 1 MiB per message from an agent.
 const LARGEST_DESCRIPTION: usize = 1000 * 1024;
 
 /// The tasks that are computing answers to operators' questions, each with the number of its
@@ -69,10 +68,12 @@ enum NoReply {
 pub(crate) type Idleness = Result<Idle, String>;
 
 impl Questions {
-    /// Starts to answer a question. An unknown question is refused with a reason. If answering
-    /// would change the node or the cluster, this method first calls `idle` to check that the agent
-    /// is not working under a lease. `lease` is the fencing token of the current lease, or 0 if
-    /// there is none.
+    /// Starts to answer a question. An unknown question is refused with a reason.
+    ///
+    /// Some questions change the node or the cluster. For these, this method first calls `idle` to
+    /// check that no lease is running.
+    ///
+    /// `lease` is the fencing token of the current lease, or 0 if there is none.
     pub(crate) fn ask(
         &mut self,
         place: &Workplace,

@@ -215,8 +215,8 @@ struct Node {
     /// While the test holds this lock, the fake step cannot finish.
     hold: Arc<tokio::sync::Mutex<()>>,
     permitted: Arc<Mutex<Vec<bool>>>,
-    /// This lock simulates a command that still runs from before the agent's restart. The command
-    /// ends when the test releases the lock.
+    /// This lock simulates a command that was started before the agent restarted and is still
+    /// running. The command ends when the test releases the lock.
     command: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -425,8 +425,8 @@ async fn leased() -> (Bench, Running, Stream, OwnedMutexGuard<()>) {
 async fn restarted() -> (Bench, Running, Stream, v1::Hello, OwnedMutexGuard<()>) {
     let (mut bench, agent, _stream, held) = leased().await;
     agent.stop().await;
-    // The stopped agent's engine still exists, because it runs in the test's process. The engine's
-    // step is still blocked on the old `bench.node`, so the new agent needs a fresh one.
+    // The stopped agent's engine still exists in the test's process, and is blocked in a step on
+    // `bench.node`. So give the new agent a new `Node`.
     bench.node = Node::default();
     let agent = bench.start().await;
     let (stream, hello) = bench.connected().await;
@@ -634,7 +634,7 @@ async fn step_report_contains_the_time_of_the_event_and_the_time_of_sending() {
 }
 
 #[tokio::test]
-async fn new_lease_does_not_start_until_the_running_step_of_the_previous_lease_has_stopped() {
+async fn new_lease_waits_for_the_previous_step_to_stop() {
     let (bench, agent, mut stream, held) = leased().await;
     stream.tell(long_grant(8)).await;
     stream.errors().await;

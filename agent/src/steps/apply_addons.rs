@@ -241,9 +241,9 @@ async fn wait_for(cx: &Context, name: &ObjectName) -> Result<(), StepFailure> {
     cx.timed(TimeSpent::Wait, waiting).await
 }
 
-/// Deletes an object that Liftlock has applied. Keeps the object if its uid is in the list of
-/// exceptions, `but`. Some kinds, such as Namespaces, are never deleted: deleting them could also
-/// delete objects that Liftlock did not create.
+/// Deletes an object that Liftlock has applied, unless its uid is listed in the parameter `but`.
+/// Namespaces and some other kinds are never deleted. Deleting them could also delete objects that
+/// Liftlock did not create.
 async fn delete(cx: &Context, name: &ObjectName, but: &[String]) -> Result<(), StepFailure> {
     let Some(resource) = resource(cx, name).await? else { return Ok(()) };
     let found = patiently(cx, || cx.host.objects.object(&resource, name)).await?;

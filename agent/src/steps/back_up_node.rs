@@ -192,8 +192,8 @@ impl StepRunner for BackUpNode {
     async fn run(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
         let folder = chosen_folder(cx, pre)?;
         folder.create(cx).await?;
-        // First write the path of the container runtime's socket to the Node object. The next calls
-        // run kubeadm, which may need this path.
+        // First record the container runtime's socket path in the Node object. The next calls run
+        // kubeadm, which may need this path.
         kubelet::name_runtime(cx).await?;
         // Run these in parallel: the disk, the API and the package manager do not depend on each
         // other.

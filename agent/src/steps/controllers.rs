@@ -61,21 +61,21 @@ async fn led_within(cx: &Context, limit: Duration) -> HostResult<()> {
     cx.timed(TimeSpent::Wait, try_join_all(leaders)).await.map(drop)
 }
 
-/// The largest cluster, in nodes, in which a drain of only `kube-system` pods waits for the new
-/// kube-proxy pods. Most drains of control planes evict only `kube-system` pods. Drains that evict
-/// other pods use the higher limit [`FEW_NODES`].
+/// A drain that evicts only `kube-system` pods waits for the new kube-proxy pods only if the
+/// cluster has at most this many nodes. Most drains of control planes are of this kind. All other
+/// drains use the higher limit [`FEW_NODES`].
 ///
-/// Waiting for kube-proxy matters less for pods in `kube-system`: the important pods there have a
-/// second replica, and DNS clients retry.
+/// The wait matters less in `kube-system`: the important pods there have a second replica, and DNS
+/// clients retry.
 const FEW_NODES_WITHOUT_APPS: u32 = 3;
 
 /// How long the new kube-proxy of one node may take to start. A 1.20 kubelet may delay the start by
 /// a minute, because it deletes the old pod only at its next garbage collection of sandboxes.
 const KUBE_PROXY: Duration = Duration::from_mins(1);
 
-/// A drain may wait for the new kube-proxy pods. This function returns the largest number of nodes
-/// in a cluster for which the drain waits, and the timeout of the wait. `going` lists the pods that
-/// the drain evicts.
+/// Returns two limits for a drain's wait for the new kube-proxy pods. The first is a number of
+/// nodes: in a larger cluster, the drain does not wait. The second is the timeout. `going` lists
+/// the pods that the drain evicts.
 fn patience(going: &[PodState]) -> (u32, Duration) {
     let apps = going.iter().any(|pod| pod.namespace != "kube-system");
     let few = if apps { FEW_NODES } else { FEW_NODES_WITHOUT_APPS };
@@ -117,7 +117,7 @@ mod tests {
 
     // Invariant: DRAIN-4
     #[test]
-    fn drain_has_a_longer_timeout_for_kube_proxy_if_it_must_evict_pods_outside_kube_system() {
+    fn drain_waits_longer_for_kube_proxy_when_it_evicts_application_pods() {
         let pod = |namespace: &str| PodState { namespace: namespace.to_owned(), ..PodState::default() };
         assert_eq!(patience(&[pod("kube-system")]), (3, Duration::from_mins(4)));
         assert_eq!(patience(&[pod("kube-system"), pod("shop")]), (10, Duration::from_mins(11)));

@@ -144,8 +144,8 @@ fn one_minor_apart(members: &[EtcdMember]) -> Result<(), StepFailure> {
     }
     let all: Vec<&str> = versions.iter().map(|(_, _, version)| *version).collect();
     Err(StepFailure::Refused(format!(
-        "etcd's members run these versions: {}. Liftlock allows at most two etcd versions, and they may \
-         differ by at most one minor version. Upgrade all members to the same version first",
+        "etcd's members run these versions: {}. Liftlock allows at most two versions, no more than one \
+         minor version apart. Upgrade all members to the same version first",
         all.join(", ")
     )))
 }

@@ -115,8 +115,8 @@ impl StepRunner for EtcdSnapshot {
         Ok(chosen_folder(cx, pre)?.close(cx).await?)
     }
 
-    /// Retrying this step is safe, because the upgrade has not changed the node yet. However, the
-    /// engine does not retry the step if the snapshot has failed its verification.
+    /// Retrying this step is safe, because the upgrade has not changed the node yet. But if the
+    /// snapshot fails verification, the engine does not retry.
     fn policy(&self) -> StepPolicy {
         StepPolicy { attempts: 3, ..StepPolicy::default() }
     }

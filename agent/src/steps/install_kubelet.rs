@@ -30,8 +30,8 @@ impl StepRunner for InstallKubelet {
     /// Rolls the kubelet back: reinstalls the earlier packages, restores the kubelet's files, and
     /// restarts the kubelet. Then waits until the Node is Ready and the static pods run.
     ///
-    /// This work cannot be left to the undo of `restart-kubelet`. Steps are undone in reverse
-    /// order, so that undo runs before the earlier kubelet is reinstalled.
+    /// The step `restart-kubelet` cannot do this work. Steps are undone in reverse order, so
+    /// `restart-kubelet` is undone before the earlier kubelet is reinstalled.
     async fn undo(&self, cx: &Context, pre: &PreState) -> Result<(), StepFailure> {
         let backup = Backup::original(cx).await?;
         let before: PackageState = serde_json::from_value(pre.clone())?;
@@ -40,9 +40,8 @@ impl StepRunner for InstallKubelet {
         let earlier = before.installed.get("kubelet").and_then(|version| kubernetes_version(version));
         let Some(earlier) = earlier else { return Ok(()) };
         // Restart the kubelet even if it already runs the earlier version. A previous agent process
-        // may have started to restart the kubelet, and may have stopped before that restart was
-        // complete. In that case, `kubelet::restart` waits for that restart, and then removes the
-        // systemd unit of the restart command.
+        // may have left a restart unfinished. In that case, `kubelet::restart` waits until that
+        // restart ends, and then removes the systemd unit of the restart command.
         kubelet::restart(cx).await?;
         kubelet::wait_until_ready(cx, Some(earlier)).await?;
         if static_pods::are_here(cx).await? {

@@ -34,9 +34,13 @@ pub(super) struct InstallPackages {
 
 #[async_trait]
 impl StepRunner for InstallPackages {
-    /// The step is done if all packages have the target version, the installed program reports this
-    /// version, and the set of held packages is unchanged. If the step is only partly done, this
-    /// method logs the reason, because the return value has no field for a reason.
+    /// The step is done if all of these conditions hold:
+    /// - All packages have the target version.
+    /// - The installed program reports this version.
+    /// - The set of held packages is unchanged.
+    ///
+    /// If the step is only partly done, this method logs why. The return value has no field for a
+    /// reason.
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         let version = self.version;
         let now = cx.timed(TimeSpent::Child, PackageState::now(&cx.host)).await?;

@@ -15,14 +15,14 @@ use crate::host::{HostError, HostResult, Limits, Replicas};
 use crate::places;
 use crate::protect::rules::{Program, Rules};
 
-/// The time limits of a kubeadm command. `silence` limits how long kubeadm may print nothing. This
-/// limit is needed because kubeadm waits forever, without output, if `CoreDNS` does not become
-/// ready. `silence` is longer than five minutes, because a healthy kubeadm may print nothing for
-/// five minutes while it waits for a static pod to change (`UpgradeManifestTimeout`).
+/// The time limits of a kubeadm command. `silence` is the longest allowed time without output. This
+/// limit is needed because kubeadm silently waits forever if `CoreDNS` does not become ready. The
+/// limit is more than five minutes, because a healthy kubeadm can be silent for that long. This
+/// happens while it waits for a static pod to change (`UpgradeManifestTimeout`).
 const LIMITS: Limits = Limits { time: Duration::from_mins(30), silence: Duration::from_mins(6) };
 
-/// How the engine retries a step that runs kubeadm. The pause is short, because each retry begins
-/// by waiting until the node has recovered from the failed attempt.
+/// The retry policy for steps that run kubeadm. A short pause is enough, because each retry first
+/// waits for the node to recover.
 pub(super) const RETRY: StepPolicy = StepPolicy { attempts: 2, pause: Duration::from_secs(1) };
 
 /// The disk space in bytes that kubeadm needs in addition to its copy of etcd's data. This space

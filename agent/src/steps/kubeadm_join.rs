@@ -154,10 +154,9 @@ impl StepRunner for KubeadmJoin {
 
     async fn capture(&self, cx: &Context) -> Result<PreState, StepFailure> {
         if has_cluster_files(cx).await? {
-            // The error message below suggests a command that resets the machine. If etcd's
-            // manifest is missing, kubeadm has not installed etcd here. In that case, any etcd data
-            // on the machine belongs to an unrelated etcd, and the command must not delete this
-            // data.
+            // The error message below suggests a command to reset the machine. That command must
+            // not delete the data of an unrelated etcd. If etcd's manifest is missing, kubeadm has
+            // not installed etcd here, so any etcd data is unrelated.
             let has_member = cx.host.files.exists(&cx.host.layout.manifests().join("etcd.yaml")).await?;
             let role = if has_member { Role::ControlPlane } else { Role::Worker };
             return Err(StepFailure::Refused(format!(

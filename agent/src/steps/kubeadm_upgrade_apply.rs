@@ -60,10 +60,10 @@ impl StepRunner for KubeadmUpgradeApply {
         })
     }
 
-    /// Records which ways of speeding up kubeadm the agent's configuration allows, and nothing
-    /// else. The step saves no files for a rollback, because the node's backup already contains
-    /// everything that kubeadm changes. If the step is retried under another lease, it uses the
-    /// same backup.
+    /// Records only which speed-ups for kubeadm are enabled in the agent's configuration.
+    ///
+    /// The step saves no files for a rollback, because the node's backup already contains
+    /// everything that kubeadm changes. A retry under another lease uses the same backup.
     async fn capture(&self, cx: &Context) -> Result<PreState, StepFailure> {
         shortcuts::capture(cx)
     }
@@ -137,8 +137,8 @@ impl StepRunner for KubeadmUpgradeApply {
     }
 }
 
-/// Whether the cluster's rollback to the version `earlier` has already begun, in a previous attempt
-/// to undo this step.
+/// Whether a previous call of `undo` has already begun to roll the cluster back to the version
+/// `earlier`.
 async fn going_back(cx: &Context, earlier: KubernetesVersion) -> HostResult<bool> {
     Ok(Mark::read(cx).await?.is_some_and(|mark| mark.version == earlier))
 }

@@ -62,9 +62,9 @@ impl StepRunner for ControlPlane {
         control_plane::observe(cx, self.0.version).await
     }
 
-    /// Records which optimisations (`Shortcuts`) the agent may use to speed up kubeadm, according
-    /// to the agent's configuration. Records no files for a rollback, because the node's backup
-    /// already contains everything that kubeadm changes.
+    /// Records which optimisations for kubeadm (`Shortcuts`) the agent's configuration allows.
+    /// Saves no files for a rollback, because the node's backup already contains everything that
+    /// kubeadm changes.
     async fn capture(&self, cx: &Context) -> Result<PreState, StepFailure> {
         shortcuts::capture(cx)
     }
@@ -81,9 +81,9 @@ impl StepRunner for ControlPlane {
         control_plane::upgrade(cx, self.0.version, &self.0.command, pre).await
     }
 
-    /// Rolls back this node. Leaves kubeadm-config unchanged, because that `ConfigMap` belongs to
-    /// the whole cluster. kubeadm applies its add-ons when it upgrades the last control plane. If
-    /// this node was that control plane, the method also rolls back these add-ons.
+    /// Rolls back this node. Leaves the `ConfigMap` kubeadm-config unchanged, because it belongs to
+    /// the whole cluster. If this was the last control plane to be upgraded, kubeadm also applied
+    /// its add-ons here. Those add-ons are then rolled back too.
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         let backup = Backup::original(cx).await?;
         self.0.command.settle(cx).await?;

@@ -60,9 +60,8 @@ pub(super) async fn wait_until_ready(cx: &Context, version: Option<KubernetesVer
     cx.timed(TimeSpent::Wait, ready).await.map(drop)
 }
 
-/// The data from this node's Node object that is saved in a backup. It is only the path of the
-/// container runtime's socket. A rollback needs this copy, because kubeadm may remove the path from
-/// the Node.
+/// The part of the Node object that a backup saves: the path of the container runtime's socket. A
+/// rollback needs this copy, because kubeadm may remove the path from the Node.
 #[derive(Serialize, Deserialize)]
 struct KeptNode {
     cri_socket: Option<String>,

@@ -70,10 +70,11 @@ pub(super) async fn patches(cx: &Context, backup: &Backup) -> Result<Option<Utf8
     Ok(existing(cx, backup).await?)
 }
 
-/// Fails if kubeadm would overwrite a setting that an operator has changed since the coordinator
-/// granted the lease. Changes made before the lease are ignored. After such a failure, `liftlock
-/// retry` gives the node a new lease. The operator's change is older than the new lease, so it is
-/// ignored, and kubeadm overwrites the setting.
+/// Fails if kubeadm would overwrite an operator's new edit. An edit is new if it was made after the
+/// lease was granted.
+///
+/// After this failure, `liftlock retry` gives the node another lease. The edit then no longer
+/// counts as new, so kubeadm overwrites it.
 pub(super) async fn refuse_new_losses(cx: &Context, edited: &[EditedFile]) -> Result<(), StepFailure> {
     let known = cx.lease.known();
     if known.is_empty() {

@@ -86,10 +86,10 @@ async fn import(
     }
     let archives: Vec<&str> = archives.iter().map(|archive| archive.as_str()).collect();
     Err(StepFailure::Refused(format!(
-        "{0} does not have these images: {1}. They are also in none of the archives for {version} \
-         (SHA256SUMS lists: {2}). Put an archive with these images into the package folder (see \
-         [packages] in /etc/liftlock/agent.toml); the archive's name must end in {version}.tar. Add the \
-         archive to that folder's SHA256SUMS. Then run `liftlock retry {0}`",
+        "{0} does not have these images: {1}. No archive for {version} contains them either (SHA256SUMS \
+         lists: {2}). Put an archive with these images into the package folder (see [packages] in \
+         /etc/liftlock/agent.toml). The archive's name must end in {version}.tar. Add the archive to that \
+         folder's SHA256SUMS. Then run `liftlock retry {0}`",
         cx.node,
         missing.join(", "),
         if archives.is_empty() { "none".to_owned() } else { archives.join(", ") }

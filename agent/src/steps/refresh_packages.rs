@@ -8,9 +8,9 @@ use crate::engine::context::PrepareContext;
 use crate::engine::step::{Preparation, StepFailure};
 use crate::host::HostError;
 
-/// How long the step waits for another package manager process to finish. The step calls `refresh`
-/// repeatedly until this time has passed. A single call times out much sooner, because planning
-/// also calls `refresh` and needs an answer within a minute.
+/// How long the step waits for another package manager process to finish. During this time, the
+/// step retries `refresh`. Each call has a much shorter timeout, because `liftlock plan` also needs
+/// `refresh` and waits only a minute.
 const PATIENCE: Duration = Duration::from_mins(15);
 
 pub(super) struct RefreshPackages;

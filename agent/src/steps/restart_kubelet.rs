@@ -15,9 +15,9 @@ pub(super) struct RestartKubelet {
     pub(super) version: KubernetesVersion,
 }
 
-/// Identifies the kubelet's process by its id and its start time. The step stores both in its
-/// [`Mark`]. If the kubelet restarts after the mark is written, for example in a reboot, the step
-/// runs again.
+/// Identifies the kubelet's process by its PID and start time. The step stores both values in a
+/// [`Mark`]. If the kubelet restarts later, for example in a reboot, the mark no longer matches and
+/// the step runs again.
 fn process(state: &UnitState) -> BTreeMap<String, String> {
     [
         ("main-pid".to_owned(), state.main_pid.to_string()),

@@ -105,9 +105,8 @@ impl RunHooks {
     }
 }
 
-/// Replaces the command line in an error with `command`, which is the hook's command from the
-/// configuration. The original command line also contains the environment variables that the agent
-/// adds, and the error should not show them.
+/// Makes the error show `command`, the hook's command as it was configured. The full command line
+/// also contains the agent's extra environment variables, which the error should not show.
 fn in_its_own_words(mut error: HostError, command: &Argv) -> HostError {
     if let HostError::Command { argv, .. }
     | HostError::CommandKilled { argv, .. }

@@ -53,10 +53,9 @@ pub(super) async fn has_reconnected(cx: &Context) -> HostResult<bool> {
     Ok(time_left(cx).await?.is_zero())
 }
 
-/// Some clusters run another program instead of kube-proxy. Returns how much longer the agent must
-/// wait for that program to reconnect to the API server. The wait is measured from the most recent
-/// start of this node's etcd or API server container. A restart of the agent therefore does not
-/// restart the wait.
+/// Returns how much longer the agent must wait for a kube-proxy replacement to reconnect to the API
+/// server. The wait counts from the last start of etcd or the API server on this node. So
+/// restarting the agent does not reset the wait.
 async fn time_left(cx: &Context) -> HostResult<Duration> {
     let running = patiently(cx, || cx.host.runtime.running()).await?;
     let pods = API.map(|component| name_of(cx, component));

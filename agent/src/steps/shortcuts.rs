@@ -11,17 +11,16 @@ use crate::engine::context::Context;
 use crate::engine::step::{PreState, StepFailure};
 use crate::host::Shortcuts;
 
-/// Returns the data that a step writes to the journal before it runs kubeadm. The data lists which
-/// ways to speed up kubeadm ("shortcuts") the agent's configuration allows. No files are saved,
+/// Returns the shortcuts that the agent's configuration allows. A shortcut is a way to speed up
+/// kubeadm. A step writes the result to the journal before it runs kubeadm. No files are saved,
 /// because the backup already has everything that kubeadm changes.
 pub(super) fn capture(cx: &Context) -> Result<PreState, StepFailure> {
     Ok(serde_json::to_value(cx.host.shortcuts)?)
 }
 
-/// Waits until kubeadm has ended. Meanwhile, takes shortcuts that speed kubeadm up, such as
-/// deleting outdated mirror pods. `pre` is the state that the step saved before it ran, and says
-/// which shortcuts are allowed. If a shortcut fails, the agent only logs the error, and kubeadm
-/// takes its normal time.
+/// Waits until kubeadm has ended. Meanwhile, speeds kubeadm up with shortcuts, such as deleting
+/// outdated mirror pods. The step's saved state `pre` says which shortcuts are allowed. If a
+/// shortcut fails, the agent only logs the error, and kubeadm takes its normal time.
 pub(super) async fn taken_during<T>(
     cx: &Context,
     pre: &PreState,
@@ -35,7 +34,7 @@ pub(super) async fn taken_during<T>(
             && let Err(error) = useless_api_server::end_each_time(cx, backup).await
         {
             let text =
-                format!("cannot stop this node's API server early; this only makes kubeadm slower: {error}");
+                format!("cannot stop this node's API server early, so kubeadm will take longer: {error}");
             cx.reporter.line(cx.step, &text);
         }
     };

@@ -46,8 +46,8 @@ pub(super) async fn check(
 
 /// Checks the downloaded packages against `digests`, before any program from these packages runs.
 ///
-/// `all` lists the steps that prepare the node. `step` is the one of these steps that has just
-/// ended. Does nothing if `step` is not `fetch-packages`, or if `digests` is empty.
+/// `all` lists the steps that prepare the node. `step` is the step that has just ended. The check
+/// is skipped if `step` is not `fetch-packages`, or if `digests` is empty.
 pub(crate) async fn after_preparation(
     host: &Host,
     step: &Step,

@@ -374,8 +374,8 @@ where
 }
 
 /// Waits until this node's own API server is ready and runs the version in its manifest. Logs a
-/// line before the wait, so that operators know what the step is waiting for if the API server does
-/// not start.
+/// line first. If the API server does not start, this line tells operators what the step is waiting
+/// for.
 pub(super) async fn wait_for_own_api_server(cx: &Context) -> Result<(), StepFailure> {
     let manifest = Manifest::read(cx, "kube-apiserver").await?;
     if let Some(version) = manifest.and_then(|manifest| manifest.version()) {

@@ -90,8 +90,8 @@ impl StepRunner for UpgradeEtcd {
 
     /// Saves only the agent's settings for speeding up kubeadm (see `shortcuts`).
     ///
-    /// A rollback needs no files from this function. It takes the manifests from the node's backup,
-    /// and reads the earlier tag of etcd's image from kubeadm-config.
+    /// This function need not save any files. A rollback takes the manifests from the node's
+    /// backup, and etcd's earlier image tag from kubeadm-config.
     async fn capture(&self, cx: &Context) -> Result<PreState, StepFailure> {
         shortcuts::capture(cx)
     }

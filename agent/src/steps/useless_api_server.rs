@@ -31,9 +31,9 @@ use crate::host::{HostResult, RunningContainer};
 const API_SERVER: &str = "kube-apiserver";
 const ETCD: &str = "etcd";
 
-/// After kubeadm has replaced the API server's manifest, the old API server has this much time to
-/// finish its requests. If its etcd has stopped, the API server gets no such time, because all its
-/// requests would fail.
+/// How long the old API server may take to finish its requests after kubeadm has replaced its
+/// manifest. This grace period is skipped if etcd has stopped, because all requests would then
+/// fail.
 const GRACE: Duration = Duration::from_secs(3);
 
 /// How long the kubelet may take to notice a new manifest through inotify. The agent waits this
@@ -119,9 +119,9 @@ pub(super) async fn end_each_time(cx: &Context, backup: &Backup) -> Result<(), S
     }
 }
 
-/// Returns the time by which the kubelet will have asked the API server to delete the old etcd's
-/// mirror pod. The kubelet checks the old etcd at intervals, and sends this request as soon as it
-/// finds that the old etcd has stopped.
+/// Returns the latest time at which the kubelet sends its deletion request for the old etcd's
+/// mirror pod. The kubelet checks the old etcd at intervals. It sends the request to the API server
+/// as soon as it finds that this etcd has stopped.
 fn asked_by(etcd_replaced: Duration, etcd_gone: Duration) -> Duration {
     let (earliest, latest) = LOOKS_AGAIN;
     let from = if etcd_gone < etcd_replaced + earliest { etcd_replaced } else { etcd_gone };
@@ -195,7 +195,7 @@ mod tests {
     /// The kubelet deletes the mirror pod of the old etcd through the API server. The agent must
     /// not stop the API server until the kubelet has sent this request.
     #[test]
-    fn agent_delays_stopping_the_api_server_so_that_the_kubelet_can_delete_the_etcd_mirror_pod() {
+    fn agent_gives_the_kubelet_time_to_delete_the_etcd_mirror_pod() {
         let at = Duration::from_secs;
         assert_eq!(asked_by(at(100), at(108)), at(115));
         assert_eq!(asked_by(at(100), at(112)), at(127), "the kubelet may have checked at 110");
@@ -205,7 +205,7 @@ mod tests {
 
     // Invariant: NODE-3
     #[test]
-    fn agent_may_stop_the_api_server_while_etcd_is_down_for_its_upgrade() {
+    fn agent_may_stop_the_api_server_while_etcd_is_being_upgraded() {
         let old = container("kube-apiserver", "kube-apiserver:v1.35.3");
         let etcd = container("etcd", "etcd:3.6.6-0");
         assert_eq!(found(true, None, &[old.clone(), etcd.clone()]), None);

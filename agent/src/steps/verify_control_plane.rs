@@ -12,7 +12,7 @@ use crate::backup::Backup;
 use crate::engine::context::{Context, TimeSpent};
 use crate::engine::step::{Observed, PreState, StepFailure, StepRunner};
 
-/// The time limit for the answer of an API server that is already running.
+/// How long an already running API server may take to answer.
 const AT_ONCE: Duration = Duration::from_secs(5);
 
 pub(super) struct VerifyControlPlane {

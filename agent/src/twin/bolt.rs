@@ -21,9 +21,8 @@ pub fn database(revision: u64, objects: &[(String, Vec<u8>)]) -> Vec<u8> {
     of_changes(revision, &changes(revision, objects))
 }
 
-/// Creates a database as [`database`] does, and then raises its revision to the value of the
-/// parameter `on`. With a real etcd, `snapshot restore --bump-revision --mark-compacted` produces
-/// such a database.
+/// Like [`database`], but then raises the database's revision to `on`. This imitates etcd's
+/// `snapshot restore --bump-revision --mark-compacted`.
 pub fn with_skipped_revisions(revision: u64, objects: &[(String, Vec<u8>)], on: u64) -> Vec<u8> {
     let mut changes = changes(revision, objects);
     changes.push((revision_key(on), Vec::new(), 0));

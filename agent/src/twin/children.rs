@@ -62,8 +62,7 @@ pub(super) fn say(line: &str) -> Op {
 }
 
 impl Op {
-    /// The name under which tests see the change that this action makes. `None` if the action
-    /// changes nothing.
+    /// Names this action's change for tests. `None` if the action changes nothing.
     fn change(&self) -> Option<String> {
         Some(match self {
             Self::Common(action) => return kubeadm::change(action),

@@ -71,7 +71,7 @@ pub struct Budget {
 pub struct Pin {
     /// The etcd image tag that the operator has set. Empty if kubeadm chooses the tag.
     pub image_tag: String,
-    /// The etcd image tag with which Liftlock has replaced the operator's tag.
+    /// The etcd image tag that Liftlock has set instead of the operator's tag.
     pub replaced_by: Option<String>,
 }
 

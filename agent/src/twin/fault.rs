@@ -52,8 +52,8 @@ pub(super) struct Faults {
 #[derive(Debug, Clone)]
 struct Armed {
     node: String,
-    /// Selects the change to the node that triggers the fault: 1 is the next change, 2 is the
-    /// change after that.
+    /// The fault is triggered by the node's `nth` change from now. The next change has the number
+    /// 1.
     nth: usize,
     fault: Fault,
 }

@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn simulated_kubeadm_creates_only_backup_files_that_the_real_kubeadm_also_creates() {
+    fn simulated_kubeadm_creates_no_extra_backup_files() {
         const TMP: &str = "/etc/kubernetes/tmp";
         let twin = cluster();
         let apply = argv::kubeadm_upgrade_apply(TO, &[]);

@@ -116,8 +116,8 @@ pub struct Machine {
     pub listed: BTreeSet<u16>,
     /// The running kubelet. `None` if it is stopped.
     pub kubelet: Option<Kubelet>,
-    /// Files that are not synced to the disk yet, each with the time at which a command wrote or
-    /// moved it.
+    /// The files that are not synced to the disk yet. Each value is the time at which a command
+    /// wrote or moved the file.
     pub unsynced: BTreeMap<String, Duration>,
     /// The containers of static pods by name.
     pub containers: BTreeMap<String, Container>,

@@ -29,10 +29,10 @@ const REMOVED_POD: Duration = Duration::from_secs(4);
 /// mirror pod, but the API server cannot delete it while etcd is down. The kubelet gives up after
 /// this time.
 const MIRROR_POD: Duration = Duration::from_secs(34);
-/// The delay before the kubelet starts a new controller-manager or scheduler. At the kubelet's
-/// first check the old container still runs, so the new container starts only at the second check.
-/// A real kubelet waits 10 to 15 s. The simulated delay is shorter, because it occurs thousands of
-/// times in the tests.
+/// The delay before the kubelet starts a new controller-manager or scheduler. The kubelet first
+/// waits for the old container to stop, and polls its state only periodically. With a real kubelet,
+/// the delay is 10 to 15 s. The simulated delay is shorter, because it occurs thousands of times in
+/// the tests.
 const SECOND_CHECK: Duration = Duration::from_secs(5);
 /// How long the mirror pod of a new API server stays in the phase `Pending`. The phase changes only
 /// after the kubelet has re-established its watch on pods. A real kubelet needs 20 to 45 s for
@@ -55,7 +55,7 @@ const EPOCH_MS: u64 = 1_795_273_207_000;
 enum Event {
     /// The kubelet checks its manifests.
     LookAtManifests(String),
-    /// The kubelet searches for unknown containers, which belong to none of its pods.
+    /// The kubelet looks for containers that belong to none of its pods.
     LookAtContainers(String),
     /// Stops a static pod's container, because the kubelet found that the pod's manifest was
     /// missing. The last field identifies the container by its creation time. If a newer container

@@ -34,7 +34,7 @@ pub struct Restored {
     /// How the restore stopped the unfinished rollout that the backup contains. `None` if the
     /// restore changed no rollout.
     pub stopped: Option<Stopped>,
-    /// Whether the restore has discarded a CA that the coordinator had before the restore.
+    /// Whether the restore has discarded one of the coordinator's existing CAs.
     pub dropped_ca: bool,
 }
 
@@ -80,19 +80,19 @@ pub fn restore(
 struct Authorities {
     ca: KeyAndCertificate,
     next: Option<KeyAndCertificate>,
-    /// Whether the restore discards a CA. True if the coordinator used a CA before the restore that
-    /// is neither `ca` nor `next`.
+    /// Whether the restore discards a CA. This happens if one of the coordinator's current CAs is
+    /// neither `ca` nor `next`.
     dropped_ca: bool,
 }
 
 impl Authorities {
-    /// Chooses the CA and the next CA for the restored state. Normally both CAs come from the
-    /// backup.
+    /// Chooses the CA and the next CA for the restored state. The next CA is the new CA of a
+    /// rotation. Normally both CAs come from the backup.
     ///
-    /// The folder `present` holds the current CA. If the backup also contains the current CA, the
-    /// restored state keeps that CA. The next CA then comes from `present`. If `present` has no
-    /// next CA, the backup's next CA is used. This keeps the progress that a CA rotation has made
-    /// since the backup.
+    /// The exception is a backup that contains the current CA, which is in the folder `present`.
+    /// The restored state then keeps the current CA. It takes the next CA from `present`, or from
+    /// the backup if `present` has none. This way, a restore does not undo the progress of a CA
+    /// rotation.
     fn choose(backup: &Backup, present: &Path, clock: &dyn Clock) -> Result<Self, FileError> {
         let (in_use, present_next) = (ca_fingerprint(present)?, rotation::intact_next_ca(present, clock)?);
         let used = [in_use.clone(), present_next.as_ref().and_then(KeyAndCertificate::fingerprint)];
@@ -234,9 +234,8 @@ mod tests {
         rotation::finish(&folder).unwrap();
         started(state.path());
         assert!(restored(&during, 4_000) == (new, None, false));
-        // This backup was made before the CA rotation started. The restore therefore cannot tell
-        // that the rotation replaced the backup's CA with the current CA, and it reinstates the
-        // backup's CA.
+        // This backup is older than the CA rotation, so the restore cannot tell that the current CA
+        // is the successor of the backup's CA. The restore therefore puts the old CA back.
         assert!(restored(&before, 5_000) == (old, None, true));
     }
 

@@ -13,8 +13,8 @@ use crate::identity::token::TokenRecord;
 use crate::store::records::{Change, Saved};
 use crate::store::{Store, StoreError};
 
-/// How many fencing tokens a restored coordinator skips, so that it uses no token twice. No
-/// coordinator grants this many leases between the time of a backup and the time of the restore.
+/// A restored coordinator skips this many fencing tokens, so that it uses no token twice. In
+/// practice, far fewer leases are granted between a backup and its restore.
 const SKIPPED_TOKENS: u64 = 1_000_000;
 
 /// If a backup contains an unfinished rollout, restoring the backup stops that rollout. This type
@@ -23,11 +23,12 @@ const SKIPPED_TOKENS: u64 = 1_000_000;
 pub enum Stopped {
     /// The rollout is paused.
     Paused(KubernetesVersion),
-    /// The rollout was already halted, for example because a node had failed. Restoring the
-    /// coordinator's backup has also paused the rollout.
+    /// The rollout had already halted, for example because a node had failed. After the restore, it
+    /// is both halted and paused.
     Halted(KubernetesVersion),
-    /// The backup was made during a rollback, so the restore has ended the rollout. Continuing the
-    /// rollback could damage nodes, because they may have been upgraded since the backup was made.
+    /// The backup was made during a rollback. Restoring this backup has ended the rollout.
+    /// Continuing the rollback would be unsafe, because nodes may have been upgraded since the
+    /// backup was made.
     Ended(KubernetesVersion),
 }
 
@@ -64,8 +65,8 @@ pub(super) fn settle(store: &dyn Store, now_ms: u64) -> Result<Option<Stopped>, 
         change.rollouts.insert(number, after);
         stopped = Some(how);
     }
-    // Revoke the join tokens that the backup lists as usable. A token is valid for only one use,
-    // and somebody may have used it since the backup was made.
+    // Revoke the join tokens that are still usable according to the backup. A token may be used
+    // only once, and somebody may have used it since the backup was made.
     let usable =
         |token: &TokenRecord| token.used_for.is_none() && !token.revoked && token.expires_at_ms > now_ms;
     let tokens = saved.tokens.iter().filter(|(_, token)| usable(token));
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn restoring_a_coordinator_backup_marks_the_rollout_as_paused_even_if_it_was_halted() {
+    fn halted_rollout_is_also_paused_when_the_coordinator_is_restored() {
         let (stopped, saved) = settled(&with(failed(Purpose::Raise)));
         assert_eq!(stopped, Some(Stopped::Halted(KubernetesVersion::new(1, 31, 2))));
         assert_eq!(saved.rollouts[&1].intent, Intent::Pause);

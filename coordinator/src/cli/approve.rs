@@ -36,8 +36,8 @@ pub(super) struct SignArgs {
     /// private key.
     #[arg(long, value_name = "KEY")]
     sign: Option<PathBuf>,
-    /// How long the signature is valid, from 1m to 90d. After it expires, the next node waits
-    /// until somebody signs again.
+    /// How long the signature is valid, from 1m to 90d. If it expires, the upgrade of the next node
+    /// waits for a new signature.
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = validity, requires = "sign")]
     valid_for: u32,
 }
@@ -207,9 +207,8 @@ impl Signer {
         Ok(ApproveRequest { terms: Some(proposal.terms.into()), signature: Some(signature.into()) })
     }
 
-    /// Signs the rollback of the current rollout. This function need not call [`review`]: the
-    /// proposal was already reviewed when an operator signed the upgrade, and agents roll back a
-    /// plan only if its upgrade was signed.
+    /// Signs the rollback of the current rollout. No [`review`] is needed here. Agents roll back
+    /// only signed upgrades, and the proposal was reviewed when the upgrade was signed.
     pub(super) async fn approve_rollback(&self, desk: &Desk, client: &mut Client) -> Result<(), CliError> {
         let answer = client.get_proposal(GetProposalRequest {}).await?.into_inner();
         self.is_among(&answer.signer_keys)?;
@@ -231,8 +230,8 @@ pub(super) fn review(proposal: &Proposal) -> Result<(), CliError> {
     }
 }
 
-/// Describes the terms that a signature covers in addition to the plans. These terms include the
-/// cluster's CA and the package digests.
+/// Describes what a signature covers besides the plans, such as the cluster's CA and the package
+/// digests.
 pub(super) fn terms(proposal: &Proposal) -> String {
     let terms = &proposal.terms;
     let mut text = format!(

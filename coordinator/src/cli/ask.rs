@@ -10,7 +10,7 @@ use crate::cli::connect::Client;
 use crate::cli::error::CliError;
 use crate::cli::output::OutputArgs;
 
-/// The options of the subcommands that do nothing but query the agent of one node.
+/// Options for subcommands that only query one node's agent.
 #[derive(Debug, Args)]
 pub struct NodeArgs {
     /// The node's name.

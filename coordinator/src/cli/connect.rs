@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn error_for_an_invalid_coordinator_address_names_the_file_that_contains_the_address() {
+    fn invalid_coordinator_address_is_reported_with_its_file_name() {
         let folder = tempfile::tempdir().unwrap();
         for part in [KEY, CERTIFICATE, CA, COORDINATOR] {
             files::write(&folder.path().join(part), "lift.example\n").unwrap();

@@ -5,7 +5,7 @@ use liftlock_proto::plan::Policy;
 
 use crate::cli::duration::parse_seconds;
 
-/// Options of every subcommand that makes a plan in which nodes are drained.
+/// Options for draining nodes. Several subcommands share them.
 #[derive(Debug, Args)]
 pub struct DrainArgs {
     /// Time limit for the drain of a node, such as 90s or 10m. If pods are left after that, the

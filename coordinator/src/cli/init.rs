@@ -112,8 +112,8 @@ async fn choose(yes: bool) -> Result<String, CliError> {
     }
     if yes || !can_ask() {
         return Err(CliError::Usage(
-            "cannot tell which name the agents should use to reach this machine: give --name NAME, such \
-             as liftlock.example"
+            "the agents need a DNS name or IP address to reach the coordinator: give --name NAME, such as \
+             liftlock.example"
                 .to_owned(),
         ));
     }

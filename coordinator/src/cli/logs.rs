@@ -32,8 +32,8 @@ pub struct LogsArgs {
     /// The node's name.
     #[arg(value_name = "NODE")]
     node: NodeName,
-    /// Show all output of this step, such as `install-kubeadm`. If several plans ran the step, the
-    /// newest plan is used [default: only the output of the last command that ran on the node].
+    /// Show all output of this step, such as `install-kubeadm`. If several plans ran the step, show
+    /// the newest plan's output [default: only the output of the node's last command].
     #[arg(long, value_name = "STEP", default_value = "", hide_default_value = true)]
     step: String,
     /// Show new output until the upgrade or rollback of the node ends. With `-o json`, each line is
@@ -143,10 +143,9 @@ impl Following<'_> {
         let view = self.source.commands().await?;
         let first = self.read.is_none();
         let newest = view.commands.last().map(|command| command.name.clone());
-        // If a command has no recorded end, it may still be running, or the agent may have failed
-        // to record the end. The closure `runs` assumes that such a command is still running only
-        // if it was started without a lease. Any other command ends with its lease at the latest,
-        // and the line after the closure checks for a lease.
+        // A command without a recorded end may still be running. But the agent may also have failed
+        // to record the end. So `runs` is true only for commands that started without a lease. All
+        // other commands end no later than their lease, and `is_at_work` checks for a lease.
         let runs = |command: &CommandView| command.ended_at.is_none() && command.fencing_token.is_none();
         let is_at_work = view.fencing_token.is_some() || view.commands.last().is_some_and(runs);
         let more = is_at_work || self.is_unfinished().await?;

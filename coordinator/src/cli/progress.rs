@@ -23,8 +23,7 @@ pub(crate) trait Display {
     }
     /// Shows a message about the connection to the coordinator.
     fn note(&mut self, text: &str) -> Result<(), CliError>;
-    /// Returns whether the display should stop following the rollout, given the rollout's current
-    /// state.
+    /// Whether the display should stop updating when the rollout reaches this state.
     fn ends_with(&self, rollout: &RolloutView) -> bool {
         rollout.is_at_rest()
     }
@@ -66,8 +65,8 @@ impl Display for Documents {
 /// the same point.
 #[derive(Default)]
 struct Alarm {
-    /// The node at which the rollout was stuck at the last check, and the time at which it became
-    /// stuck. `None` if the rollout was not stuck.
+    /// Where and since when the rollout was stuck, as of the last check: a node and a time. `None`
+    /// if the rollout was not stuck.
     reported: Option<(Option<String>, Option<Timestamp>)>,
 }
 

@@ -29,7 +29,7 @@ pub struct RestoreArgs {
     /// Print the configuration that the backup contains, and change nothing.
     #[arg(long, conflicts_with = "replace")]
     print_config: bool,
-    /// Restore only the coordinator's configuration file. If the backup is damaged, the file is not
+    /// Restore only the coordinator's configuration file. If the backup is damaged, nothing is
     /// changed.
     #[arg(long, conflicts_with_all = ["replace", "print_config"])]
     write_config: bool,

@@ -73,10 +73,9 @@ struct PolicyArgs {
     /// `w3=force` applies only to the worker w3. Repeatable. [default: pause]
     #[arg(long, help_heading = "Policy", value_name = "[NODE=]WHAT")]
     on_blocked: Vec<BlockedWord>,
-    /// All control planes that the cluster will have after the upgrade. The number of control
-    /// planes cannot change. Liftlock first upgrades the current control planes. Then it replaces
-    /// those that are not in this list with the new machines in the list, one at a time. [default:
-    /// the current control planes]
+    /// All control planes that the cluster will have after the upgrade. Their number cannot change.
+    /// Liftlock first upgrades the current control planes. Then the listed new machines replace the
+    /// unlisted control planes, one at a time. [default: the current control planes]
     #[arg(long, help_heading = "Control planes", value_name = "NODE,…", value_delimiter = ',')]
     control_planes: Vec<String>,
     /// How many workers may be unavailable at once, such as 2 or 20%. Workers in different zones
@@ -245,7 +244,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_command_line_policy_option_has_a_matching_field_in_the_upgrade_plan_schema() {
+    fn every_policy_option_has_a_field_in_the_upgradeplan_schema() {
         let command = PolicyArgs::augment_args(Command::new(""));
         for option in command.get_arguments().filter_map(clap::Arg::get_long) {
             assert!(field_for(&format!("--{option}")).is_some(), "--{option} has no entry in FIELDS");

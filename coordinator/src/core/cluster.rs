@@ -74,8 +74,8 @@ pub struct ClusterFindings {
     pub extra_arguments: Fact<Vec<ExtraArgument>>,
     /// The etcd release that kubeadm-config sets.
     pub etcd_pin: Fact<EtcdPin>,
-    /// The number of stored objects of each resource kind that a Kubernetes release removes
-    /// permanently. One such kind is `podsecuritypolicies.policy`.
+    /// Some Kubernetes releases remove a resource kind permanently, such as
+    /// `podsecuritypolicies.policy`. This field counts the stored objects of each such kind.
     pub stored: Fact<Vec<StoredKind>>,
     /// Whether the API server admits new pods; `None` if the agent does not check this.
     pub admission: Option<Fact<Admission>>,
@@ -134,8 +134,8 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// Returns the first part of an [`etcdctl()`] command line. The command runs in the pod of an
-    /// etcd member. This member has reported its version and is not a learner.
+    /// Returns the first part of an [`etcdctl()`] command line. The command runs in the pod of a
+    /// voting etcd member whose version is known.
     pub(super) fn etcdctl(&self) -> String {
         let member = self.members.iter().find(|member| !member.version.is_empty() && !member.learner);
         etcdctl(member.map_or("CONTROL-PLANE", |member| member.name.as_str()), &self.certificates)
@@ -441,8 +441,8 @@ pub enum Addons {
     },
 }
 
-/// The command that replaces a node's whole operating system. If the command cannot run now, this
-/// struct also says why.
+/// The command that replaces a node's whole operating system, and any reason why this command
+/// cannot run now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Redeploy {
     /// The command that replaces the operating system, from the agent's configuration.

@@ -50,7 +50,7 @@ impl<T> Joined<T> {
     }
 }
 
-/// Merges messages that have the same kind and the same text, apart from the node name.
+/// Merges messages of the same kind if they differ only in the node name.
 pub(super) fn joined<T: Ord + Clone>(
     messages: impl IntoIterator<Item = (Option<NodeName>, String, T)>,
 ) -> Vec<Joined<T>> {

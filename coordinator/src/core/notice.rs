@@ -32,7 +32,7 @@ named! {
     }
 }
 
-/// The information that is needed to choose the notifications about the newest rollout.
+/// The state of the newest rollout. It determines which notifications are sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Situation {
     /// The time at which the rollout started, in milliseconds since the Unix epoch. No two rollouts

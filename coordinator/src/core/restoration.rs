@@ -20,9 +20,9 @@ use liftlock_proto::version::KubernetesVersion;
 pub use self::tools::Tools;
 
 const MANIFESTS: &str = "/etc/kubernetes/manifests";
-/// The title of the first stage of a restore. Both the restore of one etcd member and the restore
-/// of all members have this stage. The stage installs missing programs and does not stop any pod.
-/// It comes first because programs are harder to install after the control plane has stopped.
+/// The title of the first stage of every etcd restore, whether of one member or of all members.
+/// This stage installs missing programs and stops no pod. It comes first because programs are
+/// harder to install after the control plane has stopped.
 const PREPARE: &str = "prepare etcd's tools";
 /// The manifests of the static pods that need etcd.
 const CLIENTS: [&str; 3] = ["kube-apiserver.yaml", "kube-controller-manager.yaml", "kube-scheduler.yaml"];
@@ -36,8 +36,8 @@ pub struct Situation {
     pub workers: Vec<NodeName>,
     /// What the running etcd members report; `None` if no member answers.
     pub running: Option<Running>,
-    /// The kubeadm preflight checks whose errors are ignored in the newest plan. The etcd restore
-    /// ignores the same errors.
+    /// The names of some kubeadm preflight checks. The newest plan ignores the errors of these
+    /// checks, and so does the etcd restore.
     pub ignore_preflight_errors: Vec<String>,
 }
 
@@ -109,7 +109,7 @@ pub enum Instruction {
     Do(String),
 }
 
-/// The condition that ends the repetition of a command.
+/// When to stop repeating a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Until {
     /// The command succeeds.
@@ -286,8 +286,8 @@ impl Situation {
         let mut start = tell(&initial_cluster.join(","));
         start.push(back("etcd.yaml"));
         stages.push(stage("start etcd", member, start));
-        // Run the health check on the new member. On any other member, the check would ignore the
-        // new member as long as the new member has not started.
+        // Run the health check on the new member. On other members, the check ignores the new
+        // member until that member has started.
         stages.push(wait_for_all(member));
         stages.push(rest(member));
         stages.retain(|stage| !stage.instructions.is_empty());
@@ -458,8 +458,8 @@ mod tests {
         &lines[position(lines, wanted)]
     }
 
-    /// During an etcd restore, kubeadm ignores the same preflight errors as during the upgrade.
-    /// kubeadm does not install kube-proxy if the cluster had none.
+    /// kubeadm ignores the same preflight errors in an etcd restore as in the upgrade. If the
+    /// cluster had no kube-proxy, kubeadm does not install it.
     #[test]
     fn kubeadm_gets_the_same_options_during_an_etcd_restore_as_during_the_upgrade() {
         let mut situation = situation(1, &[]);

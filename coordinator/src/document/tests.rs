@@ -293,7 +293,7 @@ fn status_and_comments_of_a_document_are_ignored() {
 }
 
 #[test]
-fn omitted_field_and_its_explicit_default_value_compare_equal() {
+fn omitting_a_field_is_the_same_as_setting_it_to_its_default() {
     let spec = |text: &str| parse(text).unwrap().spec;
     let same = spec(&format!("{PLAN}  policy:\n    onFailure: halt\n"));
     assert_eq!(differences(&spec(PLAN), &same).unwrap(), []);

@@ -339,8 +339,8 @@ fn has_signed(key: &KeyPair, certificate: &X509Certificate<'_>) -> bool {
 
 fn make_ca(now: i64) -> Result<KeyAndCertificate, IdentityError> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-    // Give each CA a unique name. A certificate from another coordinator is then refused with an
-    // error that says that its CA is unknown.
+    // Give each CA a unique name. A certificate from another coordinator then fails with an error
+    // about an unknown CA.
     let key_id = hex(&Sha256::digest(key.subject_public_key_info()));
     let name = format!("liftlock CA {}", key_id.get(..8).unwrap_or_default());
     let subject = Subject { kind: Role::Coordinator, name };
@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn half_created_ca_is_completed_when_it_is_opened() {
+    fn coordinator_finishes_creating_an_incomplete_ca() {
         let folder = tempfile::tempdir().unwrap();
         files::write(&folder.path().join("ca.pem"), "half a certi").unwrap();
         Authority::open(folder.path(), &NOW).unwrap();

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::subject::{Peer, Subject};
 
-/// The revocation of all certificates that were issued to an agent or a user up to a certain time.
-/// That agent or user then needs a new join token to get another certificate.
+/// Revokes an agent's or a user's certificates. It covers all certificates issued up to a certain
+/// time. To get another certificate, the agent or user needs a new join token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Revocation {

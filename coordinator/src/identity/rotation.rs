@@ -43,7 +43,7 @@ pub fn finish(ca: &Path) -> Result<(), FileError> {
     files::write(&finished_mark(ca), "")
 }
 
-/// Whether an operator has marked the rotation as finished. The mark exists until the coordinator
+/// Whether an operator has marked the CA rotation as finished. The mark lasts until the coordinator
 /// restarts.
 pub fn is_finished(ca: &Path) -> Result<bool, FileError> {
     Ok(files::found(&finished_mark(ca))?.is_some())

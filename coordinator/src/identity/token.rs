@@ -1,5 +1,5 @@
-//! Join tokens. A client exchanges a join token for a certificate. A token is shown only when it is
-//! created. With one token, a client can get a certificate for only one key.
+//! Join tokens. A client exchanges a join token for a certificate. A token is shown only once, at
+//! its creation. Each token can be used for only one key.
 
 use std::hint::black_box;
 

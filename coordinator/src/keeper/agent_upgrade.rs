@@ -101,9 +101,10 @@ impl State {
         if belongs_to_an_upgrade { self.may_upgrade_agent(node) } else { Ok(()) }
     }
 
-    /// Fails if the agent on this node must not be upgraded now. An upgrade is refused while a
-    /// rollout is changing nodes, or while any agent is being upgraded. It is also refused until
-    /// every upgraded agent has reconnected.
+    /// Fails if this node's agent must not be upgraded now. That is the case in these situations:
+    /// - A rollout is changing nodes.
+    /// - Any agent is being upgraded.
+    /// - An upgraded agent has not reconnected yet.
     fn may_upgrade_agent(&self, node: &NodeName) -> Result<()> {
         let other = self.sessions.keys().find(|node| self.upgrades_agent(node)).map(|node| {
             format!("the agent on {node} is being upgraded: try again when `liftlock nodes` shows that this agent is \
@@ -145,10 +146,11 @@ impl State {
         waits
     }
 
-    /// Returns whether the agent on this node is being upgraded, which means that it has not
-    /// answered an upgrade request yet. If the upgrade fails, the agent answers with the error. If
-    /// the upgrade succeeds, the agent restarts, and the keeper drops the request together with the
-    /// agent's session.
+    /// Returns whether this node's agent is being upgraded. This is the case while an upgrade
+    /// request is unanswered.
+    ///
+    /// If the upgrade fails, the agent answers with the error. If it succeeds, the agent restarts.
+    /// The keeper then drops the agent's session and the request.
     fn upgrades_agent(&self, node: &NodeName) -> bool {
         let unanswered = self.sessions.get(node).map(|session| &session.unanswered);
         unanswered.is_some_and(|all| all.values().any(|waiting| matches!(waiting, Waiting::Upgrade(_))))

@@ -11,14 +11,14 @@ use crate::core::rollout::Rollout;
 use crate::core::rollout::alerts::Alert;
 use crate::core::rollout::hold::Hold;
 
-/// How long an answer from Prometheus stays valid, in milliseconds. This time must be long enough
-/// for the keeper to check the gates for the next node.
+/// How long an answer from Prometheus stays valid, in milliseconds. The coordinator must be able to
+/// check the next node's gates within this time.
 const FRESH_MS: u64 = 15_000;
 
 /// The last answer of Prometheus, and whether the keeper needs a new one.
 #[derive(Debug, Default)]
 pub(super) struct Alerts {
-    /// True if the keeper is waiting for Prometheus to answer.
+    /// True if the coordinator is waiting for Prometheus to answer.
     wanted: bool,
     answer: Option<Answer>,
 }

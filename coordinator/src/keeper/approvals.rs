@@ -28,9 +28,9 @@ use crate::store::records::Change;
 const MARGIN_MS: u64 = 30_000;
 
 impl Keeper {
-    /// Returns the [`Terms`] for a signature that is made now. An operator signs these terms
-    /// together with the plans in `path`. Also returns the fingerprints of the signing keys that
-    /// connected agents accept.
+    /// Returns the current [`Terms`] for the plans in `path`. An operator signs the terms together
+    /// with the plans. Also returns the fingerprints of the signing keys that connected agents
+    /// accept.
     pub fn terms_for(&self, path: &Path) -> (Terms, Vec<String>) {
         let state = self.lock();
         (state.terms(path.plans(), self.clock.unix_ms()), state.signer_keys())
@@ -158,9 +158,8 @@ impl State {
         true
     }
 
-    /// Returns a description of the signatures that the plan still lacks, or `None` if it lacks
-    /// none. The node's agent sets which signatures are required. The requirement depends on the
-    /// `purpose` of the order.
+    /// Describes the signatures that the plan still lacks. Returns `None` if it lacks none. The
+    /// node's agent decides which signatures each `purpose` requires.
     pub(super) fn missing_signatures(
         &self,
         node: &NodeName,
@@ -194,8 +193,8 @@ impl State {
         )
     }
 
-    /// Returns the stored [`Proposal`] with its signatures, and the position of the current
-    /// rollout's plan among the proposal's plans.
+    /// Returns the stored [`Proposal`] with its signatures. Also returns the index of the current
+    /// rollout's plan in this proposal.
     fn approved(&self) -> Option<(&Approved, usize)> {
         let ((number, rollout), approved) = self.saved.newest().zip(self.saved.approved.as_ref())?;
         Some((approved, approved.stop_of(number, &rollout.plan)?))

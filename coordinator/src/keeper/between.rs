@@ -1,10 +1,9 @@
 //! Checks the gates again before the upgrade of each node. While a gate is closed, the rollout
 //! waits. When the gate opens, the rollout continues by itself.
 //!
-//! The keeper does not wait between two checks of a closed gate. It immediately asks the control
-//! planes for new facts, and their agents wait [`LOOK_AGAIN_MS`] milliseconds before they collect
-//! the facts. So the keeper needs no timer, and this code also works with the simulation's virtual
-//! time.
+//! If a gate is closed, the coordinator at once asks the control planes for new facts. Their agents
+//! wait [`LOOK_AGAIN_MS`] milliseconds before they collect the facts. This way, the coordinator
+//! needs no timer between two checks, and the code also works with the simulation's virtual time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,11 +22,11 @@ use crate::core::rollout::hold::Hold;
 use crate::core::rollout::path_progress::Next;
 use crate::core::rollout::{NodeState, Rollout};
 
-/// How long a control plane waits before it collects facts again, in milliseconds. Control planes
-/// keep collecting facts while the upgrade of the next node is blocked.
+/// While the next node's upgrade is blocked, control planes collect facts repeatedly. This is the
+/// pause between two collections, in milliseconds.
 const LOOK_AGAIN_MS: u32 = 5000;
 
-/// The time that the control planes get for sending new facts, in milliseconds. After this time,
+/// How long the control planes may take to send new facts, in milliseconds. After this time,
 /// `liftlock status` says that the rollout is waiting for their answers.
 const LATE_MS: u64 = 60_000;
 
@@ -41,8 +40,8 @@ pub(super) struct Between {
     asked: Asked,
     /// The time at which the keeper requested the facts, in milliseconds on the steady clock.
     asked_at_ms: u64,
-    /// Maps each worker to the number of the keeper's request for a report on the worker's files.
-    /// The keeper asks only workers that may get the next lease.
+    /// The coordinator asks workers to report on their files. This map holds the request number for
+    /// each worker. Only workers that could get the next lease are asked.
     workers: BTreeMap<NodeName, u64>,
 }
 
@@ -118,11 +117,11 @@ impl State {
         Word::Closed(hold)
     }
 
-    /// Returns whether the keeper is still waiting for a worker's report. The report describes the
-    /// files that kubeadm overwrites. Requests a new report after each start or end of a lease.
+    /// Returns whether the keeper still waits for a worker to report the files that kubeadm
+    /// overwrites. Requests a new report whenever a lease has started or ended.
     ///
-    /// The keeper needs this report only to compare it with the files that the rollout has recorded
-    /// for the worker. So it requests no report if the rollout has recorded no files.
+    /// The report is needed only for a comparison with the worker's recorded files. If the rollout
+    /// has recorded none, no report is requested.
     fn awaits_worker(&mut self, rollout: &Rollout, planned: &PlannedNode) -> bool {
         let node = &planned.name;
         if planned.role.is_control_plane() {
@@ -138,8 +137,8 @@ impl State {
         true
     }
 
-    /// Returns whether the coordinator is still waiting for a worker's report about the files that
-    /// kubeadm overwrites. Only the candidates for the next lease are asked for this report.
+    /// Whether the coordinator is still waiting for a worker to report on the files that kubeadm
+    /// overwrites. The coordinator asks only the workers that could get the next lease.
     pub(super) fn awaits_workers(&self) -> bool {
         let mut asked = self.between.iter().flat_map(|between| &between.workers);
         asked.any(|(node, number)| self.is_to_answer(node, *number))
@@ -152,16 +151,13 @@ impl State {
         });
     }
 
-    /// kubeadm will overwrite some files during this node's next lease. Returns a description of
-    /// these files as they are before that lease starts.
+    /// Describes the files that kubeadm will overwrite on this node, as they are before the node's
+    /// next lease.
     ///
-    /// The first case that applies decides the result:
-    /// 1. If the agent has reported since the last start or end of a lease, returns the description
-    ///    in its latest report.
-    /// 2. If the node has not had a lease yet, returns the description from the start of the
-    ///    rollout.
-    /// 3. Otherwise returns an empty description, because the description from the start of the
-    ///    rollout may be outdated.
+    /// The first matching case applies:
+    /// 1. If the agent has reported since a lease last started or ended, uses its latest report.
+    /// 2. If the node has not had a lease yet, uses the description from the start of the rollout.
+    /// 3. Otherwise returns an empty description, because the earlier one may be outdated.
     pub(super) fn files_before_lease(&self, node: &NodeName) -> RewrittenFiles {
         let Some(between) = &self.between else { return RewrittenFiles::new() };
         let asked = between.workers.get(node).copied().unwrap_or(between.asked.number);
@@ -212,9 +208,9 @@ impl State {
         (!answered || !silent.is_empty()).then_some(silent)
     }
 
-    /// Returns the machines that take over the pods of the leaving node `planned`. These machines
-    /// joined the cluster under the previous plan. The list is empty if `planned` stays in the
-    /// cluster, or if the current plan adds machines itself.
+    /// Returns the machines that replace the node `planned` and take over its pods. They joined the
+    /// cluster under the previous plan. The list is empty if `planned` stays in the cluster, or if
+    /// the current plan adds machines itself.
     fn joined_before(&self, planned: &PlannedNode, membership: &Membership) -> Vec<NodeName> {
         if planned.part() != Part::Leave || !membership.joins.is_empty() {
             return Vec::new();

@@ -21,14 +21,16 @@ use crate::identity::token::{TokenRecord, TokenRefused};
 use crate::store::records::{Change, Enrolled, Issued};
 use crate::view::time::{clock, moment};
 
-/// How long after a certificate was issued the agent can exchange it for a new one, in seconds (30
-/// days). The exchange also works if the certificate has expired. So an upgrade can continue
-/// without an operator after a node or the coordinator has been off for a while.
+/// An agent can exchange its certificate for a new one until the certificate is this many seconds
+/// old (30 days). The exchange also works for an expired certificate. This lets an upgrade continue
+/// without an operator after a node or the coordinator was off for a while.
 const REPLACEABLE_FOR: i64 = 30 * 24 * 3600;
 
-/// The maximum delay, in seconds, until a newly issued certificate becomes valid. The coordinator
-/// issues no certificate with a longer delay. The reason is that a TLS server refuses a certificate
-/// that is not valid yet, and does not tell the client why.
+/// A new certificate must become valid within this many seconds. Otherwise the coordinator does not
+/// issue it.
+///
+/// The limit exists because a TLS server refuses a not-yet-valid certificate without telling the
+/// client why.
 const LONGEST_WAIT: i64 = 60;
 
 /// The certificates that a client gets.
@@ -207,11 +209,11 @@ impl Keeper {
         Ok((certificate_pem, Issued { key_sha256: key.key_sha256.clone(), from_s, signed_by, was_member }))
     }
 
-    /// Fails if a client's certificate is revoked, or if a user's certificate has expired. This
-    /// function must check the expiry, because TLS checks it only when a connection starts.
+    /// Fails if a client's certificate is revoked, or if a user's certificate has expired. The
+    /// expiry must be checked here, because TLS checks it only when a connection starts.
     ///
-    /// An agent's certificate is accepted even if it has expired. After a renewal, the agent keeps
-    /// the connection that it opened with the old certificate.
+    /// An agent's expired certificate is accepted, because an agent does not reconnect when it
+    /// renews its certificate.
     ///
     /// This function never waits for the disk.
     pub fn check_peer(&self, peer: &Peer) -> Result<()> {

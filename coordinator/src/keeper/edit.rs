@@ -66,10 +66,9 @@ impl Keeper {
             )));
         }
         if changed.is_empty() {
-            // The document changes nothing. If an operator submitted the document by hand, return
-            // success. If the document comes from a source that the coordinator watches, return an
-            // error. The error keeps the document from counting as handled, so the coordinator
-            // checks it again after the rollout has ended.
+            // The document changes nothing. This is a success if an operator submitted it by hand.
+            // For a document that the coordinator watches, return an error. The document then does
+            // not count as handled, and the coordinator checks it again after the rollout.
             if acted_on.is_none() {
                 return Ok(());
             }

@@ -90,10 +90,9 @@ fn addons(message: &v1::AddonFacts) -> BTreeMap<String, Addons> {
     message.sets.iter().map(read).collect()
 }
 
-/// Converts the cluster facts that a control plane has reported to the types of the module `core`.
-/// The facts about etcd come from the argument `seeing_etcd`. That argument is the report of a
-/// control plane that can reach the etcd members. `certificates` is the folder with the
-/// certificates of the control planes.
+/// Converts a control plane's cluster facts to the types of the module `core`. The etcd facts come
+/// from `seeing_etcd`, the report of a control plane that can reach etcd. `certificates` is the
+/// certificate folder on the control planes.
 pub(super) fn of_cluster(
     facts: &v1::ClusterFacts,
     seeing_etcd: &v1::ClusterFacts,

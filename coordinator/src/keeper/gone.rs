@@ -59,9 +59,9 @@ impl State {
         move |node| !self.sessions.contains_key(node) && is_no_node(node)
     }
 
-    /// Returns a function that checks whether a Node is missing from the newest report of a control
-    /// plane. A report that lists no Nodes is ignored: a complete report would list at least the
-    /// control plane that sent it.
+    /// Returns a function that tells whether a Node is missing from the newest cluster facts. If
+    /// these facts list no Nodes, they are incomplete, and no Node counts as missing. Complete
+    /// facts list at least the control plane that sent them.
     fn is_no_node(&self) -> impl Fn(&NodeName) -> bool {
         let nodes = self.cluster().map(|cluster| &cluster.nodes).filter(|nodes| !nodes.is_empty());
         let names = |nodes: &Vec<v1::ClusterNode>| nodes.iter().map(|node| node.name.clone()).collect();

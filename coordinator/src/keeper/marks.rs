@@ -1,12 +1,10 @@
-//! Manages the taint of nodes that are not upgraded yet. Whenever the set of these nodes may have
-//! changed, the keeper orders one control plane to update the taint. The keeper repeats this order
-//! until a control plane confirms the update. The repeats continue even after the rollout has
-//! ended. Each order says how long the agent must wait before the update. This delay gets longer
-//! after each failure.
+//! Manages the taint that marks nodes as not yet upgraded. Whenever the set of these nodes may have
+//! changed, the coordinator orders one control plane to update the taint. It repeats the order
+//! until a control plane confirms the update, even after the rollout has ended. Each order tells
+//! the agent to wait for some time first. This delay grows after each failure.
 //!
-//! The taint is only a preference for the scheduler, so a rollout does not wait long for an update.
-//! Before the next node is upgraded, the keeper waits for the first answer to the order. It waits
-//! at most [`PATIENCE_MS`].
+//! The taint is only a hint for the scheduler, so a rollout does not wait long for an update. The
+//! next node waits for the first answer to the order, but for at most [`PATIENCE_MS`].
 
 use std::collections::BTreeSet;
 
@@ -20,8 +18,8 @@ use super::{Keeper, State};
 use crate::core::rollout::marks::to_mark;
 use crate::core::rollout::{NodeState, Rollout};
 
-/// The longest time that the coordinator delays the next lease while it waits for a taint update,
-/// in milliseconds. The taint marks the nodes that are not upgraded yet.
+/// A pending taint update delays the next lease by at most this many milliseconds. The taint marks
+/// the nodes that are not upgraded yet.
 const PATIENCE_MS: u64 = 30_000;
 
 /// The time that an agent waits before it repeats a failed update of the taint, in milliseconds.
@@ -37,8 +35,8 @@ pub(super) struct Marks {
     /// Whether Liftlock's taint is enabled. If true, a node should have the taint during a rollout
     /// until the node is upgraded. If false, no node should have the taint.
     wished: bool,
-    /// The last order to update the taint. `None` if the agent has already answered it, or if there
-    /// is no such order.
+    /// The pending request for an agent to update the taint. `None` if there was no request, or if
+    /// the agent has answered the last one.
     told: Option<Order>,
     last_id: u64,
     /// The nodes that have the taint, according to the last successful update. `None` if there was
@@ -118,17 +116,17 @@ impl Keeper {
 }
 
 impl State {
-    /// Returns whether this node's first lease must wait until an agent has updated the taint on
-    /// the nodes that are not upgraded yet. Returns false if this node has already had a lease.
+    /// Returns whether this node must wait for a pending taint update. The taint marks the nodes
+    /// that are not upgraded yet. Only a node's first lease waits.
     pub(super) fn awaits_marks(&self, rollout: &Rollout, node: &NodeName) -> bool {
         let told = self.marks.as_ref().and_then(|marks| marks.told.as_ref());
         matches!(rollout.node(node), Some((_, NodeState::Prepared)))
             && told.is_some_and(|order| order.awaited)
     }
 
-    /// Handles a new session of an agent. If the agent had an order to update the taint, the keeper
-    /// forgets that order. The state of the order is unknown: the agent may still be carrying it
-    /// out, or may never have received it.
+    /// When an agent starts a new session, forgets its pending order to update the taint. The state
+    /// of that order is unknown: the agent may still be carrying it out, or may never have received
+    /// it.
     pub(super) fn marks_of_a_new_session(&mut self, node: &NodeName) {
         if let Some(marks) = &mut self.marks {
             marks.told.take_if(|order| order.node == *node);
@@ -136,8 +134,8 @@ impl State {
         }
     }
 
-    /// If an agent disconnects before it answers an order to update the taint, forgets that order.
-    /// The keeper can then send the order to another agent.
+    /// Forgets an unanswered order to update the taint if the order's agent has disconnected. The
+    /// keeper can then send the order to another agent.
     fn forget_lost_orders(&mut self) {
         let Self { marks, sessions, .. } = self;
         if let Some(marks) = marks {
@@ -177,10 +175,11 @@ impl State {
         }
     }
 
-    /// Returns a message for operators if there is a problem with the taint that marks nodes as not
-    /// upgraded. Two problems are reported. The first is that the last update of the taint has
-    /// failed. The second is that nodes may still have the taint after the rollout has ended, while
-    /// no control plane is connected to remove the taint.
+    /// Returns a message for operators about a problem with Liftlock's taint. This taint marks the
+    /// nodes that are not upgraded yet. There are two possible problems:
+    /// - The last update of the taint has failed.
+    /// - The rollout has ended and nodes may still have the taint, but no control plane is
+    ///   connected to remove it.
     pub(super) fn trouble_with_marks(&self, now_ms: u64) -> Option<String> {
         let marks = self.marks.as_ref()?;
         if let Some((node, failure)) = &marks.trouble {
@@ -205,17 +204,16 @@ impl State {
         })
     }
 
-    /// Chooses the connected control plane whose agent gets the next order to update the taint.
+    /// Chooses which connected control plane updates the taint next.
     ///
-    /// The first choice is an agent that may still be carrying out an earlier order. The second
-    /// choice is an agent that neither holds a lease nor is next in line for one. The agent that
-    /// most recently failed to update the taint is chosen only if there is no other agent.
+    /// The first choice is an agent that may still be working on an earlier update. The second
+    /// choice is an agent that holds no lease and is not next in line for one. If an update has
+    /// failed, the agent with the latest failure is the last choice.
     fn to_be_told_marks(&self, now_ms: u64) -> Option<NodeName> {
         let marks = self.marks.as_ref()?;
         let rollout = self.rollout();
-        // If the plan was made by `liftlock replace`, its node roles do not show which nodes are
-        // currently control planes. In that case, use only the agents' reports to find the control
-        // planes.
+        // The roles in a plan from `liftlock replace` do not show the current control planes. For
+        // such a plan, rely only on the agents' reports.
         let planned: BTreeSet<&NodeName> = rollout
             .into_iter()
             .filter(|rollout| rollout.plan.policy.replacement.is_none())

@@ -116,7 +116,8 @@ struct State {
     /// [`State::within_role`] removes this claim from the facts that the keeper uses. The
     /// unfiltered facts stay here until a known control plane confirms the claim.
     unconfirmed: BTreeMap<NodeName, v1::NodeFacts>,
-    /// The end of a lease can trigger a request for new facts. This is the latest such request.
+    /// The keeper may ask for new facts when a lease ends. This field holds the latest of these
+    /// requests.
     after_leases: facts::Asked,
     /// The keeper's last request for new facts. The keeper needs these facts to check the gates
     /// before each node's upgrade. `None` if the keeper checks the gates only before the rollout.
@@ -127,24 +128,24 @@ struct State {
     alerts: Option<alerts::Alerts>,
     /// The reason why the upgrade of the next node does not start.
     held: Option<Hold>,
-    /// The nodes that are still to be upgraded but are blocked by a problem with their files. The
-    /// value describes the problem. For example, an operator has changed a setting that the upgrade
-    /// would overwrite.
+    /// The nodes whose upgrade is blocked by a problem with their files. These nodes are not
+    /// upgraded yet. Each value describes the problem, such as a manually changed setting that the
+    /// upgrade would overwrite.
     ahead: BTreeMap<NodeName, Hold>,
     /// The names of the hooks in the coordinator's configuration. `None` if hooks are not called.
     hooks: Option<BTreeSet<String>>,
     /// The URLs that an `UpgradePlan` document is allowed to use as hooks.
     hook_urls: HookUrls,
-    /// Set if a node's agent requires more signatures than the plan has. The keeper then does not
-    /// send its order to that agent. The message says which node is waiting.
+    /// A message that says which node is waiting for signatures. Set if the node's agent requires
+    /// more signatures than the plan has. The keeper then sends no order to this agent.
     unsigned: Option<String>,
     /// The next hook to call. The rollout waits until this hook has succeeded.
     hook: Option<Call>,
     /// The state of the taint that marks nodes that are not upgraded yet. `None` if the coordinator
     /// does not manage this taint.
     marks: Option<marks::Marks>,
-    /// When the keeper last asked a control plane whether disconnected nodes have left the cluster.
-    /// The time is in milliseconds on the steady clock.
+    /// The time of the last question about disconnected nodes, in milliseconds on the steady clock.
+    /// The keeper asks a control plane whether these nodes have left the cluster.
     asked_for_absent_ms: Option<u64>,
     last_seen_ms: BTreeMap<NodeName, u64>,
     /// The time at which a node's last session ended, in milliseconds since the Unix epoch.
@@ -275,9 +276,9 @@ impl Keeper {
         self
     }
 
-    /// Makes the keeper manage Liftlock's taint. The agents on the control planes add and remove
-    /// the taint for the keeper. If `wished` is true, a node is tainted during a rollout until it
-    /// is upgraded. If `wished` is false, the taint is removed from every node.
+    /// Makes the keeper manage Liftlock's taint through the agents on the control planes. If
+    /// `wished` is true, a rollout taints each node until that node is upgraded. If `wished` is
+    /// false, the taint is removed from every node.
     #[must_use]
     pub fn marking_nodes(self, wished: bool) -> Self {
         self.lock().marks = Some(marks::Marks::new(wished));
@@ -330,7 +331,8 @@ impl Keeper {
         self.happen_with(state, event, Change { history, ..Change::default() })
     }
 
-    /// Applies an event to the current rollout, and stores the result in one batch with `change`.
+    /// Applies an event to the current rollout. Stores the updated rollout and `change` in the same
+    /// batch.
     fn happen_with(&self, state: &mut State, event: &Event, mut change: Change) -> Result<()> {
         let (number, before) = state.present()?;
         let after = before.after(event)?;
@@ -482,8 +484,9 @@ impl State {
     fn tell(&mut self, clock: &dyn Clock) -> Option<(NodeName, Purpose)> {
         let (number, rollout) = self.saved.newest()?;
         let rollout = rollout.clone();
-        // Select only the `after-…` hooks here. They run after a node, a pool or the plan. The
-        // function `may_begin` selects the `before-…` hooks when nothing else blocks the next node.
+        // Select only the `after-…` hooks here. They run when a node, a pool or the plan is
+        // finished. `may_begin` selects the `before-…` hooks, but only when nothing else blocks the
+        // next node.
         self.hook = rollout.hook_after();
         let (stranger, silent) = (self.holder_of_unknown_lease(), self.silent());
         self.follow_soak(&rollout, clock);

@@ -69,9 +69,10 @@ pub fn right_for(membership: Option<&Membership>) -> Right {
 }
 
 impl Keeper {
-    /// Plans a path from the current facts, or returns all refusals. Changes nothing. While a
-    /// rollout is active, only the gate `rollout-active` is reported. The other gates are not
-    /// checked then, because they could mistake the rollout's unfinished changes for problems.
+    /// Plans a path from the current facts, or returns all refusals. Changes nothing.
+    ///
+    /// During a rollout, the only refusal comes from the gate `rollout-active`. The other gates are
+    /// skipped, because they could mistake the rollout's unfinished changes for problems.
     pub fn plan(&self, target: KubernetesVersion, policy: &Policy) -> Result<Path, Vec<Refusal>> {
         let under_way = self.lock().under_way();
         if let Some(message) = under_way {
@@ -81,10 +82,10 @@ impl Keeper {
         make_path(&self.lock().report(), target, policy, &catalogue)
     }
 
-    /// Starts the rollout of the first plan of `path`, with the maintenance windows, alerts and
-    /// hooks in `conduct`. Before that, the keeper makes the plans again from the current facts,
-    /// and fails if the result differs from `path`. `name` is the name of the `UpgradePlan`
-    /// document.
+    /// Starts the rollout of the first plan of `path`. `conduct` holds the maintenance windows,
+    /// alerts and hooks. `name` is the name of the `UpgradePlan` document. The keeper first
+    /// recomputes the plans from the current facts. It fails if they differ from the plans in
+    /// `path`.
     pub fn apply_conducted(
         &self,
         path: &Path,
@@ -98,7 +99,7 @@ impl Keeper {
     /// Starts the rollout for a watched `UpgradePlan`. `document` is the hash of the `UpgradePlan`.
     /// Makes the same checks as [`Keeper::apply_conducted`].
     ///
-    /// An `UpgradePlan` starts no second rollout until its hash changes. No `UpgradePlan` can start
+    /// An `UpgradePlan` can start a second rollout only after its hash has changed. It cannot start
     /// a rollout while another rollout is active, or while a path is between two stops.
     pub fn apply_document(
         &self,
@@ -266,12 +267,11 @@ impl Keeper {
 }
 
 impl State {
-    /// Converts an operator's command to an event. Also returns the kind and the text of the
-    /// command's history record.
+    /// Converts an operator's command to an event. Also returns the kind and the text for the
+    /// history.
     ///
-    /// Two commands can have a special meaning. A node may be waiting because its upgrade would
-    /// lose settings that an operator has changed. A retry of such a node tells Liftlock to upgrade
-    /// it and lose these settings. An abort of a stuck rollback ends the rollback.
+    /// There are two special cases. If a node waits because its upgrade would discard an operator's
+    /// settings, a retry accepts this loss. If a rollback is stuck, an abort ends the rollback.
     fn event_of(&self, order: &Order, at_ms: u64) -> (Event, HistoryKind, String) {
         if *order == Order::Abort && self.rollback_is_stuck(at_ms) {
             let text = "the rollout is aborted, and not every node is rolled back";
@@ -303,8 +303,8 @@ impl State {
         self.rollout().is_some_and(|rollout| rollout.rollback_is_stuck(is_stuck))
     }
 
-    /// Lists the settings that the node's upgrade would lose. Includes only settings that were
-    /// changed after the rollout started. The list is empty if the node's upgrade has already
+    /// Lists the late edits that the node's upgrade would overwrite. A late edit is a setting that
+    /// was changed after the rollout started. The list is empty if the node's upgrade has already
     /// started.
     fn late_edits(&self, node: &NodeName) -> Vec<String> {
         let Some((planned, NodeState::Prepared)) = self.planned(node) else { return Vec::new() };

@@ -66,9 +66,9 @@ impl Keeper {
         if given_up || moved_on || against || soaks || waits {
             self.advance(&mut state);
         }
-        // Notify the clients that watch the rollout if its status may have changed with the passing
-        // of time alone. This happens while a soak time counts down. It also happens if the
-        // coordinator has restarted and an agent has not reconnected in time.
+        // Time alone can change the rollout's status, so notify the watching clients in two cases:
+        // a soak time is counting down, or an agent has not reconnected in time after a coordinator
+        // restart.
         let now_ms = state.soak_time_ms(self.clock.as_ref());
         let waits = state.rollout().and_then(|rollout| rollout.due(now_ms).err());
         let soaks = matches!(waits, Some(Wait::Soaking { .. } | Wait::LookingAtNewNodes { .. }));

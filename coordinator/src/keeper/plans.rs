@@ -41,9 +41,9 @@ impl fmt::Display for Followed {
 }
 
 impl Followed {
-    /// Returns a [`Change`] that marks this document as handled in the store. The document then
-    /// cannot start another rollout until its hash changes. The argument `document` is the
-    /// document's current hash, and `rollout` is the number of its rollout.
+    /// Returns a [`Change`] that marks this document as handled. Once the change is stored, the
+    /// document must be edited before it can start another rollout. `document` is the document's
+    /// current hash. `rollout` is the number of its rollout.
     pub(super) fn remember(&self, document: String, rollout: Option<u64>) -> Change {
         match self {
             Self::File { .. } => Change { acted_on: Some(ActedOn { document }), ..Change::default() },
@@ -68,16 +68,15 @@ impl State {
 }
 
 impl Keeper {
-    /// Returns the hash that the document had when the keeper last handled it. A document is
-    /// handled once the keeper has started a rollout for it, or has found that no upgrade is
-    /// needed. The keeper starts no further rollout for the document until the document's hash
-    /// changes.
+    /// Returns the hash of the document's last handled version. A version counts as handled if it
+    /// started a rollout or needed no upgrade. The keeper starts no new rollout for the document
+    /// until its hash changes.
     pub fn acted_on(&self, followed: &Followed) -> Option<String> {
         self.lock().acted_on(followed).map(str::to_owned)
     }
 
-    /// Returns the ID of the newest rollout's plan, or `None` if that rollout is finished. A
-    /// rollout counts as finished when it has ended and its last hook has been called.
+    /// Returns the plan ID of the newest rollout. Returns `None` once that rollout has ended and
+    /// its last hook has been called.
     pub fn unfinished(&self) -> Option<PlanId> {
         let state = self.lock();
         let goes_on = |rollout: &Rollout| !rollout.is_final() || rollout.hook_after().is_some();

@@ -63,10 +63,10 @@ impl Keeper {
         let mut gates = gates_on_the_way(&report, target, policy, &catalogue);
         if let Some(why) = under_way {
             for (gate, verdict, found) in &mut gates {
-                // The rollout itself can close a gate, for example by restarting an etcd member. So
+                // A rollout can close a gate itself, for example by restarting an etcd member. So
                 // during a rollout, a closed gate is usually shown as unknown. It is shown as
-                // closed only if no node holds a lease and the gate is one of those that are
-                // checked again before each node.
+                // closed only if two conditions hold: no node has a lease, and the gate is
+                // rechecked before each node.
                 let may_be_own_work = is_node_at_work || gate.when == When::Before;
                 if gate.name == ROLLOUT_ACTIVE.name {
                     (*verdict, *found) = (Verdict::Refused, vec![why.clone()]);
@@ -194,10 +194,10 @@ impl State {
         newest_first.find(|(_, rollout)| rollout.plan.id == *id).map(|(number, rollout)| (*number, rollout))
     }
 
-    /// Returns a message that tells the operator to plan again after the active rollout has ended.
-    /// Planning must wait because the gates would mistake the rollout's unfinished changes for
-    /// problems of the cluster. Returns `None` if no rollout is active, or if the rollout has
-    /// reached a stop of its path.
+    /// Returns a message that tells the operator to wait for the active rollout and then plan
+    /// again. During a rollout, the gates would mistake its unfinished changes for cluster
+    /// problems. Returns `None` if no rollout is active, or if the rollout has reached a stop of
+    /// its path.
     pub(super) fn under_way(&self) -> Option<String> {
         let rollout = self.rollout().filter(|rollout| !rollout.is_final() && !rollout.is_raised())?;
         let now = match rollout.phase() {

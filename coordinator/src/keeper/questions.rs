@@ -90,7 +90,7 @@ impl Keeper {
 }
 
 impl State {
-    /// Fails if `asked` is a request to remove backups that a rollback could still need.
+    /// Fails if `asked` would remove backups while a rollback may still need them.
     fn refuse_in_a_failure(&self, node: &NodeName, asked: &v1::Asked) -> Result<()> {
         if !matches!(asked.kind, Some(Asked::PruneBackups(_))) {
             return Ok(());

@@ -103,9 +103,9 @@ impl State {
         listed.map(|listed| listed.control_plane).or(planned).unwrap_or_else(is_first)
     }
 
-    /// Returns the updated record of a node if this event changes the node's role. A new machine
-    /// gets its role when the coordinator grants it the lease for joining the cluster. After
-    /// `kubeadm reset` has run on a node, the node counts as a worker.
+    /// If this event changes a node's role, returns the node's updated record. A new machine gets
+    /// its role together with its lease to join the cluster. After `kubeadm reset`, a node counts
+    /// as a worker.
     pub(super) fn role_after(&self, event: &Event) -> Option<(NodeName, Enrolled)> {
         let (node, role) = match event {
             Event::LeaseGranted { node, purpose: Purpose::Raise, .. } => {

@@ -1,9 +1,9 @@
-//! The sessions of agents. The keeper turns the messages of an agent into events, and sends the
-//! core's decisions to the agent.
+//! The sessions of agents. The coordinator turns an agent's messages into events, and sends the
+//! decisions of `core/` to the agent.
 //!
-//! A node that stops answering keeps its lease. No timeout gives the lease to another node, because
-//! it is safer to delay the upgrade than to change two control planes at the same time. When a
-//! lease expires, its agent starts nothing new, but the node keeps the lease.
+//! A node keeps its lease even if it stops answering or the lease expires. After the expiry, the
+//! agent starts nothing new. No timeout gives the lease to another node: delaying the upgrade is
+//! safer than changing two control planes at the same time.
 
 use std::collections::BTreeSet;
 
@@ -345,8 +345,8 @@ impl Keeper {
             v1::StepState::Undone => (HistoryKind::StepUndone, format!("{node} undid {step}")),
             v1::StepState::Unspecified => {
                 return Err(KeeperError::Invalid(format!(
-                    "the coordinator does not know the state that {node} reports for the step {step}: \
-                     install the same version of Liftlock on {node} and on the coordinator"
+                    "{node} reports an unknown state for the step {step}: install the same version of \
+                     Liftlock on {node} and on the coordinator"
                 )));
             }
         };
@@ -381,8 +381,8 @@ impl Keeper {
     }
 
     /// Creates a history record for an event that happened `age_ms` ago. Agents report events late
-    /// if the coordinator was unavailable. The new record is never dated earlier than the record of
-    /// the lease's most recent step.
+    /// if the coordinator was unavailable. The record is backdated, but never to a time before the
+    /// lease's latest step record.
     fn record_of_lease(
         &self,
         state: &State,
@@ -399,8 +399,7 @@ impl Keeper {
         HistoryRecord { at_ms, ..record }
     }
 
-    /// Adds an entry to the history with an agent's remark about a step. Ignores the remark if it
-    /// belongs to an earlier lease.
+    /// Records an agent's remark about a step in the history. Ignores remarks from earlier leases.
     fn remarked(&self, state: &mut State, node: &NodeName, remark: &v1::Remark) -> Result<()> {
         let token = FencingToken(remark.fencing_token);
         if !state.holds(node, token) {
@@ -699,9 +698,9 @@ impl State {
 
 /// Returns `result`, but turns a store error into `Ok`.
 ///
-/// The keeper has already told operators about such an error, and grants no further lease. Ignoring
+/// The keeper has already reported the error to operators, and grants no further lease. Ignoring
 /// the error keeps the agent's session open, so the agent can renew its lease and finish its work.
-/// Once the store works again, the agent repeats its report that the lease has ended.
+/// Once the store works again, the agent reports the end of the lease again.
 pub(super) fn unless_unrecorded(node: &NodeName, result: Result<()>) -> Result<()> {
     match result {
         Err(KeeperError::Store(error)) => {

@@ -12,9 +12,9 @@ pub(super) struct Soak {
     /// The start of the soak period, in milliseconds since the Unix epoch. This value also
     /// distinguishes one soak period from the next.
     ended_at_ms: u64,
-    /// The times that two clocks showed when the keeper started to measure the soak time: first the
-    /// system clock, then the steady clock. Both times are in milliseconds. The system time counts
-    /// from the Unix epoch, and is never less than `ended_at_ms`.
+    /// The system time and the steady time at which the keeper started to measure the soak time,
+    /// both in milliseconds. The system time counts from the Unix epoch and is at least
+    /// `ended_at_ms`.
     seen: (u64, u64),
 }
 

@@ -647,7 +647,7 @@ async fn planning_uses_facts_collected_after_the_last_lease_ended() {
 }
 
 #[test]
-fn refusal_of_a_plan_says_how_long_the_agents_may_take_to_reconnect() {
+fn refused_plan_says_how_long_to_wait_for_agents_to_reconnect() {
     let coordinator = Coordinator::new();
     coordinator.enrolled("w1");
     let _agents = ["cp1", "cp2", "cp3"].map(|node| coordinator.connect(node));
@@ -875,7 +875,7 @@ fn coordinator_restored_from_an_old_backup_never_grants_two_leases_at_once() {
 
 // Invariant: BACK-1
 #[test]
-fn rollback_includes_a_node_whose_reported_lease_is_missing_from_the_store() {
+fn node_is_rolled_back_even_if_its_lease_is_missing_from_the_store() {
     let (coordinator, _agents) = running();
     let coordinator = coordinator.restarted();
     let mut w1 = coordinator.reconnect("w1", done(5));
@@ -966,7 +966,7 @@ fn rollout_does_not_wait_for_a_node_whose_certificate_was_revoked() {
 }
 
 #[test]
-fn coordinator_refuses_an_agent_with_a_different_version_of_the_list_of_steps() {
+fn agent_is_refused_if_its_list_of_steps_has_a_different_version() {
     let (outbox, _inbox) = mpsc::channel(64);
     let hello = v1::Hello { step_list_version: STEP_LIST_VERSION + 1, ..v1::Hello::default() };
     let error =
@@ -1090,7 +1090,7 @@ fn enrolment_fails_if_the_store_is_full() {
 
 // Invariant: ACCESS-6
 #[test]
-fn revoking_a_node_also_invalidates_a_join_token_that_it_used_earlier() {
+fn revoking_a_node_also_invalidates_its_earlier_join_token() {
     let coordinator = Coordinator::new();
     let (first, second, key) = (coordinator.token("cp1"), coordinator.token("cp1"), request());
     let again = || coordinator.keeper.enroll(&enrolment(&first.id, &first.secret, "cp1", &key.csr_der));
@@ -1373,7 +1373,7 @@ fn no_backup_is_pruned_after_a_rollout_that_failed() {
 }
 
 #[tokio::test]
-async fn coordinator_accepts_an_agents_answer_only_if_its_id_matches_an_open_question() {
+async fn coordinator_accepts_only_answers_that_match_an_open_question() {
     let coordinator = Coordinator::new();
     let mut cp1 = coordinator.connect("cp1");
     let answer = coordinator.ask(|| {
@@ -1424,7 +1424,7 @@ async fn querying_a_node_fails_if_its_agent_is_not_connected() {
 }
 
 #[tokio::test]
-async fn ids_of_questions_to_agents_stay_unique_across_coordinator_restarts() {
+async fn question_ids_are_not_reused_after_the_coordinator_restarts() {
     let coordinator = Coordinator::new();
     let mut cp1 = coordinator.connect("cp1");
     let mut numbers = Vec::new();
@@ -1433,9 +1433,9 @@ async fn ids_of_questions_to_agents_stay_unique_across_coordinator_restarts() {
         answer.await.unwrap();
     }
     assert!(numbers.is_sorted_by(|a, b| a < b), "{numbers:?}");
-    // The coordinator numbers its questions to agents. After a restart, the first number is the
-    // current time in milliseconds. So that no number is used twice, the current time must exceed
-    // all numbers used so far.
+    // The coordinator numbers its questions to agents. After a restart, it starts counting at the
+    // current Unix time in milliseconds. This time must exceed all earlier numbers, or a number
+    // could be used twice.
     assert!(coordinator.clock.unix_ms() > numbers[2]);
 }
 

@@ -145,9 +145,9 @@ impl Keeper {
             text.push_str("; the operator confirmed that the machine is off or isolated");
         }
         let record = about(&token, self.record(HistoryKind::TokenRevoked, text));
-        // If this token was used, also revoke all other used tokens of the same node or user. A
-        // client can present a used token again until the token expires. So if those tokens stayed
-        // valid, the client could get a new certificate for the key that it has already enrolled.
+        // If this token was used, also revoke the other used tokens of the same node or user. A
+        // client can reuse a token until it expires. With one of those tokens, the client could
+        // otherwise get a new certificate for its enrolled key.
         let ends = |(other_id, other): &(&String, &TokenRecord)| {
             *other_id == id || (used && other.subject == subject && other.used_for.is_some())
         };
@@ -183,9 +183,9 @@ impl Keeper {
         Ok(self.commit(&mut state, change)?)
     }
 
-    /// Revokes the unused tokens that `user` has created, so that `user` cannot use them to log in
-    /// again. Exception: if `user` is revoking their own certificates, these tokens stay valid for
-    /// the next login.
+    /// Revokes the unused tokens that `user` has created. Otherwise `user` could log in again with
+    /// such a token. Exception: users who revoke their own certificates keep their tokens for the
+    /// next login.
     ///
     /// Returns a message with two lists: the revoked tokens, and the tokens that may still give
     /// `user` access.

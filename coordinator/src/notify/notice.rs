@@ -12,8 +12,8 @@ use crate::view::paint::Paint;
 use crate::view::rollout::RolloutView;
 use crate::view::standstill::Standstill;
 
-/// The maximum length of a notification's text, in characters. A text can get this long after an
-/// abort, because it then lists all unfinished work.
+/// The maximum length of a notification's text, in characters. The notification about an abort can
+/// reach this limit, because it lists all unfinished work.
 const LONGEST: usize = 4000;
 
 /// The value of [`Notice::event`] in a test message. There is no [`Topic`] for this value, because

@@ -1,7 +1,6 @@
-//! The state that the coordinator stores for one destination of notifications. This state has two
-//! parts: the notifications that the destination has not accepted yet, and the rollout's state when
-//! the coordinator last checked it for new events. Because both parts are stored, no notification
-//! is lost or repeated after a restart.
+//! The coordinator's stored state for one notification destination. It holds the notifications that
+//! the destination has not accepted yet. It also holds the last observed state of the rollout. So a
+//! restart neither loses nor repeats a notification.
 
 use serde::{Deserialize, Serialize};
 

@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn bar_width_in_the_chart_is_the_step_duration_divided_by_the_lease_duration() {
+    fn chart_draws_each_step_in_proportion_to_its_duration() {
         let later = |event: HistoryEventView| HistoryEventView { fencing_token: Some(8), ..event };
         let events = [
             event(0, "lease-granted", "lease 7 was granted to w1"),

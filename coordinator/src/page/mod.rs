@@ -116,10 +116,12 @@ impl Site {
 }
 
 impl Address {
-    /// Returns the URL of the page. If a URL is configured, returns that URL. Otherwise, if the
-    /// page listens on a loopback address or `host` is empty, builds the URL from the listening
-    /// address. In all other cases, builds the URL from `host`. `host` is the host name with which
-    /// the caller reaches the coordinator.
+    /// Returns the URL of the web page. `host` is the host name that the caller uses to reach the
+    /// coordinator. The first matching case applies:
+    /// 1. If a URL is configured, returns that URL.
+    /// 2. If the page listens on a loopback address, or if `host` is empty, uses the listening
+    ///    address.
+    /// 3. Otherwise uses `host`.
     fn url(&self, host: &str) -> String {
         let scheme = if self.encrypted { "https" } else { "http" };
         match &self.url {

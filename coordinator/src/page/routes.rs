@@ -182,8 +182,8 @@ impl Site {
         Ok(Upgrade::new(rollout.into(), history, self.clock.now()))
     }
 
-    /// Answers a request for a live page. A script in the browser keeps such a page up to date. The
-    /// HTTP status is 304 if the browser already has the current content.
+    /// Answers a request for a page that updates itself in the browser. Returns HTTP status 304 if
+    /// the browser already has the current content.
     async fn live(
         self: Arc<Self>,
         visitor: Visitor,

@@ -189,7 +189,7 @@ fn link_to_the_web_page_uses_the_configured_url_if_one_is_set() {
 }
 
 #[test]
-fn url_of_the_web_page_has_the_coordinators_host_name_instead_of_a_loopback_address() {
+fn web_page_url_uses_the_host_name_instead_of_a_loopback_address() {
     let folder = tempfile::tempdir().unwrap();
     let keeper = Arc::into_inner(keeper(folder.path(), SystemClock)).unwrap();
     let keeper = Arc::new(keeper.reached_at("https://lift.example:7443".to_owned()));
@@ -342,7 +342,7 @@ fn web_page_lists_the_start_of_the_upgrade_as_an_event() {
 /// A report shows the time at which it was made. If the upgrade is stuck, the report says so, but
 /// does not say for how long.
 #[test]
-fn upgrade_report_says_that_the_upgrade_is_stuck_but_not_for_how_long() {
+fn report_does_not_say_how_long_an_upgrade_has_been_stuck() {
     let plan = plan(vec![planned("w1", NodeRole::Worker, Vec::new())]).into();
     let report = report::document(&upgrade(v1::RolloutPhase::Halted), &plan);
     assert_has(&report, &["Made <time datetime=\"2026-01-01T12:01:40Z\"", "STUCK"]);

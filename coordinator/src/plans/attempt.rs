@@ -39,8 +39,8 @@ impl fmt::Display for NotBegun {
     }
 }
 
-/// Remembers the last failed attempt to start an upgrade. This lets the coordinator avoid asking
-/// the agents for new facts if nothing has changed since that attempt.
+/// Remembers the last failed attempt to start an upgrade. If nothing has changed since then, the
+/// coordinator need not ask the agents for new facts.
 #[derive(Default)]
 pub(super) struct Attempts {
     failed: Option<Failed>,
@@ -48,19 +48,17 @@ pub(super) struct Attempts {
 
 struct Failed {
     hash: String,
-    /// The refusals that the gates returned just before the failed attempt, based on the facts
-    /// known at that time. Before each retry, the coordinator evaluates the gates again. If the new
-    /// refusals differ from these, the cluster has changed, and the coordinator retries without
-    /// waiting.
+    /// The refusals that the gates returned just before the failed attempt. The coordinator
+    /// evaluates the gates again before each retry. A different result means that the cluster has
+    /// changed. The coordinator then retries without waiting.
     known: Vec<Refusal>,
     why: NotBegun,
     at: Instant,
 }
 
 impl Attempts {
-    /// Starts the upgrade that a document describes. Makes no new attempt if the same document was
-    /// refused a short time ago and the results of the gates have not changed. In that case,
-    /// returns the earlier refusal.
+    /// Starts the upgrade that a document describes. If this document was refused recently and the
+    /// gates still give the same results, only returns that refusal again.
     pub(super) async fn begin(
         &mut self,
         keeper: &Arc<Keeper>,

@@ -54,8 +54,8 @@ pub(super) fn operator<T>(
 }
 
 /// Fails if the client's certificate was revoked while the request waited for the keeper. Call this
-/// function before sending new tokens to the client. Revoking the client's certificate does not
-/// invalidate tokens that are created after the revocation.
+/// function before sending new tokens to the client. Otherwise a revoked client could get valid
+/// tokens, because a revocation affects only the tokens that already exist.
 pub(super) fn recheck<T>(keeper: &Keeper, request: &Request<T>) -> Result<(), Status> {
     authenticated(keeper, request).map(drop)
 }

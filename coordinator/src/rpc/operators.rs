@@ -32,7 +32,7 @@ use crate::messages;
 use crate::notify::Notifier;
 use crate::page::Site;
 
-/// After a lease has ended, a request for the list of nodes waits at most this long for new facts.
+/// The maximum time that `list_nodes` waits for new facts after a lease has ended.
 const CHANGES_LIMIT: Duration = Duration::from_secs(5);
 
 /// The time that an agent may take to answer a question. The agent may have to read a backup of
@@ -566,9 +566,9 @@ struct Watched {
 }
 
 impl Watched {
-    /// Sends the client the rollout's state if this state has changed. If the rollout is complete
-    /// and the upgrade continues to another stop, also sends the state of that stop's rollout.
-    /// Returns `None` if the client will get no more updates.
+    /// Sends the rollout's state to the client if the state has changed. If the next stop of the
+    /// upgrade path has begun, also sends the state of that stop's rollout. Returns `None` if the
+    /// client will get no more updates.
     async fn tell(
         &mut self,
         keeper: &Arc<Keeper>,

@@ -38,19 +38,19 @@ use crate::keeper::{HookOrder, Keeper, KeeperError, LOOK_AGAIN};
 /// The `PATH` of a hook's command.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// How many bytes of a hook command's output are kept, for stdout and stderr separately. The kept
-/// bytes are the last ones.
+/// How many bytes are kept from the end of a hook command's output. The limit applies to stdout and
+/// stderr separately.
 const TAIL: usize = 2000;
 
-/// The number of lines from the end of a command's output that are shown in an error message.
+/// An error message shows at most this many lines from the end of a command's output.
 const LINES: usize = 10;
 
 /// The time to wait for more output after a command has ended. The wait needs a limit because a
 /// process that the command left behind can keep the output open.
 const LAST_WORDS: Duration = Duration::from_secs(1);
 
-/// The coordinator's hook settings: which hooks `UpgradePlan` documents may use, and which process
-/// runs the hooks' commands.
+/// The coordinator's hook settings. They say which hooks are allowed in `UpgradePlan` documents,
+/// and which process runs hook commands.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Hooks {
     pub(super) targets: HookTargets,
@@ -94,8 +94,8 @@ struct HookTarget {
     ca_file: Option<PathBuf>,
 }
 
-/// The reason why a hook has failed. The error message never shows a token. It shows no part of a
-/// URL except the host.
+/// Why a hook failed. The error message never shows a token, and it shows only the host part of a
+/// URL.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HookError {
     #[error(
@@ -373,8 +373,8 @@ pub(super) async fn call(keeper: Arc<Keeper>, hooks: Hooks) {
                 }
             }
         }
-        // Wait until the keeper reports a change, but no longer than `LOOK_AGAIN`. The limit is
-        // needed because the keeper reports nothing when it is time to retry a failed hook.
+        // Wait until the keeper reports a change, but no longer than `LOOK_AGAIN`. This limit is
+        // needed for failed hooks: the keeper does not signal that a retry is due.
         let _ = timeout(LOOK_AGAIN, changes.changed()).await;
     }
 }

@@ -27,8 +27,8 @@ pub(crate) fn own_name(text: &str) -> Result<String, String> {
     if let Ok(address) = name.parse::<IpAddr>() {
         return if address.is_unspecified() {
             Err(format!(
-                "{name} cannot be used, because it is a wildcard address: give the address at which the \
-                 agents reach this machine"
+                "{name} cannot be used, because it is a wildcard address: give the address that the \
+                 agents use to reach the coordinator"
             ))
         } else {
             Ok(address.to_string())

@@ -75,9 +75,8 @@ pub(super) enum PageError {
     Certificate(String),
 }
 
-/// The web page that the configuration enables. The coordinator may not be listening on the page's
-/// port yet. It starts even if another process uses this port, because upgrades must not depend on
-/// the page.
+/// The coordinator's web page, as configured. Its port may not be open yet. The coordinator starts
+/// even if another process uses the port, because upgrades must not depend on the page.
 pub(super) struct Page {
     settings: PageSettings,
     own: CertificateFiles,
@@ -270,8 +269,8 @@ async fn welcome(
     }
 }
 
-/// Answers a browser's requests on one connection. Until a signed-in user sends a request on this
-/// connection, it counts towards the connection limit for unknown clients.
+/// Answers a browser's requests on one connection. The connection counts towards the limit for
+/// unknown clients until it carries a request from a signed-in user.
 async fn answer(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     address: SocketAddr,

@@ -36,8 +36,8 @@ pub struct ServeOptions {
     /// Address and port to listen on; port 0 selects a free port [default: 0.0.0.0:7443]
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = listen_address)]
     pub listen: Option<SocketAddr>,
-    /// Folder for the coordinator's database, its CA and a client certificate. `liftlock` uses this
-    /// certificate when root runs the command on the coordinator's machine [default:
+    /// Folder for the coordinator's database, its CA and a client certificate. When run as root on
+    /// the coordinator's machine, `liftlock` uses this certificate [default:
     /// /var/lib/liftlock-coordinator]
     #[arg(long, value_name = "DIR")]
     pub state_dir: Option<PathBuf>,
@@ -46,9 +46,8 @@ pub struct ServeOptions {
     /// machine]
     #[arg(long = "name", value_name = "NAME")]
     pub names: Vec<String>,
-    /// Folder, such as a Git checkout or a mounted `ConfigMap`, that contains one `UpgradePlan`
-    /// document. When the document is new or has changed, the coordinator starts the upgrade that
-    /// the document describes [default: none]
+    /// Folder with one `UpgradePlan` document, for example a Git checkout or a mounted `ConfigMap`.
+    /// When the document is new or has changed, the coordinator starts this upgrade [default: none]
     #[arg(long, value_name = "DIR")]
     pub plans: Option<PathBuf>,
     /// Kubeconfig with which the coordinator reads the `UpgradePlan` objects in the cluster. When
@@ -171,7 +170,7 @@ pub(super) struct Settings {
     /// The source of `UpgradePlan`s; `None` if no source is configured.
     pub(super) plans: Option<PlansSource>,
     pub(super) catalogue: Option<CatalogueSource>,
-    /// The node on which the coordinator runs, if the configuration names this node.
+    /// The node on which the coordinator runs. `None` if the configuration names no node.
     pub(super) on_node: Option<NodeName>,
     /// The Prometheus server whose alerts delay rollouts.
     pub(super) alerts: Option<Prometheus>,
@@ -197,9 +196,8 @@ impl Settings {
             names.extend(host_name());
         }
         let state_dir = state_dir(options.state_dir.or(file.state_dir));
-        // If `--catalogue` is given on the command line, ignore the catalogue checksum in the
-        // configuration file. That checksum is valid only for the catalogue in the configuration
-        // file.
+        // If the command line has `--catalogue`, ignore the checksum from the configuration file.
+        // That checksum belongs to the catalogue that the file names.
         let (catalogue, sha256) = match options.catalogue {
             Some(catalogue) => (Some(catalogue), options.catalogue_sha256),
             None => (file.catalogue, options.catalogue_sha256.or(file.catalogue_sha256)),
@@ -446,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn catalogue_sha256_setting_is_refused_if_no_catalogue_is_configured() {
+    fn catalogue_checksum_is_refused_if_no_catalogue_is_configured() {
         let file = format!("catalogue-sha256 = \"{}\"\n", Checksum::of(b""));
         let error = settings(&file, ServeOptions::default()).unwrap_err().to_string();
         assert!(error.starts_with("catalogue-sha256 is set, but catalogue is not set"), "{error}");

@@ -83,7 +83,7 @@ const CONTROL_PLANES: usize = 3;
 /// The default maximum size of a gRPC message in bytes.
 const USUAL: usize = 4 * 1024 * 1024;
 
-/// Returns a node name of the length that is typical at cloud providers.
+/// Returns a node name that is as long as a typical name at a cloud provider.
 fn name(number: usize) -> NodeName {
     let role = if number < CONTROL_PLANES { "cp" } else { "worker" };
     format!("{role}-{number:04}.eu-central-1.compute.internal").parse().unwrap()
@@ -195,9 +195,8 @@ async fn plan_for_5000_nodes_can_be_made_and_applied() {
     assert_eq!(applied.nodes.len(), NODES);
     let told = client.get(v1::GetRequest::default()).await.unwrap().into_inner();
     assert_eq!(told.nodes.len(), NODES);
-    // The size limit for messages is lower for agents than for operators. Check that a control
-    // plane's facts take less than half of the agents' limit, even with 256 KiB added for the
-    // labels of the nodes.
+    // Agents have a lower message size limit than operators. A control plane's facts, plus 256 KiB
+    // for node labels, must take less than half of that lower limit.
     let report = facts(0, &cluster()).encoded_len() + 256 * 1024;
     assert!(report < agents::MAX_MESSAGE / 2);
 

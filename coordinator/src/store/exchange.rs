@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn interrupted_replacement_of_the_store_keeps_the_old_content() {
+    fn store_keeps_its_old_content_if_its_replacement_is_interrupted() {
         let folder = tempfile::tempdir().unwrap();
         let (store, other) = (folder.path().join("store"), folder.path().join("other"));
         put(&store, "old");
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn installing_a_new_store_leaves_no_extra_folder_if_there_was_no_old_store() {
+    fn installing_the_first_store_leaves_no_extra_folder() {
         let folder = tempfile::tempdir().unwrap();
         let store = folder.path().join("store");
         let exchange = Exchange::begin(&store, folder.path().join("other")).unwrap();

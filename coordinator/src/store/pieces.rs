@@ -66,8 +66,8 @@ pub(super) fn piece_key(key: &str, number: usize) -> Vec<u8> {
     if number == 0 { key.into() } else { format!("{key}{MARK}{number:05}").into() }
 }
 
-/// Returns the range of keys for piece `number` and all later pieces of the record `key`. `number`
-/// must not be 0.
+/// A record is stored in numbered pieces. Returns the key range that covers the pieces of the
+/// record `key`, from piece `number` to the last. `number` must not be 0.
 pub(super) fn keys_from(key: &str, number: usize) -> Range<Vec<u8>> {
     piece_key(key, number)..format!("{key}\u{1}").into()
 }

@@ -83,14 +83,14 @@ pub struct Saved {
     /// The revocations, by agent or user. A revocation covers all certificates that the agent or
     /// user had at the time of the revocation.
     pub revocations: BTreeMap<Subject, Revocation>,
-    /// The last `UpgradePlan` document that the coordinator has handled from the watched folder
-    /// (`liftlock serve --plans`). The document either started a rollout or needed no upgrade.
+    /// The most recently handled `UpgradePlan` document from the watched folder (`liftlock serve
+    /// --plans`). The document either started a rollout or needed no upgrade.
     pub acted_on: Option<ActedOn>,
     /// The `UpgradePlan` objects that the coordinator has handled, by uid. Each of them has started
     /// a rollout or needed no upgrade.
     pub objects: BTreeMap<String, ActedOnObject>,
-    /// The newest proposal and its signatures. A proposal consists of the plans and other values
-    /// that operators were asked to sign.
+    /// The newest proposal and its signatures. A proposal is what operators are asked to sign: the
+    /// plans and some related values.
     pub approved: Option<Approved>,
 }
 
@@ -193,8 +193,8 @@ struct NodeRecord {
     /// The reason why the rollout has skipped the node; `None` if the node was not skipped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     quarantined: Option<String>,
-    /// The node's files that kubeadm overwrites during an upgrade, as they were when the rollout
-    /// started.
+    /// The state of some of the node's files at the start of the rollout. These are the files that
+    /// kubeadm overwrites during an upgrade.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     files: RewrittenFiles,
 }
@@ -321,7 +321,7 @@ pub struct Change {
     pub history: Vec<HistoryRecord>,
     /// The new states of join tokens, by id.
     pub tokens: BTreeMap<String, TokenRecord>,
-    /// The new enrolment record of a node, with the node's name.
+    /// A node's name and its new enrolment record.
     pub enrolled: Option<(NodeName, Enrolled)>,
     /// New revocations. Each revokes all earlier certificates of one agent or user.
     pub revocations: Vec<Revocation>,
@@ -837,7 +837,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn store_keeps_the_list_of_files_that_kubeadm_overwrites_on_each_node() {
+    fn store_remembers_for_each_node_which_files_kubeadm_overwrites() {
         let file = RewrittenFile { sha256: "0".repeat(64), lost: ["maxPods=250".to_owned()].into() };
         let files = RewrittenFiles::from([("/var/lib/kubelet/config.yaml".to_owned(), file)]);
         let started = rollout(3);
@@ -865,7 +865,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn store_does_not_load_if_it_has_an_unknown_format_version_or_an_unknown_record() {
+    fn store_cannot_be_loaded_if_its_format_or_a_record_is_unknown() {
         let with = |key: &str, value: &serde_json::Value| {
             let store = Arc::new(MemoryStore::default());
             Saved::load(&store).unwrap();

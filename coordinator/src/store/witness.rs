@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn witness_returns_the_previous_commit_count_if_the_newest_count_is_damaged() {
+    fn previous_commit_count_is_used_if_the_newest_count_is_damaged() {
         let folder = tempfile::tempdir().unwrap();
         let witness = Witness::open(&folder.path().join("witness")).unwrap();
         assert_eq!(witness.read().unwrap(), None);

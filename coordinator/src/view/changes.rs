@@ -133,9 +133,9 @@ fn reached(rollout: &RolloutView) -> bool {
     goes_on && !rollout.onward.is_empty()
 }
 
-/// Describes the rollout's new phase. If the rollout has halted because a node failed, the text
-/// omits the reason, because the line for that node already shows the reason. If the rollout has
-/// halted after all nodes were upgraded, the text includes the reason.
+/// Describes the rollout's new phase. After a node failure, the text omits the reason for the halt,
+/// because the node's own line shows it. If the rollout halts with all nodes upgraded, the text
+/// includes the reason.
 fn phase(now: &RolloutView) -> Change {
     let state = format!("the rollout is {}", now.phase.name().replace('-', " "));
     let text = match (now.phase, &now.reason) {

@@ -17,8 +17,7 @@ use crate::view::time::{seconds, span};
 const BLOCKED: &str = "blocked";
 const REFUSED: &str = "refused";
 
-/// The maximum number of findings that the table lists for each of the kinds `downtime` and
-/// `no-room`.
+/// The table lists at most this many `downtime` findings, and at most this many `no-room` findings.
 const SHOWN: usize = 10;
 
 /// The forecast for all rollouts of a path.
@@ -31,14 +30,14 @@ pub struct ForecastView {
     /// How many findings the coordinator has left out of its answer. It leaves out only findings of
     /// the kinds `downtime` and `no-room`.
     pub left_out: u32,
-    /// The number of pods with affinities or other scheduling rules that the forecast ignores.
+    /// How many pods have scheduling rules that the forecast ignores, such as pod affinities.
     pub bound_otherwise: u32,
     /// How long earlier leases took in this cluster, by role.
     pub leases: Vec<RoleDurationView>,
-    /// The expected duration of the whole path, in seconds, including soak times. Each lease is
-    /// estimated from earlier leases with the same node role and the same kind of work. Leases that
-    /// run at the same time count once. Null if a lease cannot be estimated because no such earlier
-    /// lease exists.
+    /// The expected duration of the whole path, in seconds, including soak times. The duration of
+    /// each lease is estimated from similar earlier leases: those with the same node role and the
+    /// same kind of work. Time in which leases overlap counts only once. Null if some lease has no
+    /// similar earlier lease.
     pub duration_s: Option<f64>,
     /// A text that says whether the upgrades of the nodes fit into the maintenance windows; omitted
     /// if there are no windows.
@@ -95,8 +94,8 @@ pub struct RoleDurationView {
     pub lease_s: f64,
     /// The number of leases from which the median was computed.
     pub leases: u32,
-    /// The kind of work done under the measured leases, such as `join`; omitted if the nodes were
-    /// upgraded in place. docs/json.md explains each kind.
+    /// The kind of work that was measured, such as `join`. Omitted if the nodes were upgraded in
+    /// place. docs/json.md explains each kind.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub part: Option<String>,
 }

@@ -101,8 +101,8 @@ impl View for GatesView {
     fn table(&self, paint: Paint) -> String {
         let mut gates: Vec<&GateView> = self.gates.iter().collect();
         gates.sort_by_key(|gate| gate.rank());
-        // A gate without findings can count as closed although it was never checked, because
-        // another gate was closed. Leave such gates out of this list.
+        // Leave out closed gates without findings. These gates were not checked, because another
+        // gate was closed.
         let closed = gates.iter().filter(|gate| gate.rank() == Rank::Closed && !gate.findings.is_empty());
         let closed: Vec<&str> = closed.map(|gate| gate.name.as_str()).collect();
         let closed = if closed.is_empty() { "none".to_owned() } else { closed.join(", ") };

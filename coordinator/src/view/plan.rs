@@ -576,9 +576,9 @@ impl PlanView {
         match (&self.way_back, &self.point_of_no_return) {
             (way_back, Some(end)) => {
                 let line = format!("Point of no return: {} on {}.", end.step, end.node);
-                // After the point of no return, usually no node can be rolled back. The exception
-                // is `Cause::ApiMinor`: with this cause, individual nodes can still be rolled back
-                // until the last node is upgraded.
+                // After the point of no return, usually no node can be rolled back.
+                // `Cause::ApiMinor` is the exception. With it, rolling back a single node stays
+                // possible until the whole cluster is upgraded.
                 let until = match way_back {
                     PointOfNoReturn::At { cause: Cause::ApiMinor, .. } => {
                         " After the last node is upgraded, nothing can be rolled back."

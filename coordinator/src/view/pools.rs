@@ -19,8 +19,8 @@ pub struct PoolView {
     pub max_unavailable: Option<u32>,
     /// How many workers are upgraded first, one at a time, as canaries.
     pub canary_nodes: u32,
-    /// How long the rollout watches the upgraded canary nodes before it upgrades the pool's other
-    /// workers, in seconds.
+    /// The soak time, in seconds. The rollout watches the upgraded canary nodes for this long, and
+    /// then upgrades the pool's other workers.
     pub soak_s: u32,
     /// Whether the rollout pauses after this pool, until `liftlock resume`.
     pub pause_after: bool,

@@ -34,7 +34,7 @@ pub struct ProtectedPathView {
     /// The class of the path, which decides what may change: `sealed`, `managed`, `live` or
     /// `except`.
     pub class: String,
-    /// Where this path is declared as protected, such as a file name with a line number.
+    /// The place that declares this path as protected, for example a file name and a line number.
     pub source: String,
     /// Whether the path exists now.
     pub exists: bool,
@@ -115,9 +115,8 @@ impl From<v1::ProtectedPath> for ProtectedPathView {
 }
 
 impl ProtectedPathView {
-    /// Returns a table cell that describes what the agent has recorded about this path's content.
-    /// The argument `sealed` is true if the agent has already recorded the state of the protected
-    /// paths.
+    /// Returns a table cell that summarises the recorded content of this path. `sealed` is true if
+    /// the agent has already recorded the protected paths.
     fn state(&self, sealed: bool) -> Cell {
         match (self.files, self.bytes) {
             _ if !self.exists => Cell::new(Tone::Faint, "missing"),

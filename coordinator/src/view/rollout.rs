@@ -326,8 +326,9 @@ impl RolloutView {
         }
     }
 
-    /// Returns whether this node holds a lease or still waits for one. Returns false for every node
-    /// if the rollout has ended, or has halted with no lease still held ([`Self::is_at_rest`]).
+    /// Returns whether this node holds a lease or still waits for one. The result is always false
+    /// if the rollout has ended. It is also false if the rollout has halted and no node holds a
+    /// lease. See [`Self::is_at_rest`].
     pub(crate) fn is_unfinished(&self, node: &str) -> bool {
         use NodePhase::{Leased, Pending, Prepared, ToRetry, ToRollBack};
         let node = self.nodes.iter().find(|one| one.name == node);
@@ -385,9 +386,9 @@ impl RolloutView {
         Some(format!("{what} {}{left}", clock(Some(end))))
     }
 
-    /// Returns whether `liftlock retry` is useful for this node. That is the case if the node has
-    /// failed or was rolled back. It is also the case if the rollout waits at this node because the
-    /// upgrade would overwrite settings that an operator has changed.
+    /// Returns whether `liftlock retry` is useful for this node. It is useful if the node has
+    /// failed or was rolled back. It is also useful if the node is waiting because its upgrade
+    /// would overwrite an operator's changes.
     pub fn can_retry(&self, node: &RolloutNodeView) -> bool {
         use NodePhase::{Failed, Quarantined, RolledBack};
         // A rollback of the cluster counts as ended only if no node is in the phase `Failed`,

@@ -127,9 +127,8 @@ impl RolloutView {
         }
         let mut nodes = self.nodes.iter();
         match self.phase {
-            // While nodes are being prepared, only a disconnected node counts as the node that the
-            // rollout waits for. Connected nodes are all prepared at the same time, so none of them
-            // is next in line.
+            // During preparation, return only a disconnected node. All connected nodes are prepared
+            // at the same time, so none of them is next in line.
             RolloutPhase::Preparing => nodes.find(|node| node.phase == NodePhase::Pending && !node.connected),
             RolloutPhase::Running => nodes.find(|node| {
                 matches!(node.phase, NodePhase::Pending | NodePhase::Prepared | NodePhase::ToRetry)
@@ -307,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn status_names_a_systemd_unit_that_keeps_running_after_the_lease_is_revoked() {
+    fn status_shows_which_systemd_unit_outlived_its_lease() {
         let waits = |minutes| {
             let last_output = left_running("liftlock-kubeadm.service");
             line(v1::RolloutPhase::Running, "", v1::RolloutNode { last_output, ..at("", minutes) })
@@ -334,7 +333,7 @@ mod tests {
     /// The view shows a rollback as "on hold" only if the coordinator has set the field
     /// `waits_for`.
     #[test]
-    fn rollback_is_shown_as_on_hold_only_if_the_coordinator_reports_a_reason_for_waiting() {
+    fn rollback_appears_on_hold_only_if_it_waits_for_something() {
         let rollout = |waits_for: &str| v1::Rollout {
             phase: v1::RolloutPhase::RollingBack.into(),
             reason: "w2: step drain: a budget allows none".to_owned(),
@@ -351,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn status_counts_the_wait_for_an_agent_from_the_time_of_its_disconnection() {
+    fn status_shows_since_when_the_next_agent_has_been_disconnected() {
         let rollout = v1::Rollout {
             phase: v1::RolloutPhase::Running.into(),
             reason: "w1 is next, but no agent is connected there".to_owned(),

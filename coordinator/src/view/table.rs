@@ -8,8 +8,8 @@ use crate::view::wrap::in_column;
 /// The number of spaces between two columns.
 const GAP: usize = 2;
 
-/// The minimum width of a column that contains sentences. If the terminal is too narrow to give
-/// such a column this width, the table leaves out other columns.
+/// The minimum width of a column that contains sentences. On a narrow terminal, the table drops
+/// other columns to keep this width.
 const READABLE: usize = 24;
 
 /// A table that is printed for people to read. If the terminal is wide enough, each column is as

@@ -790,7 +790,7 @@ fn node_table_shows_versions_and_agents() {
 }
 
 #[test]
-fn node_table_shows_unknown_until_a_control_plane_reports_the_state_of_the_nodes() {
+fn node_state_is_shown_as_unknown_until_a_control_plane_reports_it() {
     let mut nodes = nodes();
     for node in &mut nodes.nodes {
         (node.cluster_node, node.facts) = (None, None);

@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn rollback_signature_also_needs_the_upgrade_signatures_but_those_may_be_expired() {
+    fn signed_rollback_needs_upgrade_signatures_but_accepts_expired_ones() {
         let upgrade = [signed("alice", Purpose::Raise, 10), signed("bob", Purpose::Raise, 10)];
         let rollback = [signed("carol", Purpose::RollBack, 100)];
         let both = [upgrade.as_slice(), &rollback].concat();

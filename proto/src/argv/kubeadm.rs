@@ -54,10 +54,10 @@ pub fn kubeadm_upgrade_apply_back(version: KubernetesVersion, ignored: &[String]
     argv
 }
 
-/// The kubeadm command that Liftlock uses after a restore of etcd. It updates kubeadm-config,
-/// kubelet-config and kube-proxy to the version that the nodes run. From Kubernetes 1.32 on, the
-/// command leaves the node's files and `CoreDNS` unchanged, so the operator's settings in them are
-/// kept. `ignored` lists the preflight checks whose errors the command ignores.
+/// The kubeadm command to run after etcd is restored. It updates kubeadm-config, kubelet-config and
+/// kube-proxy to the nodes' version. From Kubernetes 1.32 on, it skips the node's files and
+/// `CoreDNS`, so both keep the operator's settings. Errors of the preflight checks in `ignored` are
+/// ignored.
 pub fn kubeadm_upgrade_objects(version: KubernetesVersion, ignored: &[String]) -> Argv {
     let mut argv = kubeadm_upgrade_apply_force(version, ignored);
     if version.minor >= PHASES {

@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn upgrading_the_agent_package_respects_apt_holds_and_dnf_excludes() {
+    fn agent_upgrade_does_not_override_apt_holds_or_dnf_excludes() {
         let by_apt = apt_upgrade("liftlock-agent", "0.2.0-1");
         assert_eq!(by_apt.last().map(String::as_str), Some("liftlock-agent=0.2.0-1"));
         assert!(!by_apt.iter().any(|word| word.contains("held")), "{by_apt:?}");

@@ -25,8 +25,7 @@ pub trait RpmCommands: PackageCommands {
     /// the repositories.
     fn downloaded_files(&self, files: &[String]) -> Argv;
     /// Changes a command so that it respects the operator's list of excluded packages. By default,
-    /// commands ignore this list, because it could prevent the installation of the Kubernetes
-    /// packages.
+    /// commands ignore this list, because the list could block the Kubernetes packages.
     fn with_excludes(&self, argv: Argv) -> Argv {
         argv
     }

@@ -72,8 +72,8 @@ struct Coordinator {
     agents: BTreeMap<NodeName, (SessionId, watch::Sender<Last>)>,
 }
 
-/// The most recent facts and answer of an agent. The agent sends them again whenever the
-/// coordinator asks.
+/// An agent's most recent facts, and its most recent answer. The agent sends them again whenever
+/// the coordinator asks.
 #[derive(Clone, Default)]
 struct Last {
     facts: Box<v1::NodeFacts>,
@@ -113,8 +113,8 @@ impl Coordinator {
     }
 
     fn enroll(&self, request: &v1::EnrollRequest) -> Option<()> {
-        // Parse the certificate request here, so that the fuzzer reaches the parser. For a
-        // request with a join token, the keeper would parse it only if the token were valid.
+        // Call the parser directly, so that the fuzzer reaches it. If a request has a join token,
+        // the keeper parses the CSR only if that token is valid.
         _ = CheckedRequest::parse(&request.csr_der);
         self.keeper.enroll(request).ok().map(drop)
     }

@@ -1,5 +1,5 @@
-//! Helper functions that the demo uses both with and without `--hold`. One starts an app on the
-//! cluster. Another stops the coordinator, the agents and the cluster.
+//! Helpers for the demo, with or without `--hold`. They start a sample app, and stop the
+//! coordinator, the agents and the cluster.
 
 use std::path::Path;
 use std::time::Duration;

@@ -31,8 +31,8 @@ const RESTART: Duration = Duration::from_secs(1);
 /// The node on which the user of the demo can cause a failure.
 const FAILS: &str = "w1";
 
-/// A loopback address that no simulated node uses. It serves to detect a program that listens on a
-/// port at the wildcard address: binding to the same port at this address then fails.
+/// A loopback address that no simulated node uses. The demo binds to it to test whether a port is
+/// free. The bind fails if another program listens on that port on all addresses.
 const SPARE: Ipv4Addr = Ipv4Addr::new(127, 64, 0, 1);
 
 /// The Kubernetes version that the cluster runs, and the version to upgrade to.
@@ -63,8 +63,7 @@ impl Releases {
         Ok(())
     }
 
-    /// Returns one release of each minor version that lies between the current version and the
-    /// target version. The target version follows as the last entry.
+    /// Returns one release for each intermediate minor version, followed by the target version.
     fn offered(self) -> Vec<KubernetesVersion> {
         let stops = (self.from.minor + 1..self.to.minor).map(|minor| KubernetesVersion::new(1, minor, 0));
         stops.chain([self.to]).collect()

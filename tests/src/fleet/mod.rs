@@ -114,9 +114,9 @@ pub struct Terms {
     /// How many of the operators in [`keys::SIGNERS`] must sign a plan before the agents run it.
     /// With 0, the agents accept unsigned plans.
     pub signatures: usize,
-    /// Whether each agent encrypts the data that it saves for the new system. This has an effect
-    /// only with [`Self::redeploy`]. The test must write the key to the file [`EXPORT_KEY`] on each
-    /// node.
+    /// Whether each agent encrypts the data that it saves before its operating system is replaced.
+    /// Has an effect only with [`Self::redeploy`]. The test must write the key to the file
+    /// [`EXPORT_KEY`] on each node.
     pub export_key: bool,
     /// The executable to run as the coordinator, for example that of an earlier release. `None`
     /// selects the current version.

@@ -120,8 +120,8 @@ const BLOCK: usize = 512;
 
 impl Recording {
     /// Returns the distinct states that a power cut can leave. The cut can come before or after any
-    /// system call. At each of these points, the function tries every non-random [`Mixture`] and as
-    /// many random ones as `mixtures` says. If there are more than `limit` states, the function
+    /// system call. For each cut, the function tries every fixed [`Mixture`] and some random ones.
+    /// `mixtures` is the number of random ones. If there are more than `limit` states, the function
     /// returns an evenly spread sample.
     pub fn states(&self, mixtures: u64, limit: usize) -> Vec<State> {
         let mut states: Vec<State> = Vec::new();

@@ -20,9 +20,8 @@ use nix::unistd::Pid;
 
 use super::disk::{Call, Recording};
 
-/// Returns the path of the acknowledgement file. The traced child process reports in this file
-/// which data it has stored durably. The file is next to `folder`, the folder whose changes are
-/// recorded.
+/// Returns the path of the acknowledgement file, which is next to the traced `folder`. In this
+/// file, the child process reports which data it has stored durably.
 pub fn acknowledgements(folder: &Path) -> PathBuf {
     folder.with_extension("acknowledged")
 }

@@ -41,8 +41,8 @@ pub(super) struct State {
     wanted: Option<Wanted>,
     /// How often each kind of fault has occurred.
     pub(super) struck: BTreeMap<&'static str, u64>,
-    /// The planned faults that an agent's action triggers. Such an action is a change to the node,
-    /// an append to the journal, or a wait.
+    /// The planned faults that an agent triggers when it changes its node, appends to its journal
+    /// or waits.
     pub(super) misfortunes: Vec<Misfortune>,
     /// The agents and machines that the simulation must stop next, because a fault has hit them.
     pub(super) ended: Vec<(String, End, Duration)>,
@@ -53,9 +53,9 @@ struct NodeLaws {
     journal: Option<JournalSeen>,
     /// The time at which each lease of the agent expires, as far as the agent knows.
     held_until: BTreeMap<u64, Duration>,
-    /// The last plan for which the node was backed up. Later leases of the same plan reuse this
-    /// backup. So `Law::BackupFirst` allows the agent to repair the node under such a lease, even
-    /// before that lease's backup step is complete.
+    /// The last plan for which the node was backed up. Later leases of this plan reuse the backup.
+    /// So `Law::BackupFirst` lets these leases repair the node before their own backup step is
+    /// complete.
     backed_up: Option<String>,
     /// True while the node imports the data that was saved before its system was replaced.
     imports: bool,
@@ -290,8 +290,8 @@ impl Laws {
         arrives
     }
 
-    /// Records that this node's agent has paused at another `await`. If the schedule has a fault
-    /// for this `await`, the fault stops the agent or its machine.
+    /// Counts one more `await` of this node's agent. If a fault is scheduled for this `await`, the
+    /// simulation stops the agent or its machine.
     pub(super) fn awaits(&self, node: &str) {
         let mut state = self.lock();
         let awaits = &mut state.node(node).awaits;

@@ -62,8 +62,8 @@ pub(super) struct Ledger {
     lines: Vec<Line>,
     goes_on: bool,
     passed_over: BTreeSet<String>,
-    /// The finished pools that have the setting `pause_after`. While this set is not empty, the
-    /// rollout stays paused. The set is cleared when an operator resumes the rollout.
+    /// The pools that are finished and have the setting `pause_after`. The rollout stays paused
+    /// while this set contains a pool. The set is cleared when an operator resumes the rollout.
     owed: BTreeSet<usize>,
     /// The time at which the simulation started.
     began: Duration,

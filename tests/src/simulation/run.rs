@@ -591,8 +591,8 @@ impl<'a> Simulation<'a> {
                     }
                 }
             }
-            // The session has already ended, so there is nothing to do. Either the agent has closed
-            // the stream, or it has sent a message without knowing that the session has ended.
+            // The session has already ended, so there is nothing to do. The agent has either closed
+            // the stream or sent a late message.
             (_, None) => {}
             (Some(said), Some(session)) => match keeper.hear(&name, session, said) {
                 Ok(true) => {}
@@ -605,11 +605,10 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    /// If the store has new commits, this function does two things:
+    /// Does two things if the store has new commits:
     ///
-    /// - If a stop of a path is starting, records the state of the nodes. The first stop is not
-    ///   recorded here.
-    /// - Simulates the deliberate bug `Sabotage::TwoLeases`, if that bug is selected.
+    /// - It records the state of the nodes at the start of each stop, except the first stop.
+    /// - It simulates the deliberate bug `Sabotage::TwoLeases`, if that bug is selected.
     fn watch_grants(&mut self) {
         let commits = self.store.commits();
         if commits == self.seen_commits || self.keeper.is_none() {
@@ -622,9 +621,8 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    /// Records the state of the nodes whenever a stop of a path starts. The first stop is not
-    /// recorded here. If a stop is rolled back, the nodes must return to the state that was
-    /// recorded for that stop.
+    /// Records the state of the nodes at the start of each stop except the first. If a stop is
+    /// rolled back, the nodes must return to the state recorded for that stop.
     fn look_at_the_stop(&mut self) {
         let Some(stop) = self.store.newest().filter(|number| *number > 1) else { return };
         let begun = !self.store.leases().is_empty();
@@ -960,9 +958,9 @@ impl<'a> Simulation<'a> {
                 self.operator.retries += 1;
                 Verb::Retry(node.name.clone())
             }
-            // An agent refuses a rollback in this case: its node may have been changed, and no
-            // journal records the changes. The agent's error message recommends an abort, and the
-            // simulated operator follows this advice.
+            // The agent has refused the rollback, because its node may have changes that no journal
+            // records. The agent's error message recommends an abort, and the simulated operator
+            // follows this advice.
             _ if rollout.reason.contains("`liftlock abort`") => Verb::Abort,
             _ => {
                 let seen = format!("neither a retry nor a rollback ends the rollout: {}", rollout.reason);

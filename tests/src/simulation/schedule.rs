@@ -88,7 +88,7 @@ pub enum Misfortune {
     },
     /// The coordinator is restored from a copy of its store.
     CoordinatorRestored {
-        /// The number of a commit. The copy of the store was made after this commit.
+        /// The number of the last commit that the copy of the store contains.
         copy: u64,
         /// The time at which the copy is restored, measured from the start of the simulation.
         at: Duration,
@@ -293,9 +293,9 @@ impl Schedule {
             1 | 2 => OnFailure::RollBackCluster,
             _ => OnFailure::Halt,
         };
-        // Use a separate random sequence to decide whether workers are upgraded in parallel. This
-        // decision does not shift the draws of the main sequence. So a recorded seed with only one
-        // worker still produces the same schedule.
+        // Decide whether workers are upgraded in parallel. Use a separate random sequence for this,
+        // so that the main sequence is not affected. If a recorded seed gives only one worker, its
+        // schedule then stays the same.
         let side_by_side = workers > 1 && Dice::apart(seed, 5).percent(60);
         let mut schedule = Self {
             seed,
@@ -344,10 +344,10 @@ impl Schedule {
             && self.misfortunes.iter().all(Misfortune::needs_nobody)
     }
 
-    /// Returns whether the simulation requires that the operator eventually applies a plan
-    /// successfully. Normally it does, because every simulated failure is temporary. Returns false
-    /// if the schedule restores the coordinator from an old copy of its store. Such a coordinator
-    /// may have forgotten a running rollout, and then cannot make another plan.
+    /// Returns whether the operator must eventually succeed in applying a plan. This is normally
+    /// required, because every simulated failure is temporary. The exception is a schedule that
+    /// restores the coordinator from an old copy of its store. The restored coordinator may have
+    /// forgotten a running rollout, and then cannot make another plan.
     pub fn must_be_applied(&self) -> bool {
         !self.misfortunes.iter().any(|one| matches!(one, Misfortune::CoordinatorRestored { .. }))
     }

@@ -1,4 +1,4 @@
-//! The invariants that the simulation checks, and the report about a violated invariant.
+//! The invariants that the simulation checks, and the type that describes a violation.
 
 use std::fmt;
 
@@ -14,8 +14,8 @@ pub struct Violation {
 /// The invariants. The comment on each variant describes a violation of that invariant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Law {
-    /// Several nodes hold leases at the same time, although they may not be upgraded in parallel.
-    /// Only workers of the same pool and zone may be upgraded in parallel, up to the pool's limit.
+    /// Nodes hold leases at the same time, although they must not be upgraded in parallel. Parallel
+    /// upgrades are allowed only for workers of the same pool and zone, up to the pool's limit.
     OneLease,
     /// A worker gets a lease although its pool has too many unavailable workers.
     Budget,
@@ -24,8 +24,8 @@ pub enum Law {
     CanaryFirst,
     /// A worker gets a lease although some control plane is not upgraded yet.
     ControlPlanesFirst,
-    /// A worker gets a lease during a planned pause after an earlier pool, before an operator has
-    /// resumed the rollout.
+    /// The plan pauses after a pool, but a worker gets a lease before an operator resumes the
+    /// rollout.
     PauseKept,
     /// A node gets a lease although the failures exceed the failure budget.
     FailuresBorne,
@@ -51,22 +51,22 @@ pub enum Law {
     Quorum,
     /// A node leaves before its replacement is Ready.
     NewBeforeOld,
-    /// Two leases have the same fencing token, or the token of a new lease is not higher than the
-    /// tokens of all leases that have already started.
+    /// A new lease reuses a fencing token, or its token is lower than that of an already started
+    /// lease.
     TokensRise,
     /// The coordinator sends a lease that it has never stored.
     LeaseDurable,
-    /// A node is changed under an older lease after some node was already changed under a newer
-    /// lease. Exception: this is no violation if both nodes are workers that may be upgraded in
-    /// parallel.
+    /// A node is changed under an older lease after a newer lease has already been used to change a
+    /// node. This is allowed only for two workers that may be upgraded in parallel.
     StaleLease,
     /// A node is changed under an expired lease.
     LapsedLease,
-    /// A node is changed before a record of the change is durable in the node's journal.
+    /// A node is changed before the journal entry for that change is on disk.
     IntentFirst,
     /// A node is changed before its backup exists.
     BackupFirst,
-    /// A backup is removed while its node holds a lease, or before all nodes are upgraded.
+    /// A backup is removed too early: its node still holds a lease, or some nodes are not upgraded
+    /// yet.
     BackupsStay,
     /// kubeadm starts while a static pod manifest is missing.
     ManifestsBack,

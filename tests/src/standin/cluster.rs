@@ -500,8 +500,8 @@ async fn balance(listener: TcpListener, state: Arc<Mutex<State>>) {
     }
 }
 
-/// Finds a subnet of 127.0.0.0/8 that no other simulated cluster uses. A cluster reserves its
-/// subnet by listening on the subnet's address that ends in `.10`.
+/// Finds an unused subnet of 127.0.0.0/8. Each simulated cluster reserves its subnet by listening
+/// on the address `.10` in that subnet.
 fn free_subnet() -> Result<(TcpListener, [u8; 3])> {
     let seed = u64::from(std::process::id())
         ^ u64::try_from(jiff::Timestamp::now().as_nanosecond() & 0xffff_ffff).unwrap_or_default();

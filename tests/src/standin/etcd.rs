@@ -164,8 +164,8 @@ impl Ensemble {
             (state.corrupt_database, state.corrupt_snapshots)
         };
         if corrupt_database {
-            // Damage the database page that lists bbolt's buckets: flip a byte of the page number
-            // in its header.
+            // Damage the database page that lists bbolt's buckets. The page's header contains the
+            // page number. Flip one byte of this number.
             flip(&mut bytes, 3 * PAGE);
         }
         let mut bytes = bolt::snapshot(bytes);

@@ -57,8 +57,7 @@ pub struct Kubelet {
     /// The time at which this kubelet will stop the containers of the previous kubelet. This field
     /// is set only after the kubelet's minor version has changed.
     ///
-    /// The `u32` is the number of times that the kubelet had been started when this time was
-    /// chosen. If the kubelet restarts, a new time is chosen.
+    /// The `u32` counts the kubelet's starts so far. If the kubelet restarts, a new time is chosen.
     looks_at: Option<(u32, Instant)>,
 }
 
@@ -225,9 +224,9 @@ impl Kubelet {
 
     /// Returns the minor version of the kubelet that started the current static pods.
     ///
-    /// After the kubelet's minor version changes, this function still returns the old version for a
-    /// short time. The new kubelet replaces every static pod, but it reports its Node's status
-    /// before it stops the old containers.
+    /// A kubelet with a new minor version replaces every static pod. But it first reports its
+    /// Node's status, and only then stops the old containers. Until it stops them, this function
+    /// returns the old version.
     fn minor(&mut self, now: Instant) -> u16 {
         let service = self.systemd.kubelet();
         let own = service.running.as_deref().and_then(version_of_package).map_or(0, |version| version.minor);

@@ -15,8 +15,8 @@ use crate::standin::node::{NodeTree, write_whole};
 /// dpkg's status file. Here it has a format that only the stand-in programs read.
 const STATUS: &str = "/var/lib/dpkg/status";
 
-/// The file in which apt lists the available packages. A node uses this file if it has one
-/// repository for all Kubernetes versions.
+/// apt's list of available packages. A node uses this file if all Kubernetes versions come from a
+/// single repository.
 pub const LISTS: &str = "/var/lib/apt/lists/Packages";
 
 /// A package that dpkg knows.

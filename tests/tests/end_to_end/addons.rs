@@ -64,7 +64,7 @@ fn applied_before(fleet: &Fleet) {
 }
 
 #[tokio::test]
-async fn add_ons_shown_in_the_plan_are_applied_by_the_control_plane_that_is_upgraded_last() {
+async fn last_control_plane_applies_the_planned_add_ons() {
     let fleet = Fleet::start(&Shape::new(2, 1)).await.unwrap();
     applied_before(&fleet);
     for control_plane in ["cp1", "cp2"] {
@@ -90,7 +90,7 @@ async fn add_ons_shown_in_the_plan_are_applied_by_the_control_plane_that_is_upgr
 }
 
 #[tokio::test]
-async fn add_ons_are_applied_and_pruned_at_each_version_of_a_multi_minor_upgrade() {
+async fn each_stop_of_a_path_applies_its_add_ons_and_deletes_obsolete_objects() {
     let fleet = Fleet::start(&two_stops(1, 1)).await.unwrap();
     lay(&fleet, "cp1", "v1.30", &MANIFESTS.replace("metrics:2", "metrics:1").replace("settings", "earlier"));
     lay(&fleet, "cp1", "v1.31", MANIFESTS);

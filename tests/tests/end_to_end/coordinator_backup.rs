@@ -1,4 +1,4 @@
-//! Tests that restore the coordinator from its own backup.
+//! Tests restoring the coordinator from its own backup.
 
 use std::fs;
 

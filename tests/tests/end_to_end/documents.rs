@@ -66,8 +66,8 @@ async fn document_printed_by_liftlock_get_produces_the_same_plans_as_the_origina
     let planned = plans_of(&fleet, &document).await;
     assert_eq!(planned.len(), 2, "there is a stop on the way: {planned:?}");
 
-    // Applying the document prepares the nodes. The preparation changes no input of the planning,
-    // so the plans must stay the same.
+    // Applying the document prepares the nodes. This preparation does not affect planning, so the
+    // plans must stay the same.
     apply_document(&fleet, &document).await;
     until_reason(&fleet, "waits for the window").await;
     let yaml = run(&fleet, &["get", "-o", "yaml"]).await;

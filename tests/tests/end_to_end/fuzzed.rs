@@ -105,8 +105,8 @@ fn conversation(nodes: &[v1::NodeEntry], plan: &v1::Plan, replies: &[v1::Reply])
     frames.concat()
 }
 
-/// Builds an input for the fuzz target `to_agent`, but omits the first byte. The input contains the
-/// orders for a signed upgrade of cp1. Then it contains one order of each remaining kind.
+/// Builds an input for the fuzz target `to_agent`, without the input's first byte. The input starts
+/// with the orders for a signed upgrade of cp1. One order of every other kind follows.
 fn orders(proposal: v1::Proposal) -> Vec<u8> {
     let plan = proposal.plans[0].clone();
     let mut proposal = Proposal::try_from(proposal).unwrap();

@@ -40,7 +40,7 @@ async fn upgrade_keeps_edits_of_manifests_and_kubelet_configuration() {
 
 // Invariant: NODE-6
 #[tokio::test]
-async fn plan_that_would_discard_a_manifest_edit_needs_the_accept_option() {
+async fn plan_is_refused_until_the_operator_accepts_the_loss_of_a_manifest_edit() {
     let fleet = small_fleet().await;
     let manifest = tree(&fleet, "cp1").manifest("kube-scheduler");
     let made = fs::read_to_string(&manifest).unwrap();

@@ -26,7 +26,7 @@ async fn paused_rollout_finishes_the_current_node_but_does_not_start_the_next_no
     raised(&fleet, TO).await;
 }
 
-/// Also checks that a new plan upgrades the remaining nodes after the abort.
+/// After the abort, the test also checks that a new plan upgrades the remaining nodes.
 #[tokio::test]
 async fn abort_lets_the_current_node_finish_and_upgrades_no_further_node() {
     let fleet = small_fleet().await;

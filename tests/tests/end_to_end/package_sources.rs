@@ -168,7 +168,7 @@ pub(crate) async fn start_agents(fleet: &mut Fleet, packages: &str) {
 
 // Invariant: PKG-2
 #[tokio::test]
-async fn offline_nodes_install_packages_from_a_local_folder_only_if_the_checksums_match() {
+async fn offline_nodes_install_local_packages_only_if_the_checksums_match() {
     let terms = Terms { offline: true, ..Terms::default() };
     let mut fleet = Fleet::without_agents_on(&Shape::new(1, 1), terms).await.unwrap();
     put_offline(&fleet, archive_name);

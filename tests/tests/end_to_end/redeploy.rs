@@ -176,7 +176,7 @@ async fn failed_host_replacement_halts_the_rollout() {
 
 // Invariant: HOST-5
 #[tokio::test]
-async fn protected_paths_are_kept_if_the_host_system_is_replaced_once_per_minor_version() {
+async fn protected_paths_survive_repeated_operating_system_replacements() {
     let mut fleet = fleet(&two_stops(1, 1)).await;
     let nodes = ["cp1", "w1"];
     for name in nodes {

@@ -112,7 +112,7 @@ async fn dead_control_plane_is_replaced_after_its_etcd_member_is_removed() {
 
 // Invariant: REPLACE-6
 #[tokio::test]
-async fn joining_a_cluster_continues_after_the_agent_and_the_coordinator_crash() {
+async fn new_node_finishes_joining_after_its_agent_and_the_coordinator_have_crashed() {
     let mut fleet = fleet(3, 1).await;
     let fault = pause_at(&fleet, "n1", &Point::KubeadmJoining);
     replace(&fleet, "cp3", &[]).await;

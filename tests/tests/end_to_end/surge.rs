@@ -81,7 +81,7 @@ async fn n1_returns(fleet: &Fleet) {
 }
 
 #[tokio::test]
-async fn surge_upgrade_reuses_a_freed_machine_to_replace_the_next_worker() {
+async fn surge_reuses_a_removed_worker_as_the_replacement_for_the_next_worker() {
     let fleet = fleet(2, 1).await;
     let wanted = ["v1.31.2", "--accept", "api-outage", "--strategy", "surge", "--drain-timeout", "1m"];
     run(&fleet, &[&["plan"], &wanted[..]].concat()).await.must_contain(&[
@@ -142,7 +142,7 @@ async fn rollback_removes_new_nodes_and_uncordons_old_ones() {
 
 // Invariant: REPLACE-3
 #[tokio::test]
-async fn rollback_of_a_failed_join_continues_after_the_agent_and_the_coordinator_crash() {
+async fn crashes_do_not_prevent_the_rollback_of_a_failed_join() {
     let mut fleet = fleet(1, 1).await;
     let fault = Fault::arm(&tree(&fleet, "n1"), &Point::KubeadmJoining, &Action::Die).unwrap();
     apply(&fleet, by(Strategy::Surge, None)).await;
@@ -261,7 +261,7 @@ async fn old_worker_stays_in_the_cluster_if_its_replacement_node_was_deleted() {
 }
 
 #[tokio::test]
-async fn retry_does_not_remove_a_worker_while_its_replacement_is_missing() {
+async fn retry_keeps_the_old_worker_while_the_new_node_is_missing() {
     let fleet = fleet(1, 1).await;
     fleet.cluster.add_unmanaged_pod("debug", "w1");
     apply(&fleet, by(Strategy::Surge, None)).await;

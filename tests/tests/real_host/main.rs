@@ -250,7 +250,7 @@ async fn restarted_agent_reads_the_result_of_a_command_that_ended_while_the_agen
 }
 
 #[tokio::test]
-async fn restarted_agent_removes_only_the_logs_of_systemd_units_that_no_longer_exist() {
+async fn restarted_agent_removes_a_log_only_if_its_systemd_unit_is_gone() {
     let place = Place::new(1, 0).await;
     let (host, tree) = (place.host("cp1"), place.tree("cp1"));
     let folder = place.scratch("cp1");

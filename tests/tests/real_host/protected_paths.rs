@@ -153,8 +153,8 @@ fn everything(node: &NodeTree) {
     put(&node.at("/etc/default/shop/order"), b"1", 0o600);
 }
 
-/// Adds a rule that protects the folder `/etc/default/shop`, which is not protected by default. The
-/// package manager may write to this folder despite the rule.
+/// Adds a protection rule for `/etc/default/shop`. By default, this folder is not protected. The
+/// rule does not stop the package manager from writing there.
 fn seal_shop(node: &NodeTree) {
     put(&node.at("/etc/liftlock/protect.d/shop.conf"), b"/etc/default/shop\n", 0o644);
 }

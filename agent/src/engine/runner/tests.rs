@@ -330,7 +330,7 @@ fn step_is_retried_as_often_as_its_policy_allows() {
 
 /// If the step's command is killed a second time, the engine pauses before the next attempt.
 #[test]
-fn step_is_retried_at_once_if_its_command_is_killed_once_but_after_a_delay_if_killed_twice() {
+fn killed_command_is_retried_without_delay_only_the_first_time() {
     for (killed, pauses) in [(1, 0), (2, 1)] {
         let bench = Bench::new(Behaviour { killed: all(killed), attempts: all(3), ..Behaviour::default() });
         let end = bench.ended(header(7));

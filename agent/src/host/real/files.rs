@@ -299,8 +299,8 @@ impl Drop for Part {
     /// matters if the disk is full.
     fn drop(&mut self) {
         if !self.renamed && tree::remove(&self.folder, &self.name).is_err() {
-            tracing::warn!(path = %self.path, "could not write this file; its incomplete temporary copy \
-                could not be removed either");
+            tracing::warn!(path = %self.path, "could not write this file, and could not remove the \
+                incomplete temporary file");
         }
     }
 }

@@ -57,14 +57,14 @@ mod tests {
     }
 
     #[test]
-    fn mount_can_be_determined_from_a_file_descriptor() {
+    fn file_descriptor_identifies_the_mount_that_contains_the_file() {
         let file = rustix::fs::open("/proc", rustix::fs::OFlags::PATH, rustix::fs::Mode::empty()).unwrap();
         assert_eq!(of(&file).unwrap().unwrap().kind, "proc");
     }
 
     proptest! {
-        /// The generated lines of mountinfo have no spaces inside their fields. Real lines have
-        /// none either, because the kernel writes a space in a path as `\040`.
+        /// The test generates mountinfo lines without spaces inside a field. This is realistic,
+        /// because the kernel writes a space in a path as `\040`.
         #[test]
         fn every_mount_in_mountinfo_is_found_by_its_id(
             mounts in prop::collection::vec(("/[!-~]{0,9}", "/[!-~]{0,9}", "( shared:[0-9])*", "[a-z.]{1,9}", "[!-~]{0,9}"), 1..12),

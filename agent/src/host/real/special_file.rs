@@ -32,9 +32,8 @@ impl SpecialFile {
         let file =
             fs::openat(folder, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
         let status = fs::fstat(&file)?;
-        // Check that nobody has replaced the file that the agent just created. The file must have
-        // only one hard link. With more links, it could be a hard link to a file outside the
-        // folder.
+        // Check that nobody has replaced the newly created file. It must have a link count of 1. A
+        // higher count could mean a hard link to a file outside the folder.
         let is_new = FileType::from_raw_mode(status.st_mode) == kind
             && status.st_rdev == device
             && status.st_nlink == 1;

@@ -119,8 +119,8 @@ struct Yield {
 /// The result of one job in the scan of a folder tree. In each variant, the first field is the path
 /// of the folder that the job examined.
 enum Found {
-    /// A preliminary list of a folder's entries. The job that makes this list reads no file and no
-    /// subfolder. Later jobs add missing entries and replace outdated entries.
+    /// A preliminary list of a folder's entries, made without reading any file or subfolder. Later
+    /// jobs add missing entries and replace outdated entries.
     Listing(Name, Arc<Listing>),
     /// Some entries of a folder, by name. An entry is `None` if it was removed after the folder was
     /// listed.

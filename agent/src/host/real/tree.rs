@@ -43,8 +43,8 @@ impl Spot<'_> {
     }
 }
 
-/// Copies a file, a link or a folder with its content to `to`. The parent folder of `to` must
-/// exist. Does nothing if `from` does not exist. The whole copy is synced to disk before this
+/// Copies `from` to `to`. `from` may be a file, a link or a whole folder. Does nothing if `from`
+/// does not exist. The parent folder of `to` must exist. The copy is synced to disk before this
 /// function returns.
 pub(super) fn copy(from: &Utf8Path, to: &Utf8Path) -> HostResult<Vec<CopiedFile>> {
     if !there(from)? {

@@ -41,10 +41,9 @@ const LOOK: Duration = Duration::from_millis(250);
 pub(super) struct UnitLog {
     path: Utf8PathBuf,
     file: File,
-    /// An inotify descriptor that reports writes to the log. `None` if the user root already has as
-    /// many inotify instances as the kernel allows (`fs.inotify.max_user_instances`, 128 by
-    /// default). The instances of the kubelet, the container runtime and pods count against this
-    /// limit too.
+    /// An inotify descriptor that reports writes to the log. `None` if the root user has reached
+    /// the kernel's limit of inotify instances (`fs.inotify.max_user_instances`, 128 by default).
+    /// The kubelet, the container runtime and pods share this limit with the agent.
     events: Option<Readable>,
     /// The position up to which the log was read.
     at: u64,
@@ -84,8 +83,8 @@ impl UnitLog {
         })
     }
 
-    /// Makes this reader also store a copy of the unit's whole log on the node. The copy includes
-    /// the unit's future output.
+    /// Makes this reader save a copy of the unit's whole log, including future output. The copy is
+    /// stored on the node.
     pub(super) fn keep(&mut self, kept: Kept) {
         self.kept = Some(kept);
     }

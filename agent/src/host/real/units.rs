@@ -37,8 +37,8 @@ const ANSWERS_MISSED: u32 = 10;
 const FIRST_PAUSE: Duration = Duration::from_millis(1);
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 
-/// The file extension of an empty marker file beside the log of a systemd unit. The marker means
-/// that the unit's command does not disturb the node and therefore runs without a lease.
+/// The extension of an empty marker file. The file is stored beside a systemd unit's log. It means
+/// that the unit's command runs without a lease, because the command does not disturb the node.
 const UNDISTURBING: &str = "undisturbing";
 
 const PROPERTIES: &str = "LoadState,ActiveState,SubState,Result,MainPID,ExecMainCode,ExecMainStatus,\
@@ -113,8 +113,8 @@ impl Units {
             if self.show(&unit).await?.load != "not-found" {
                 tracing::info!(
                     unit,
-                    "stopping a leftover systemd unit that was started before the agent restarted; the \
-                     agent will start the unit again if necessary"
+                    "stopping a systemd unit left over from the agent's previous run; the agent will \
+                     start the unit again if necessary"
                 );
                 self.systemctl("stop", &unit).await?;
                 self.release(&unit, &self.show(&unit).await?).await?;
@@ -136,11 +136,11 @@ impl Units {
         Ok(())
     }
 
-    /// Waits until no command that needs a lease is running. Each such command has its own systemd
+    /// Waits for all running commands that need a lease. Each such command has its own systemd
     /// unit. Calls the closure `waits` with the name of each unit that is still running.
     ///
-    /// The agent finds these units by their log files. A log file exists from shortly before the
-    /// unit's start until the agent has processed the unit's result.
+    /// The agent finds these units by their log files. A log file is created shortly before its
+    /// unit starts. It is removed after the agent has processed the unit's result.
     pub(super) async fn until_idle(&self, waits: &(dyn for<'a> Fn(&'a str) + Send + Sync)) -> HostResult<()> {
         let logs = self.logs.clone();
         let names = on_a_thread(move || tree::names_in(&logs)).await?;
@@ -261,11 +261,10 @@ impl Units {
         }
     }
 
-    /// Starts to record the output of a step's command in a file on the node. If the output cannot
-    /// be recorded, the command still runs.
+    /// Starts to record the output of a step's command in a file on the node. If recording fails,
+    /// the command still runs.
     ///
-    /// The argument `there` is the state of the command's systemd unit when the agent first queried
-    /// the unit.
+    /// `there` is the state of the command's systemd unit at the agent's first query.
     async fn keep_output(
         &self,
         log: &mut UnitLog,

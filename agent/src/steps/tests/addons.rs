@@ -145,7 +145,7 @@ fn only_objects_that_liftlock_applied_are_deleted() {
 /// The setting `take-over` allows Liftlock to overwrite the fields of another field manager.
 // Invariant: ADDON-3
 #[test]
-fn addon_overwrites_fields_of_another_field_manager_only_with_the_take_over_setting() {
+fn addon_needs_the_take_over_setting_to_overwrite_another_managers_fields() {
     let mut leased = ready();
     let theirs =
         json!({"kind": "Deployment", "metadata": {"name": "dns"}, "spec": {"replicas": 2, "image": "dns:1"}});

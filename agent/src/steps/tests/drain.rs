@@ -246,7 +246,7 @@ fn all_evictions_start_at_the_same_time() {
 }
 
 #[test]
-fn draining_the_only_schedulable_node_fails_without_the_accept_option() {
+fn last_schedulable_node_is_not_drained_unless_the_operator_accepts_the_gate() {
     let mut leased = Leased::new(&Twin::new(shape(1, 1)), "w1", Role::Worker);
     let End::Failed(why) = leased.carry(&with_policy(false, false)) else { panic!() };
     assert!(why.contains("--accept drain-only-node"), "{why}");

@@ -1,5 +1,5 @@
-//! Runs complete leases with the real engine and its journal. The tests repeat a lease once for
-//! each change that its steps make. Each run injects a fault right before a different change.
+//! Runs complete leases with the real engine and its journal. The tests run each lease many times.
+//! Each run injects a fault right before a different change, until all changes are covered.
 
 use std::sync::Arc;
 
@@ -25,8 +25,8 @@ impl Observer for Deaf {
     fn journalled(&self, _: &str, _: u32, _: &Event) {}
 }
 
-/// Runs a lease as an agent does after the coordinator has granted it. The grant can be the first
-/// one, or a repeated grant after a restart of the agent.
+/// Runs a granted lease as an agent does. This also works for a lease that is granted again after
+/// the agent restarts.
 fn granted(leased: &Leased, disk: &MemoryDisk) -> Outcome<Result<End, Stopped>> {
     let Context { host, node, plan, lease, reporter, .. } = leased.context(&leased.steps[0]);
     let journals = Journals::new(Arc::new(disk.clone()), "/journal".into(), node.clone()).unwrap();

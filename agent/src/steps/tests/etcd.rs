@@ -100,7 +100,7 @@ fn interrupted_etcd_upgrade_can_continue_or_roll_back() {
 }
 
 #[test]
-fn rollback_of_an_etcd_upgrade_completes_after_an_interruption() {
+fn interrupted_etcd_rollback_is_completed_later() {
     for leased in &each() {
         interrupt_undo("etcd", leased);
     }
@@ -129,7 +129,7 @@ fn etcd_upgrade_is_refused_if_kubeadm_has_the_wrong_minor_version() {
 }
 
 #[test]
-fn etcd_upgrade_asks_for_a_new_plan_if_the_version_in_kubeadm_config_has_changed() {
+fn etcd_upgrade_fails_if_the_kubernetes_version_in_kubeadm_config_has_changed() {
     let mut leased = leased(3, "cp2");
     leased.carry_until("upgrade-etcd");
     leased.twin.world().cluster.version = "v1.30.5".parse().unwrap();

@@ -122,9 +122,9 @@ fn undo_of_every_step_can_run_twice() {
     }
 }
 
-/// Interrupts the steps at every possible point. Each run injects one of the `faults` right before
-/// one change to the node. After each run, calls the closure `then` with the interrupted node, the
-/// step's index and a description of the fault.
+/// Interrupts the steps at every possible point, one point per run. A point is the moment before a
+/// change to the node. Every fault in `faults` is tried at every point. After each run, the
+/// callback `then` receives the interrupted node, the step's index and a description of the fault.
 pub(super) fn struck_everywhere(
     leased: &Leased,
     faults: &[(Fault, Meanwhile)],

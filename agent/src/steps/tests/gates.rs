@@ -17,7 +17,7 @@ fn first_of(control_planes: usize) -> Leased {
 /// An etcd cluster with one or two members loses its quorum while a member restarts.
 // Invariant: ETCD-1
 #[test]
-fn with_one_or_two_etcd_members_the_quorum_gate_opens_only_if_an_api_outage_is_accepted() {
+fn quorum_gate_requires_accepting_an_api_outage_if_etcd_has_one_or_two_members() {
     for (members, needed) in [(1, true), (2, true), (3, false), (5, false)] {
         let mut leased = first_of(members);
         match leased.carry(&Step::EtcdQuorumGate { allow_api_outage: false }) {

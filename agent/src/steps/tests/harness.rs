@@ -41,8 +41,7 @@ pub(super) struct Leased {
     pub(super) log: Arc<Log>,
 }
 
-/// The output lines that the steps have reported, and the time that they have spent on each kind of
-/// work.
+/// Records the steps' output lines, and how much time the steps have spent on each kind of work.
 #[derive(Default)]
 pub(super) struct Log {
     lines: Mutex<Vec<String>>,

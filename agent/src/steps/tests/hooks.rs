@@ -45,7 +45,7 @@ fn starts(leased: &Leased, hook: &str) -> usize {
 }
 
 #[test]
-fn hook_gets_the_node_name_and_versions_but_inherits_no_environment_variables() {
+fn hook_environment_contains_only_the_variables_that_liftlock_sets() {
     let mut leased = worker(&[OUT]);
     assert_eq!(leased.carry(&leased.step("run-hooks-before")), End::Done);
     let changes = leased.changes();
@@ -77,7 +77,7 @@ fn hook_is_started_again_after_a_power_cut_but_not_after_an_agent_crash() {
 }
 
 #[test]
-fn successful_hook_is_not_repeated_when_a_failed_hook_is_retried() {
+fn retrying_a_failed_hook_does_not_repeat_the_successful_hooks() {
     let mut leased = worker(&[OUT, "bad-one"]);
     let why = leased.fail("run-hooks-before");
     assert!(why.contains(&format!("`{PROGRAM} --fail` failed: exit status 1")), "{why}");

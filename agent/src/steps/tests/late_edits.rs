@@ -70,8 +70,8 @@ fn no_kubeadm_patch_is_made_for_a_manifest_edit_that_was_reverted() {
 }
 
 // Invariant: HOLD-7
-/// The upgrade continues, and overwrites the edit, only after the operator has run
-/// `liftlock retry`.
+/// The operator must run `liftlock retry`. Only then does the upgrade continue and overwrite the
+/// edit.
 #[test]
 fn upgrade_stops_before_overwriting_an_edit_made_during_the_lease() {
     let mut leased = before_kubeadm();

@@ -170,7 +170,7 @@ fn images_are_pulled_only_if_they_fit_on_the_disk() {
 
 // Invariant: PKG-6
 #[test]
-fn full_disk_is_reported_whether_it_fills_up_before_or_during_the_package_download() {
+fn full_disk_is_detected_before_and_during_the_package_download() {
     let leased = control_plane();
     let fetch = Step::FetchPackages { version: TO };
     leased.mount("/var", 255 * MIB);

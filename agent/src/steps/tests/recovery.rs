@@ -82,7 +82,7 @@ fn lose_mirror_pods(leased: &Leased, time: Duration) {
 }
 
 #[test]
-fn agent_waits_for_the_mirror_pods_before_kubeadm_upgrades_or_rolls_back() {
+fn agent_waits_for_the_mirror_pods_before_it_runs_kubeadm_upgrade() {
     let mut leased = Leased::new(&Twin::new(shape(1, 1)), "cp1", Role::FirstControlPlane);
     let apply = leased.step("kubeadm-upgrade-apply");
     leased.carry_until(apply.name());
@@ -183,7 +183,7 @@ fn missing_manifest_is_restored_even_if_its_static_pod_never_stops() {
 }
 
 #[test]
-fn error_names_the_static_pod_if_its_manifest_is_missing_and_there_is_no_backup() {
+fn error_says_which_manifest_is_missing_if_there_is_no_backup() {
     let mut leased = first();
     leased.meddle(|machine| machine.disk.remove("/etc/kubernetes/manifests/kube-scheduler.yaml".into()));
     leased.twin.world().change("cp2", |machine| {
@@ -212,9 +212,8 @@ fn kubeadm_is_not_started_twice_after_an_agent_crash() {
 }
 
 // Invariant: NODE-1
-/// kubeadm uses two renames to replace a manifest. Between these renames, the manifest is missing.
-/// In this test, a new lease starts at that moment, while the kubeadm of the previous lease still
-/// runs.
+/// kubeadm replaces a manifest with two renames. Between the renames, the manifest is missing. This
+/// test starts a new lease in that gap, while kubeadm is still running.
 #[test]
 fn missing_manifest_is_not_restored_while_kubeadm_runs() {
     let mut leased = first();

@@ -55,8 +55,8 @@ pub enum Action {
     /// Keeps the new manifests: from now on, a failure does not restore the old ones. Removes the
     /// temporary folder in which kubeadm prepared the new manifests.
     KeepManifests(Utf8PathBuf),
-    /// Writes this release's version to the `ConfigMap` kubeadm-config, and its kubelet
-    /// configuration to the `ConfigMap` kubelet-config.
+    /// Writes this release's version to the `ConfigMap` kubeadm-config. Writes the release's
+    /// kubelet configuration to the `ConfigMap` kubelet-config.
     UploadConfiguration(Release),
     /// Applies `coredns` or `kube-proxy`.
     ApplyAddon(&'static str, Release),

@@ -116,8 +116,8 @@ impl Release {
         self.0.minor >= 34
     }
 
-    /// Whether kubeadm refuses to run unless the Node or instance-config.yaml names the container
-    /// runtime's socket.
+    /// Whether kubeadm needs the path of the container runtime's socket in order to run. kubeadm
+    /// reads this path from the Node or from instance-config.yaml.
     pub fn needs_cri_socket(self) -> bool {
         self.0.minor <= 34
     }

@@ -324,7 +324,7 @@ fn log(model: &Model, below: usize, paint: Paint, room: usize) -> Vec<Line<'stat
     [Line::default()].into_iter().chain(title).chain(shown).collect()
 }
 
-/// Draws `text` without its first `above` lines. If any lines are hidden, also shows which key
+/// Draws `text`, scrolled down by `above` lines. If lines are hidden, a hint shows which key
 /// scrolls to them.
 fn scrolled(text: &str, above: usize, paint: Paint, room: usize) -> Vec<Line<'static>> {
     let rest: Vec<&str> = text.lines().skip(above).collect();

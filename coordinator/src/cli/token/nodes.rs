@@ -99,8 +99,8 @@ async fn create(
     Ok(created)
 }
 
-/// Prints one command per node. The command connects that node's agent. If printing fails,
-/// `printed` holds the number of commands that were printed before the error.
+/// Prints one command per node. Each command connects the node's agent to the coordinator. If
+/// printing fails, `printed` says how many commands were already printed.
 fn print(
     desk: &Desk,
     nodes: &[NodeName],

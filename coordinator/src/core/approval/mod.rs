@@ -45,8 +45,8 @@ pub struct Terms {
     pub proposed_at_ms: u64,
     /// The hashes of the cluster's CA certificates: `sha256:…`.
     pub cluster_ca: Vec<String>,
-    /// The public key of each machine that joins the cluster. A machine's credentials for joining
-    /// (its invitation) are encrypted with that machine's key.
+    /// The public key of each machine that joins the cluster. The key is used to encrypt the
+    /// machine's join credentials (its invitation).
     pub invitation_keys: BTreeMap<String, String>,
     /// The SHA-256 of each Kubernetes package that nodes may install. An empty list allows every
     /// package.

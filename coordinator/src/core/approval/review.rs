@@ -1,8 +1,8 @@
-//! Checks a proposal on the operator's machine, before the operator signs it. A proposal contains
-//! the plans of an upgrade.
+//! Checks a proposal before the operator signs it. The check runs on the operator's machine. A
+//! proposal contains the plans of an upgrade.
 //!
 //! The coordinator makes these plans. The operator knows only their versions and their policy, and
-//! does not read every step. So this module checks that each step matches these versions and this
+//! does not read every step. So this module checks that each step matches the versions and the
 //! policy.
 
 use liftlock_proto::blocked::OnBlocked;
@@ -160,7 +160,7 @@ mod tests {
 
     // Invariant: SIGN-5
     #[test]
-    fn plan_review_detects_steps_that_the_operator_did_not_ask_for() {
+    fn review_of_a_plan_detects_unrequested_steps() {
         let (policy, role) = (Policy::default(), Role::Worker);
         let honest = under_lease(role, TO, &policy, None);
         assert_eq!(proposal(honest.clone()).flaw(), None);

@@ -28,7 +28,7 @@ pub struct Edit {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fate {
-    /// The upgrade keeps the setting, because a kubeadm patch applies the setting again.
+    /// The setting survives the upgrade, because a kubeadm patch contains it.
     Kept,
     /// The upgrade replaces the operator's value with a different value from the cluster's
     /// configuration.

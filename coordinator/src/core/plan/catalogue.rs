@@ -43,9 +43,9 @@ pub static OPEN: Catalogue = Catalogue { entries: None, etcd: Vec::new() };
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Catalogue {
     entries: Option<BTreeMap<KubernetesVersion, Entry>>,
-    /// The intermediate etcd releases that the operator chose instead of Liftlock's defaults.
-    /// Liftlock installs an intermediate release if a member is too old to upgrade directly to
-    /// etcd's next minor version.
+    /// The intermediate etcd releases from the operator's catalogue. They override Liftlock's
+    /// defaults. If an etcd member is too old to upgrade directly to etcd's next minor version,
+    /// Liftlock first installs an intermediate release.
     etcd: Vec<EtcdRelease>,
 }
 

@@ -21,15 +21,13 @@ pub struct EtcdMinor {
     pub first: EtcdRelease,
     /// The Kubernetes minor whose kubeadm installs this minor of etcd.
     comes_with: u16,
-    /// An etcd member must run at least this release before it can be upgraded to the minor version
-    /// of `first`.
+    /// The oldest release from which a member can be upgraded to this minor version of etcd.
     pub wants: EtcdRelease,
     /// Describes what can go wrong if a member is upgraded to this minor version from a release
     /// older than `wants`. Error messages contain this text.
     pub otherwise: &'static str,
-    /// A member may be too old to be upgraded directly to this minor version of etcd. Liftlock then
-    /// installs this intermediate etcd release first. Kubernetes' own registry has an image of the
-    /// intermediate release.
+    /// The intermediate etcd release. Liftlock installs it first if a member is too old for a
+    /// direct upgrade to this minor version. Its image is in Kubernetes' own registry.
     pub before: EtcdRelease,
     /// The first Kubernetes minor version that requires this minor version of etcd. In that
     /// Kubernetes version and later ones, kubeadm passes etcd a flag that older etcd versions
@@ -43,9 +41,9 @@ pub struct EtcdMinor {
 /// The releases 3.5.32 and 3.6.13 serve as intermediate steps of such upgrades.
 /// <https://github.com/kubernetes/k8s.io/pull/9672> added their images to Kubernetes' registry.
 static MINORS: [EtcdMinor; 2] = [
-    // `wants` is taken from https://etcd.io/blog/2025/zombie_members_upgrade/
+    // The value of the field `wants` comes from https://etcd.io/blog/2025/zombie_members_upgrade/
     //
-    // `needed_from` is 36, because kubeadm 1.36 always starts etcd with --feature-gates
+    // The field `needed_from` is 36, because kubeadm 1.36 always starts etcd with --feature-gates
     // (cmd/kubeadm/app/phases/etcd/local.go).
     EtcdMinor {
         first: EtcdRelease::new(3, 6, 0),
@@ -93,9 +91,9 @@ impl EtcdMinor {
     }
 }
 
-/// The Kubernetes version `target` comes with a minor version of etcd. Returns this etcd minor
-/// version, and the etcd members that are too old to be upgraded to it. Returns `None` if no member
-/// is too old, or if the operator has pinned etcd to an older minor version.
+/// Returns the etcd minor version that comes with Kubernetes `target`. Also returns the etcd
+/// members that are too old for an upgrade to this etcd version. Returns `None` if no member is too
+/// old, or if the operator has pinned etcd to an older minor version.
 pub fn too_early(
     cluster: &ControlPlaneReport,
     target: KubernetesVersion,

@@ -170,9 +170,8 @@ pub enum What {
     Blocked {
         /// What the agent does when the drain's time limit is reached.
         on_blocked: OnBlocked,
-        /// The `PodDisruptionBudget`s that apply to the blocked pods, each in its predicted state
-        /// at the time of the drain. If two budgets apply to the same pod, the API server never
-        /// evicts that pod.
+        /// The predicted state of the blocked pods' disruption budgets at the time of the drain.
+        /// The API server never evicts a pod that has two budgets.
         budgets: Vec<Budget>,
     },
     /// The drain refuses to start.

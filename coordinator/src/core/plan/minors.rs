@@ -35,7 +35,7 @@ pub struct Minor {
     /// The flags, APIs and other features that the previous minor still had and this minor lacks.
     #[serde(default)]
     pub removed: Vec<Removal>,
-    /// The kinds of features, such as kubelet flags, from which this minor version removed nothing.
+    /// The kinds of features for which this minor version has no removals, such as kubelet flags.
     /// Each entry has a URL with the evidence.
     #[serde(default, rename = "nothing-removed")]
     pub nothing_removed: Vec<NothingRemoved>,
@@ -95,11 +95,10 @@ pub struct Removal {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NothingRemoved {
-    /// The kinds of features, such as kubelet flags. This minor version removed no feature of these
-    /// kinds.
+    /// The kinds of features for which this minor version has no removals, such as kubelet flags.
     pub what: Vec<Removed>,
-    /// The URL of a page that proves that this minor version removed no feature of the kinds in
-    /// `what`. For example, the page may compare two release branches.
+    /// The URL of the evidence that this minor version removed nothing of the kinds in `what`. The
+    /// evidence can be a comparison of two release branches, for example.
     pub source: String,
 }
 
@@ -246,8 +245,8 @@ mod tests {
 
     use super::*;
 
-    /// From this minor version on, the tests look for forgotten entries in minors.toml by comparing
-    /// each minor with its two neighbours. For example, if 1.32 and 1.34 both remove kubelet flags,
+    /// The first minor version that the tests compare with its two neighbours. The comparison finds
+    /// missing entries in minors.toml. For example, if 1.32 and 1.34 both remove kubelet flags,
     /// 1.33 also needs an entry about kubelet flags.
     const FIRST_COMPARED: u16 = 31;
 
@@ -262,12 +261,11 @@ mod tests {
         assert_eq!(minors, (19..=38).collect::<Vec<u16>>());
     }
 
-    /// Finds recent entries in minors.toml that probably nobody has compared with the changes in
-    /// their minor version. For example, suppose that the previous and the next entry both list
-    /// removed kubelet flags. Then the entry between them must also say whether its minor version
-    /// removes kubelet flags.
+    /// Finds recent entries in minors.toml that are probably incomplete. For example, an entry lies
+    /// between two entries that both list removed kubelet flags. This entry must then say whether
+    /// its own minor version removes kubelet flags.
     #[test]
-    fn minors_toml_entry_covers_a_kind_of_removal_if_the_previous_and_next_entries_do() {
+    fn minors_toml_does_not_omit_a_category_that_both_neighbouring_versions_have() {
         let table = read();
         let removes = |minor: &Minor, what| minor.removed.iter().any(|removal| removal.what == what);
         for row in table.rows.iter().filter(|row| row.minor >= FIRST_COMPARED) {
@@ -278,10 +276,9 @@ mod tests {
             let looked = |what| row.nothing_removed.iter().any(|nothing| nothing.what.contains(&what));
             for what in kinds {
                 let expected = neighbours.iter().all(|minor| removes(minor, what));
-                // An entry may have been written before its Kubernetes minor version was released.
-                // Its list of removals may then be incomplete, because a later pre-release can
-                // still remove something. But even such an entry must list the removed feature
-                // gates and APIs, because Kubernetes removes them early in a release cycle.
+                // An entry may be older than the release of its Kubernetes minor version. Its list
+                // of removals may then be incomplete. But it must still list the removed feature
+                // gates and APIs, because Kubernetes removes those early in a release cycle.
                 let may_come = row.unread.is_some() && !matches!(what, Removed::FeatureGate | Removed::Api);
                 let there = removes(row, what) || looked(what) || may_come;
                 assert!(!expected || there, "1.{} has no entry for removed {what:?}", row.minor);
@@ -290,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn no_minor_version_lists_a_removal_and_also_claims_to_have_none() {
+    fn table_of_minor_versions_has_no_contradictions_about_removals() {
         for row in read().rows {
             for what in row.nothing_removed.iter().flat_map(|nothing| &nothing.what) {
                 assert!(row.removed.iter().all(|removal| removal.what != *what), "1.{}: {what:?}", row.minor);
@@ -348,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn only_kubernetes_1_22_and_1_34_and_1_37_bring_a_new_etcd_minor_version() {
+    fn etcd_minor_version_changes_only_in_kubernetes_1_22_and_1_34_and_1_37() {
         let table = read();
         let etcd = |minor| table.of(minor).and_then(Minor::etcd_minor);
         let changes: Vec<u16> = (20..=38).filter(|&minor| etcd(minor) != etcd(minor - 1)).collect();

@@ -182,8 +182,8 @@ pub fn make_etcd_stop(
     policy: &Policy,
     catalogue: &Catalogue,
 ) -> Result<Plan, Vec<Refusal>> {
-    // Make the plan that upgrades etcd even if the previous upgrade has already installed a new
-    // enough etcd. In that case, the plan's steps find that they have nothing to do.
+    // Plan the etcd upgrade even if the previous upgrade has already installed a new enough etcd.
+    // The steps then do nothing.
     let due = report.cluster.as_ref().and_then(|cluster| etcd_minors::due(cluster, next, catalogue));
     let release = due.or_else(|| EtcdMinor::of(next).map(|minor| catalogue.etcd_before(minor)));
     match (&report.cluster, release) {
@@ -223,9 +223,8 @@ pub fn gates_on_the_way(
         let (mut worst, mut messages) = (Verdict::Passed, Vec::new());
         let mut told = BTreeSet::new();
         for (approach, situation, causes) in &mut situations {
-            // If a stop is impossible, the path ends before the target version. `unknown-minor` is
-            // then the only gate that can still be checked for the target version, because its
-            // result does not depend on the intermediate stops.
+            // An impossible stop ends the path early. Only the gate `unknown-minor` can then be
+            // checked for the target version, because this gate does not depend on the stops.
             if gate.name == gates::UNKNOWN_MINOR.name
                 && let Some(situation) = approach.beyond(target)
             {
@@ -320,8 +319,8 @@ impl Approach<'_> {
     }
 }
 
-/// Returns the stops on the way to `target`. If the upgrade to a stop is impossible, the list ends
-/// with that stop.
+/// Returns the stops on the way to `target`. If a stop cannot be reached, it is the last entry of
+/// the list.
 fn approaches<'a>(
     report: &ClusterReport,
     target: KubernetesVersion,
@@ -565,8 +564,8 @@ fn raise(report: &mut ClusterReport, version: KubernetesVersion, spared: &BTreeS
         }
         if let Some(agent) = node.agent.as_mut().filter(|_| control_plane) {
             agent.control_plane_version = Some(version);
-            // kubeadm overwrites the manifests during the upgrade. Of the manual edits, only those
-            // marked `Fate::Kept` remain.
+            // kubeadm overwrites the manifests during the upgrade. A manual edit survives only if
+            // it is marked `Fate::Kept`.
             agent.drift = Ok(Vec::new());
             if let Some(Ok(edits)) = &mut agent.findings.edits {
                 edits.retain(|edit| edit.fate == Fate::Kept);

@@ -26,12 +26,12 @@ pub fn prepare(role: Role, version: KubernetesVersion) -> Vec<Step> {
     ]
 }
 
-/// Adds a step that switches the node to another package repository: the repository for the minor
-/// release of `version`. A node needs this step only if it uses a separate repository for each
-/// minor release. If no step installs a package, nothing is added.
+/// Adds a step that switches the node to the package repository for the minor release of `version`.
+/// A node needs this step only if it uses a separate repository for each minor release. If no step
+/// installs a package, nothing is added.
 ///
-/// The new step comes right before the first step that installs a package. A rollback undoes steps
-/// in reverse order, so it restores all packages before it switches the repository back.
+/// The new step comes right before the first package installation. A rollback undoes steps in
+/// reverse order. It therefore restores all packages before it switches the repository back.
 pub fn with_switched_repository(mut steps: Vec<Step>, version: KubernetesVersion) -> Vec<Step> {
     if let Some(first) = steps.iter().position(|step| matches!(step, Step::InstallKubeadm { .. })) {
         steps.insert(first, Step::SwitchRepository { version });
@@ -190,8 +190,8 @@ pub fn empty(policy: &Policy) -> Vec<Step> {
     vec![Step::BackUpNode { role: Role::Worker }, drain(policy)]
 }
 
-/// The steps that take a snapshot of etcd and back up a control plane. They run before new machines
-/// join the cluster.
+/// The steps that run before new machines join the cluster: a snapshot of etcd and a backup of one
+/// control plane.
 pub fn keep_a_snapshot() -> Vec<Step> {
     vec![Step::EtcdSnapshot {}, Step::BackUpNode { role: Role::ControlPlane }]
 }

@@ -10,8 +10,8 @@ use liftlock_proto::version::KubernetesVersion;
 
 use crate::core::plan::refusal::Refusal;
 
-/// The name of the gate that refuses an unsuitable strategy for replacing nodes. `surge` is an
-/// example of a replacement strategy.
+/// The name of the gate that checks the strategy for replacing nodes, such as `surge`. The gate
+/// refuses an unsuitable strategy.
 pub(super) const RULE: &str = "strategy";
 
 /// Whether workers are replaced instead of upgraded.
@@ -24,9 +24,9 @@ pub(super) fn replaces_control_planes(policy: &Policy) -> bool {
     !policy.control_planes.strategy.is_in_place()
 }
 
-/// Returns the refusal for a path on which workers would skip the stop at `version`. The catalogue
-/// requires this stop for every node. Workers skip the stop if the strategy replaces them with new
-/// machines, because the replacement happens only after the last stop.
+/// Returns the refusal for a path on which the workers would skip `version`, although the catalogue
+/// requires a stop there. This happens if the strategy replaces the workers, because they are
+/// replaced only after the last stop.
 pub(super) fn passes_a_required_stop(version: KubernetesVersion, policy: &Policy) -> Refusal {
     refusal!(
         RULE,

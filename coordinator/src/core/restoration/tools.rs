@@ -7,15 +7,15 @@ use liftlock_proto::image::{repository, tag};
 
 use super::{Instruction, run};
 
-/// The tag of an etcd image that contains etcdutl. The images from 3.6.0 to 3.6.4 lack etcdutl. Of
-/// the later images, 3.6.6 is the first that kubeadm uses.
+/// The tag of an etcd image that contains etcdutl. The images from 3.6.0 to 3.6.4 lack etcdutl.
+/// 3.6.6 is the next image that kubeadm uses.
 const WITH_ETCDUTL: &str = "3.6.6-0";
 
 /// The place where etcd's tools are found on a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Tools {
-    /// The tools are installed on the node. The string is the name and version of the program that
-    /// restores snapshots, such as `etcdctl 3.4.23`.
+    /// The tools are installed on the node. The string identifies the program that restores
+    /// snapshots, such as `etcdctl 3.4.23`.
     Installed(String),
     /// The tools are in a container image on the node. The text is the image's name, such as
     /// `k8s.gcr.io/etcd:3.4.13-0`.
@@ -149,8 +149,8 @@ fn skips_revisions(release: EtcdRelease) -> bool {
     }
 }
 
-/// Whether the Kubernetes project's container image for this etcd release contains the snapshot
-/// restore tool.
+/// Whether this release's etcd image contains the tool for restoring snapshots. This refers to the
+/// image that Kubernetes publishes.
 fn is_whole_image(release: EtcdRelease) -> bool {
     release.minor != 6 || release.patch >= 5
 }

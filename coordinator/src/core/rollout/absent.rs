@@ -66,12 +66,12 @@ impl Rollout {
             && self.due(0).is_ok_and(|due| due.iter().any(|(planned, _)| is_stuck(&planned.name)))
     }
 
-    /// Whether the rollout can continue without this node after its Node object was deleted. The
-    /// node must be a worker that is not upgraded yet. It must hold no lease, because a node with a
-    /// lease may still be changing something.
+    /// Whether the rollout can continue without this node if its Node object is deleted. This is
+    /// true only for a worker that is not upgraded yet and holds no lease. A node with a lease may
+    /// still be making changes.
     ///
-    /// Returns false if the node is a control plane, or if the plan replaces nodes. In these cases,
-    /// the rollout needs the node to reach the planned result.
+    /// Always false for a control plane, and for a plan that replaces nodes. In both cases, the
+    /// plan cannot be completed without the node.
     pub fn can_do_without(&self, node: &NodeName) -> bool {
         let Some((planned, state)) = self.node(node) else { return false };
         let nothing_to_wait_for = state.lease().is_some() || state.is_raised() || *state == NodeState::Gone;

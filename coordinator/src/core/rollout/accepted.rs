@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn resume_is_refused_after_a_node_failure_and_the_error_says_which_node_to_retry() {
+    fn resuming_after_a_node_failure_is_refused_with_a_hint_to_retry_the_node() {
         let start = prepared(&[("cp1", Role::FirstControlPlane), ("w1", Role::Worker)]);
         let refusal = |rollout: &Rollout| rollout.after(&Event::Resumed).unwrap_err().to_string();
         assert!(refusal(&start).contains("it is not paused"));

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use crate::core::lists::{listed, listed_if_any};
 use crate::core::plan::gates::alerts::CONSENT;
 
-/// Some alerts fire all the time, to prove that alerting works. This is their severity. An example
-/// is `Watchdog` of kube-prometheus
+/// The severity of alerts that always fire. Such alerts prove that alerting works. An example is
+/// `Watchdog` of kube-prometheus
 /// (<https://runbooks.prometheus-operator.dev/runbooks/general/watchdog/>).
 const NOBODY: &str = "none";
 

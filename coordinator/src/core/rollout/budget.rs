@@ -154,11 +154,11 @@ impl Rollout {
         if let Some((planned, lease)) = self.leased().next() {
             return Err(format!("node {} holds lease {}", planned.name, lease.token).into());
         }
-        // Workers that could not be drained are rolled back first, and all other nodes wait for
-        // them. These workers can go first because no other node depends on them.
+        // First roll back the workers whose drain failed. No other node depends on them, so this is
+        // safe. All other nodes wait.
         //
-        // The last lease goes to the control plane that removes Nodes and etcd members. It can
-        // remove a Node or member only after the corresponding machine has left the cluster.
+        // One control plane removes Node objects and etcd members. It gets the last lease, because
+        // their machines must first have left the cluster.
         let ends = |planned: &PlannedNode| planned.part() == Part::End;
         let next = self.quarantined_to_put_back().last();
         let next = next.or_else(|| self.to_put_back().filter(|planned| !ends(planned)).last());
@@ -199,13 +199,12 @@ impl Rollout {
         if due.is_empty() { Err(no_more(&self.away_of_the_pool(first), limit)) } else { Ok(due) }
     }
 
-    /// Finds a node that waits for a retry and may get its lease before `planned`. The retry node
-    /// must be in the same pool as `planned`, but may be in another zone. If any nodes hold leases,
-    /// the retry node must be in their zone.
+    /// Finds a node whose retry may go ahead of `planned`. This node must be in the same pool as
+    /// `planned`, but may be in another zone. If other nodes hold leases, it must be in their zone.
     ///
-    /// The retry node is already unavailable, so it counts against the pool's `maxUnavailable` and
-    /// can block `planned`. If the retry node also had to wait for `planned`, the rollout would
-    /// deadlock. Retrying it first does not increase the number of unavailable nodes.
+    /// Such a node is already unavailable. It counts against the pool's `maxUnavailable`, so it can
+    /// block `planned`. If it also had to wait for `planned`, the rollout would deadlock. Retrying
+    /// it first makes no further node unavailable.
     fn away_elsewhere(&self, planned: &PlannedNode) -> Option<&PlannedNode> {
         let waits = |(other, state): &(&PlannedNode, &NodeState)| {
             matches!(state, NodeState::ToRetry { .. })
@@ -215,7 +214,8 @@ impl Rollout {
         self.nodes().find(waits).map(|(other, _)| other)
     }
 
-    /// The nodes in the pool of `planned` that this rollout may have made unavailable.
+    /// The nodes that may be unavailable because of this rollout. Only nodes in the same pool as
+    /// `planned` are included.
     fn away_of_the_pool(&self, planned: &PlannedNode) -> BTreeSet<&NodeName> {
         let is_of_it = |other: &PlannedNode| pool_of(other) == pool_of(planned);
         let away = self.nodes().filter(|(other, state)| state.may_be_away() && is_of_it(other));
@@ -243,8 +243,8 @@ impl Rollout {
         pool.is_some_and(|pool| self.canaries(pool).any(|(canary, _)| canary.name == planned.name))
     }
 
-    /// Returns the remaining soak time of the canaries in the pool of `due`. `due` lists the nodes
-    /// that are upgraded next. Returns `None` if these nodes need not wait.
+    /// Returns how much longer the nodes in `due` must wait for their pool's canaries to soak.
+    /// These nodes are next to be upgraded. Returns `None` if they need not wait.
     fn soaking(&self, due: &[&PlannedNode], now_ms: u64) -> Option<Wait> {
         let (pool, Canary { soak_seconds, .. }, ended_at_ms) = self.looked_at(due.first()?)?;
         let left_ms = left_ms(ended_at_ms, soak_seconds, now_ms)?;
@@ -321,8 +321,10 @@ impl Rollout {
     }
 
     /// Returns a reason to halt the rollout if some workers have failed and no other node can get a
-    /// lease. Otherwise returns `None`. Only failures that the failure budget can tolerate count
-    /// here. The rollout continues despite such failures as long as other nodes can get leases.
+    /// lease. Otherwise returns `None`.
+    ///
+    /// Considers only the kinds of failure that the failure budget covers. After such a failure,
+    /// the rollout continues as long as other nodes can get leases.
     pub(super) fn at_the_end_of_the_failure_budget(&self) -> Option<String> {
         let mut failures: Vec<String> =
             self.bearable().map(|(planned, failure)| format!("{}: {failure}", planned.name)).collect();

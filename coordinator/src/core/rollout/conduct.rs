@@ -23,8 +23,8 @@ pub struct Conduct {
     /// a Prometheus server.
     #[serde(skip_serializing_if = "AlertFilter::is_default")]
     pub alerts: AlertFilter,
-    /// The hooks that the coordinator calls. A hook can run before or after a plan, a pool's
-    /// upgrade, or a node's upgrade.
+    /// The hooks that the coordinator calls. A hook can run before or after the upgrade of a node,
+    /// a pool or all nodes of the plan.
     #[serde(skip_serializing_if = "Hooks::is_default")]
     pub hooks: Hooks,
 }

@@ -15,8 +15,8 @@ use crate::core::rollout::{NodeState, Rollout};
 /// The expected duration of a path.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Durations {
-    /// The expected duration of a lease, for each combination of node role and kind of work that
-    /// the path needs. A combination is missing if no such lease has run in this cluster yet.
+    /// The expected lease durations for this path. There is one entry for each combination of node
+    /// role and kind of work. An entry is missing if this cluster has not had such a lease yet.
     pub roles: Vec<RoleDuration>,
     /// The expected duration of the whole path, including all soak times, in milliseconds. The
     /// estimate assumes that each pool runs as many leases at a time as its budget allows. `None`
@@ -38,10 +38,9 @@ pub struct RoleDuration {
     pub leases: u32,
 }
 
-/// The assumed duration of a lease in milliseconds, not counting the drain. It is used if no node
-/// with the same role has been upgraded yet. The value is deliberately longer than any observed
-/// lease. This keeps the first node's upgrade from starting in a maintenance window that is too
-/// short.
+/// The assumed duration of a lease in milliseconds, not counting the drain. It is used until a node
+/// with the same role has been upgraded. The value is deliberately longer than any observed lease,
+/// so that no upgrade starts with too little time left in the maintenance window.
 const ASSUMED_MS: u64 = 30 * 60 * 1000;
 
 /// How long the next lease of a node is expected to take, for each node role.
@@ -95,8 +94,8 @@ pub fn durations<'a>(path: &Path, earlier: impl IntoIterator<Item = &'a Rollout>
     Durations { roles: known, total_ms }
 }
 
-/// If the plan moves all pods to new nodes, returns the soak time that follows the plan, in
-/// milliseconds. Otherwise returns 0.
+/// Returns the soak time after this plan, in milliseconds. Returns 0 unless the plan moves all pods
+/// to new nodes.
 fn new_nodes_ms(plan: &Plan) -> u64 {
     let soak_seconds = plan.policy.workers.soak_seconds.unwrap_or(SOAK_SECONDS);
     if moves_pods_first(plan) { u64::from(soak_seconds).saturating_mul(1000) } else { 0 }

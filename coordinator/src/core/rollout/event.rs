@@ -134,8 +134,8 @@ pub enum Event {
         /// The node to roll back, or `None` for every changed node.
         node: Option<NodeName>,
     },
-    /// The rollout to the next stop of the upgrade path starts. The store saves this event and the
-    /// new rollout together.
+    /// The rollout for the path's next stop has started. The store saves this event together with
+    /// the new rollout.
     NextStopBegun {
         /// The time at which the next rollout starts, in milliseconds since the Unix epoch.
         at_ms: u64,
@@ -156,8 +156,8 @@ pub enum Event {
     },
     /// A hook ended.
     HookEnded {
-        /// The point in the rollout at which the hook was due, for example before the upgrade of a
-        /// certain node.
+        /// The point in the rollout that triggered the hook, such as "before the upgrade of node
+        /// w1".
         moment: Moment,
         /// The command or URL that the hook calls.
         target: Target,

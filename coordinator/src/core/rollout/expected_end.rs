@@ -28,8 +28,8 @@ impl Rollout {
             });
         }
         if self.nodes.iter().any(waits) {
-            // The upgrade of a waiting node cannot start before `progressed_at_ms`. At that time,
-            // the rollout last made progress or last got an operator's command, such as `liftlock
+            // A waiting node's upgrade cannot start before `progressed_at_ms`. That is the last
+            // time the rollout made progress or an operator ran a command, such as `liftlock
             // resume`.
             end_ms = end_ms.max(progressed_at_ms);
         }
@@ -66,7 +66,7 @@ mod tests {
     use crate::core::fixtures::{after, ended_at, granted, pool, pooled};
 
     #[test]
-    fn expected_end_time_of_a_rollout_is_estimated_from_the_durations_of_earlier_leases() {
+    fn remaining_time_is_estimated_from_earlier_leases() {
         let first = [granted("cp1", 1), ended_at("cp1", 1, None, 100)];
         let second = [granted("w1", 2), ended_at("w1", 2, None, 40)];
         let without_workers = after(&pooled(&["cp1", "w1@w"], vec![pool("w", 1)], 0), &first);

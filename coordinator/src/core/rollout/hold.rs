@@ -79,8 +79,8 @@ pub enum Hold {
 }
 
 impl Hold {
-    /// Returns `None` if a maintenance window is open now and stays open long enough for a lease.
-    /// Otherwise returns a hold. `lease_ms` is the expected duration of the lease.
+    /// Returns a hold unless a lease that starts now fits into an open maintenance window.
+    /// `lease_ms` is the expected duration of the lease.
     pub fn by_windows(conduct: &Conduct, now: Timestamp, lease_ms: u64) -> Option<Self> {
         shut(&conduct.windows, now, duration(lease_ms)).map(Self::Window)
     }
@@ -98,9 +98,9 @@ impl Hold {
         gone.then(|| Self::NodeGone(planned.name.clone()))
     }
 
-    /// Checks the files that the upgrade of this node overwrites. The node must wait if its agent
-    /// cannot read them. It must also wait if the upgrade would discard changes that an operator
-    /// has made since the rollout started.
+    /// Checks the files that this node's upgrade would overwrite. The node must wait if its agent
+    /// cannot read the files. The node must also wait if the upgrade would discard an operator's
+    /// edits. Only edits made since the rollout started count.
     pub fn by_files(rollout: &Rollout, planned: &PlannedNode, report: &ClusterReport) -> Option<Self> {
         let node = planned.name.clone();
         let is_upgraded = matches!(planned.part(), Part::Raise | Part::UpgradeEtcd);

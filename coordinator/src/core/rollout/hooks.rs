@@ -1,15 +1,15 @@
-//! Hooks that the coordinator calls before and after it upgrades a node, upgrades a pool or runs a
-//! plan.
+//! The coordinator calls hooks before and after the upgrade of a node or a pool, and before and
+//! after a whole plan.
 //!
-//! Each hook is specified either as a name or as a URL. A name refers to a command or a URL in the
+//! A hook is specified as a name or as a URL. A name refers to a command or a URL in the
 //! coordinator's own configuration. A URL is called over HTTP.
 //!
-//! Before the coordinator calls a hook, it stores that the call has started. It stores the result
-//! before it acts on the result. If the coordinator crashes during a call, it calls the hook again,
-//! so a hook must tolerate a second call. A hook that succeeded is not called again.
+//! Before it calls a hook, the coordinator records the call in its store. It also stores the result
+//! before acting on it. If the coordinator crashes during a call, it calls the hook again, so a
+//! hook must tolerate a second call. A hook that succeeded is not called again.
 //!
-//! The next node is upgraded only after every hook that is due has succeeded. Rollbacks do not wait
-//! for hooks, and neither do nodes that have already had a lease.
+//! The next node is upgraded only after all due hooks have succeeded. Rollbacks do not wait for
+//! hooks. A node that has already had a lease does not wait for them either.
 
 use std::fmt;
 use std::str::FromStr;
@@ -93,7 +93,7 @@ pub struct Progress {
     /// The hooks that will not be called again, because they have succeeded or the coordinator has
     /// stopped retrying them.
     pub settled: Vec<Target>,
-    /// The record of the calls made so far to the hook that the rollout is waiting for.
+    /// The rollout may be waiting for a hook. This field records the calls to that hook so far.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<Run>,
 }
@@ -109,8 +109,8 @@ pub struct Run {
     /// The time at which the hook's last call started or failed, in milliseconds since the Unix
     /// epoch.
     pub at_ms: u64,
-    /// The error from the most recent call of the hook that failed. The error stays here during a
-    /// retry. `None` if no call has failed.
+    /// The error of the hook's last failed call. A retry does not clear the error. `None` if no
+    /// call has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
     /// The number of the hook's failed calls.
@@ -438,8 +438,8 @@ impl Rollout {
     }
 }
 
-/// Returns, in order, the hook moments that come before this node's upgrade: before the plan,
-/// before the node's pool (if any), and before the node.
+/// Returns the moments at which hooks run before this node's upgrade. Their order is: before the
+/// plan, before the node's pool (if any), before the node.
 fn begun_moments(planned: &PlannedNode) -> Vec<Moment> {
     let pool = pool_of(planned).map(|pool| Moment::BeforePool(pool.to_owned()));
     let node = Moment::BeforeNode(planned.name.clone());

@@ -1,9 +1,9 @@
-//! Detects settings that an operator changes on a node between the start of the rollout and the
-//! node's upgrade.
+//! Detects late edits: settings that an operator changes after the rollout has started, but before
+//! the node is upgraded.
 //!
-//! The plan lists the settings that the upgrade would lose, and the gate `drift` refuses the plan
-//! if there are any. But the plan and the gate do not cover changes after the start of the rollout.
-//! So when the rollout starts, it records the state of each file that the upgrade will rewrite.
+//! The plan lists the settings that the upgrade would lose. If there are any, the gate `drift`
+//! refuses the plan. But neither the plan nor the gate covers late edits. So at its start, the
+//! rollout records the state of each file that the upgrade will rewrite.
 
 use std::sync::Arc;
 
@@ -126,7 +126,7 @@ mod tests {
 
     // Invariant: HOLD-7
     #[test]
-    fn setting_that_was_added_during_a_rollout_is_reported_if_the_upgrade_would_overwrite_it() {
+    fn rollout_reports_a_newly_added_setting_if_the_upgrade_would_overwrite_it() {
         let mut report = cluster();
         let rollout = ready(upgrade(31)).knowing_files(&report, None);
         assert_eq!(late(&rollout, &report, "cp3"), [""; 0], "the operator knows this setting");
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn control_plane_waits_only_if_its_upgrade_would_overwrite_a_new_edit_of_kube_proxy() {
+    fn new_kube_proxy_edit_blocks_only_nodes_whose_upgrade_would_overwrite_it() {
         for (minor, blocked) in [(27, ["cp1"].as_slice()), (31, &["cp1", "cp3"])] {
             let mut report = cluster();
             let rollout = ready(upgrade(minor)).knowing_files(&report, None);
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn file_is_not_reported_as_edited_during_a_rollout_if_its_initial_state_is_unknown() {
+    fn file_with_an_unknown_initial_state_is_not_reported_as_edited() {
         let mut report = cluster_at(30);
         let rollout = ready(upgrade(31)).knowing_files(&report, None);
         edited(&mut report, "cp3", MANIFEST, "a", &["--v=4"]);

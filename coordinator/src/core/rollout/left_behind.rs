@@ -287,7 +287,7 @@ mod tests {
 
     // Invariant: BACK-3
     #[test]
-    fn aborted_rollout_lists_the_manual_cleanup_for_a_node_that_has_left_the_cluster() {
+    fn aborted_rollout_explains_how_to_clean_up_after_a_removed_node() {
         let left = replaces_cp2(raised(), raised(), NodeState::Prepared);
         all_said(
             &left,

@@ -53,25 +53,25 @@ pub fn under_lease(plan: &Plan, planned: &PlannedNode, purpose: Purpose) -> (Vec
 }
 
 impl Rollout {
-    /// Whether a control plane must still clean up after a rollback. The rollback has reset
-    /// machines that had joined the cluster. The cleanup deletes their Nodes and their etcd
-    /// members.
+    /// Whether a control plane must still clean up after a rollback. A rollback resets the newly
+    /// joined machines. A control plane must then delete their Nodes and their etcd members.
     pub(super) fn owes_an_end(&self) -> bool {
         let parts = || self.nodes().map(|(planned, state)| (planned.part(), state.is_rolled_back()));
         parts().any(|part| part == (Part::Join, true)) && parts().any(|part| part == (Part::End, false))
     }
 
-    /// Returns true if both conditions hold: this node waits for a retry, and the plan still has to
-    /// move the node's pods to newly joined machines. Always returns false if the node has already
-    /// started an irreversible step.
+    /// Whether this node waits for a retry that will move its pods to new machines. Always false
+    /// once the node has started an irreversible step.
     pub fn goes_on_again(&self, node: &NodeName) -> bool {
         let Some((planned, state @ NodeState::ToRetry { .. })) = self.node(node) else { return false };
         matches!(planned.part(), Part::Empty | Part::Leave) && final_step(planned, state).is_none()
     }
 
-    /// Lists the nodes that the current plan has drained. The next plan will remove these nodes
-    /// from the cluster. Returns `None` if there are no such nodes. Also returns `None` unless the
-    /// current plan is complete and the next plan has not started.
+    /// Lists the drained nodes that the next plan will remove from the cluster. Returns `None` if
+    /// there are none.
+    ///
+    /// The list exists only between two plans: the current plan is complete, and the next plan has
+    /// not started. At any other time, the result is `None`.
     ///
     /// If an operator starts a different upgrade instead of the next plan, these nodes stay in the
     /// cluster and remain cordoned.

@@ -99,7 +99,7 @@ impl PathProgress {
         Self { onward: onward.iter().map(Stop::of).collect(), ..Self::default() }
     }
 
-    /// Returns the path progress with which the rollout to the next stop starts.
+    /// Returns the initial `PathProgress` for the next stop's rollout.
     #[must_use]
     pub fn following(&self) -> Self {
         Self {

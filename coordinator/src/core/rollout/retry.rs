@@ -16,9 +16,9 @@ impl Rollout {
         let is_rolled_back = state.is_rolled_back();
         let next = match state {
             NodeState::Unprepared { .. } | NodeState::Gone => NodeState::Pending,
-            // If the node's rollback has failed, the retry continues this rollback, because the
-            // node still has the changes of the upgrade. Nodes are rolled back in reverse order, so
-            // the nodes that come earlier in the plan must wait until this node is rolled back.
+            // If the node's rollback failed, retry the rollback: the node still has the upgrade's
+            // changes. Earlier nodes in the plan must wait, because nodes are rolled back in
+            // reverse order.
             NodeState::Failed { lease, progress, earlier, purpose: Purpose::RollBack, .. }
                 if !may_be_replaced(planned, state) =>
             {

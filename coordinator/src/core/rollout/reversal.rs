@@ -1,7 +1,8 @@
-//! Decides up to which step a rollout can still be rolled back.
+//! Finds a rollout's point of no return: the step at which a rollback of the cluster becomes
+//! impossible.
 //!
 //! kubeadm cannot undo a finished minor upgrade, and etcd's data is never downgraded. A failed node
-//! can be rolled back as long as API servers of the earlier version can read the stored objects.
+//! can be rolled back while the old API server version can still read the stored objects.
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{Plan, PlannedNode, Role};
@@ -40,8 +41,8 @@ pub enum Cause {
     /// `kubeadm-upgrade-apply` starts.
     EtcdMinor,
     /// The upgrade changes the minor version of the API servers, and the new version stores objects
-    /// differently. kubeadm no longer supports a rollback once the first control plane has finished
-    /// the step `verify-control-plane`, although a rollback still works.
+    /// differently. kubeadm supports a rollback only until the first control plane has finished the
+    /// step `verify-control-plane`. After that, a rollback is unsupported but still works.
     ApiMinor,
     /// The step replaces the whole operating system and does not keep the old one. A rollback is
     /// impossible as soon as the step starts.
@@ -76,8 +77,8 @@ pub fn point_of_no_return(plan: &Plan) -> PointOfNoReturn {
     }
 }
 
-/// If the cluster passed the point of no return before this plan started, returns a message that
-/// explains why the whole cluster cannot be rolled back. Otherwise returns `None`.
+/// Explains why the cluster cannot be rolled back. Returns `None` unless the point of no return was
+/// passed before this plan started.
 pub fn why_not_the_cluster(plan: &Plan) -> Option<String> {
     (point_of_no_return(plan) == PointOfNoReturn::Behind).then(|| {
         format!(
@@ -102,12 +103,11 @@ pub fn changes_etcd_minor(plan: &Plan) -> bool {
     differs && !is_for_external_etcd(plan)
 }
 
-/// Whether it is certain that the node's operating system has been replaced. No rollback can undo a
-/// replacement. `reached` is the position of the last step that was started, counted from 0.
+/// Whether the node's operating system has definitely been replaced. A replacement cannot be rolled
+/// back. `reached` is the index of the last step that was started.
 ///
-/// Returns false if the step at `reached` is the replacement itself. In this case only the node's
-/// agent knows whether the system was replaced. The agent reports the answer when it is asked to
-/// roll back.
+/// Returns false if that step is the replacement itself. Then only the node's agent knows whether
+/// the system was replaced. The agent reports this when it is asked to roll back.
 pub fn is_replaced(node: &PlannedNode, reached: usize) -> bool {
     let redeploy = node.steps.iter().position(|step| matches!(step, Step::Redeploy { .. }));
     redeploy.is_some_and(|redeploy| reached > redeploy)

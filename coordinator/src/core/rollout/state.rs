@@ -38,8 +38,8 @@ pub struct Rollout {
     /// The rollout's position in its path: the current stop and the later stops.
     #[serde(rename = "leg", default)]
     pub path: PathProgress,
-    /// A plan can require a pause after a pool. This is the name of that pool while the rollout
-    /// waits for an operator to resume it. `None` if there is no such pause.
+    /// The pool after which the rollout is paused, as the plan requires. An operator must resume
+    /// the rollout. `None` if there is no such pause.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused_after: Option<String>,
     /// The windows, alerts and hooks that decide when the upgrade of a node may start.
@@ -106,10 +106,9 @@ pub enum NodeState {
         earlier: Progress,
         /// The purpose of the lease.
         purpose: Purpose,
-        /// The files that kubeadm will overwrite, as they were when the lease was granted. An
-        /// operator may change a setting in these files later. If the upgrade would lose that
-        /// change, the agent refuses the upgrade. If this map is empty, the agent does not check
-        /// for such changes.
+        /// The files that kubeadm will overwrite, as they were at the start of the lease. If the
+        /// upgrade would lose a later edit to these files, the agent refuses the upgrade. An empty
+        /// map disables this check.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         files_before: RewrittenFiles,
     },

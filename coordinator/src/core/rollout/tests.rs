@@ -200,7 +200,7 @@ fn failed_under(policy: OnFailure, step: &str) -> Rollout {
 }
 
 #[test]
-fn if_the_policy_rolls_back_only_the_failed_node_the_rollout_halts_afterwards() {
+fn rollout_halts_after_an_automatic_single_node_rollback() {
     let failed = failed_under(OnFailure::RollBackNode, "drain");
     assert_eq!(failed.phase(), Phase::RollingBack);
     assert_eq!(orders(&failed), [grant("n1", Purpose::RollBack)]);
@@ -275,7 +275,7 @@ fn node_is_not_rolled_back_after_its_operating_system_was_replaced() {
 
 // Invariant: BACK-4
 #[test]
-fn rollback_that_is_not_stuck_cannot_be_paused_or_aborted() {
+fn rollback_cannot_be_paused_or_aborted_while_it_can_make_progress() {
     let ordered = after(&failed_in_the_middle(), &[ROLL_BACK_ALL]);
     let leased = after(&ordered, &[granted_back("n1", 3)]);
     let half_way = after(&leased, &[ended("n1", 3, None)]);
@@ -352,7 +352,7 @@ fn rolled_back_node_cannot_be_retried_during_a_cluster_rollback() {
 }
 
 #[test]
-fn error_suggests_another_command_if_the_operator_tries_to_roll_back_a_finished_rollout() {
+fn refusal_to_roll_back_a_finished_rollout_suggests_another_command() {
     let raised = after(&ready(1), &[granted("n0", 1), ended("n0", 1, None)]);
     let aborted = after(&ready(1), &[Event::Aborted { at_ms: 5 }]);
     for (rollout, command) in [(raised, "`liftlock etcd restore --cluster`"), (aborted, "`liftlock status`")]
@@ -381,7 +381,7 @@ fn failed_rollback_halts_the_rollout_until_an_operator_decides() {
 /// been rolled back. A rollback is also refused if the node was not changed, or while any node
 /// holds a lease.
 #[test]
-fn rollback_requires_a_changed_node_and_reverse_plan_order_and_no_active_lease() {
+fn rollback_is_refused_for_an_unchanged_node_or_in_the_wrong_order_or_during_a_lease() {
     let failed = failed_in_the_middle();
     for (event, word) in
         [(rollback("n0"), "n1 comes later in the plan"), (rollback("n2"), "nothing was changed")]
@@ -398,7 +398,7 @@ fn rollback_requires_a_changed_node_and_reverse_plan_order_and_no_active_lease()
 /// If the rollout is already paused or is being aborted, the refusal of a rollback does not suggest
 /// `liftlock pause`.
 #[test]
-fn rollback_refusal_does_not_suggest_pausing_if_the_rollout_is_already_paused() {
+fn error_does_not_suggest_pausing_if_a_rollback_is_refused_in_a_paused_rollout() {
     let held = after(&ready(2), &[granted("n0", 1)]);
     for (event, words) in [
         (Event::Aborted { at_ms: 9 }, "the rollout to v1.20.2 is being aborted"),
@@ -434,7 +434,7 @@ fn retry_is_refused_if_the_node_holds_a_lease_or_is_unknown() {
 /// An agent reports a lease that is missing from the store. The agent's node must then be either
 /// upgraded again or rolled back.
 #[test]
-fn node_counts_as_changed_if_its_agent_reports_a_lease_that_the_coordinator_does_not_know() {
+fn node_counts_as_changed_if_its_agent_reports_an_unknown_lease() {
     let lost = after(&ready(2), &[granted("n0", 1), found("n1", 3)]);
     let raised = after(&lost, &[ended("n0", 1, None)]);
     assert_eq!(orders(&raised), [grant("n1", Purpose::Raise)]);

@@ -63,10 +63,10 @@ impl Rollout {
             Event::DrainBlocked { node, token, failure, timings, at_ms } => {
                 next.quarantine(node, *token, failure, *timings, *at_ms)?;
             }
-            // The store has no record of this lease, so it is unknown which steps have changed the
-            // node. Put the node into the state `ToRetry`. It then gets another lease, and its
-            // agent checks which steps are done. If the rollout is rolled back instead, the
-            // rollback includes the node.
+            // The store has no record of this lease, so the coordinator does not know which steps
+            // have changed the node. Put the node into the state `ToRetry`. If the rollout
+            // continues, the node gets another lease, and its agent checks which steps are done. If
+            // the rollout is rolled back, the node is rolled back too.
             Event::LeaseFound { node, lease } => {
                 let (planned, state) = self.node(node).ok_or_else(|| self.unknown(node))?;
                 if !state.may_be_changed() && !self.is_final() {

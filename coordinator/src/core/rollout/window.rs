@@ -19,8 +19,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::lists::listed;
 
-/// How many days ahead to search for the next window. Windows repeat weekly, but searching one week
-/// is not enough: a change to or from daylight saving time can make next week's window too short.
+/// How many days ahead to search for the next window. Windows repeat weekly, but the search must
+/// cover more than a week. Next week's window can be too short because daylight saving time starts
+/// or ends.
 const DAYS_AHEAD: i64 = 16;
 
 /// The time zones that are compiled into this program. They are the same on every machine.
@@ -86,12 +87,11 @@ pub struct Opening {
 pub struct Shut {
     /// How long the upgrade of the next node is expected to take.
     pub takes: SignedDuration,
-    /// The maintenance window that is open now. This window closes too early for the next node's
-    /// upgrade. `None` if no window is open now, or if no later window is long enough (`next` is
-    /// then `None` too).
+    /// The maintenance window that is open now but closes too early for the next node's upgrade.
+    /// `None` if no window is open now. Also `None` whenever `next` is `None`.
     pub ending: Option<Opening>,
-    /// The next occurrence of a maintenance window that is long enough to upgrade the next node;
-    /// `None` if there is none.
+    /// The next maintenance window with enough time for the next node's upgrade. `None` if no
+    /// window is long enough.
     pub next: Option<Opening>,
 }
 

@@ -50,7 +50,7 @@ fn start_upgrade(coordinator: &Coordinator, node: &str) -> Result<()> {
 /// After one agent is upgraded, the next agent's upgrade is refused until the first agent has
 /// reconnected or an operator has revoked its certificate.
 #[test]
-fn only_one_agent_is_upgraded_at_a_time_and_it_must_reconnect_before_the_next_upgrade() {
+fn agent_upgrade_is_refused_until_the_previous_agent_has_reconnected() {
     let coordinator = Coordinator::new();
     let token = coordinator.enrolled("cp1");
     let cp1 = coordinator.connect("cp1");

@@ -94,7 +94,7 @@ fn restarted_coordinator_resends_only_the_existing_leases() {
 }
 
 #[test]
-fn coordinator_identifies_the_node_it_runs_on_from_the_machine_id_or_its_configuration() {
+fn coordinator_finds_its_own_node_by_machine_id_or_by_configured_name() {
     let marked = Some(Whereabouts::Marked("0123".to_owned()));
     let named = Some(Whereabouts::Node("cp2".parse().unwrap()));
     for (on, first) in [(marked, "cp2"), (named, "cp1"), (None, "cp1")] {

@@ -18,7 +18,7 @@ fn enrol_machine(coordinator: &Coordinator, node: &str) -> v1::EnrollRequest {
 }
 
 #[test]
-fn spare_machine_can_enrol_again_after_its_certificate_expires_but_a_deleted_node_cannot() {
+fn expired_certificate_is_renewed_for_a_spare_machine_but_not_for_a_deleted_node() {
     let coordinator = Coordinator::with_clock(&Watch::at(NOON));
     let control_plane = coordinator.connect("cp1");
     let (spare, deleted) = (enrol_machine(&coordinator, "w7"), enrol_machine(&coordinator, "w1"));
@@ -31,7 +31,7 @@ fn spare_machine_can_enrol_again_after_its_certificate_expires_but_a_deleted_nod
 }
 
 #[test]
-fn enrolment_error_mentions_the_clock_if_the_revocation_date_of_the_node_is_in_the_future() {
+fn enrolment_error_mentions_the_clock_if_a_revocation_is_dated_in_the_future() {
     let coordinator = Coordinator::with_clock(&Watch::at("2027-11-28T12:00:00Z"));
     coordinator.keeper.revoke_token(&coordinator.enrolled("w1"), false, "alice").unwrap();
     coordinator.clock.set(NOON);
@@ -47,7 +47,7 @@ fn new_plan_cannot_be_approved_if_the_signers_clock_is_ahead() {
 }
 
 #[test]
-fn new_certificate_is_valid_only_after_one_second_if_the_old_one_was_just_revoked() {
+fn certificate_issued_right_after_a_revocation_becomes_valid_one_second_later() {
     let coordinator = Coordinator::with_clock(&Watch::at(NOON));
     let valid_in = |token| coordinator.enroll(&token, "w1").unwrap().valid_in.as_millis();
     let first = coordinator.token("w1");

@@ -51,7 +51,7 @@ fn operator_can_allow_an_upgrade_to_overwrite_a_changed_setting() {
 // Invariant: HOLD-7
 /// The node keeps waiting even after a restart of the coordinator.
 #[test]
-fn setting_edited_during_a_rollout_blocks_the_nodes_upgrade_until_the_edit_is_reverted() {
+fn edit_during_a_rollout_makes_the_node_wait_until_the_edit_is_undone() {
     let (coordinator, mut agents) = reporting();
     report_file(&coordinator, &agents, &["maxPods=250"]);
     assert_eq!(agents[0].grants(), []);
@@ -86,10 +86,10 @@ fn lease_waits_until_the_worker_reports_which_files_kubeadm_would_overwrite() {
 }
 
 // Invariant: HOLD-7
-/// The lease contains the worker's report on the files that kubeadm will overwrite. If no new
-/// report arrives, the lease contains the worker's previous report.
+/// A lease includes the worker's latest report about the files that kubeadm will overwrite. If the
+/// worker sends no new report, the keeper uses the previous report.
 #[test]
-fn workers_lease_is_delayed_by_at_most_a_minute_if_the_worker_sends_no_new_facts() {
+fn coordinator_waits_at_most_a_minute_for_new_facts_from_a_worker() {
     let (coordinator, mut agents) = reporting();
     for token in 1..=3 {
         report_file(&coordinator, &agents, &[]);
@@ -105,7 +105,7 @@ fn workers_lease_is_delayed_by_at_most_a_minute_if_the_worker_sends_no_new_facts
 
 // Invariant: HOLD-7
 #[test]
-fn warning_that_a_custom_setting_would_be_lost_appears_before_the_node_is_upgraded() {
+fn coordinator_warns_in_advance_if_an_upgrade_would_lose_a_custom_setting() {
     let (coordinator, mut agents) = reporting();
     let warnings = || coordinator.keeper.rollout(None).unwrap().warnings;
     report_file(&coordinator, &agents[..2], &[]);
@@ -123,7 +123,7 @@ fn warning_that_a_custom_setting_would_be_lost_appears_before_the_node_is_upgrad
 }
 
 #[test]
-fn new_rollout_warns_about_an_edited_setting_even_if_an_earlier_rollout_already_did() {
+fn each_rollout_gives_its_own_warning_about_an_edited_setting() {
     let (coordinator, agents) = reporting();
     report_file(&coordinator, &agents[2..3], &["maxPods=250"]);
     coordinator.order(&Order::Abort);

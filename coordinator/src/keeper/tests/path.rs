@@ -173,9 +173,9 @@ impl Journey {
     }
 }
 
-/// A number of periodic checks that exceeds the keeper's time limit for starting the next stop.
-/// After these checks, the keeper has halted the path. Time passes during the checks, because the
-/// test's clock advances by a second whenever it is read.
+/// After this many periodic checks, the time limit for starting the next stop has passed, and the
+/// keeper has halted the path. The checks take time because every read advances the test's clock by
+/// a second.
 pub(super) const TOO_LONG: usize = 400;
 
 #[test]
@@ -293,7 +293,7 @@ fn pause_and_abort_also_work_between_two_stops() {
 }
 
 #[test]
-fn abort_while_the_last_node_is_being_upgraded_cancels_the_remaining_stops_of_the_path() {
+fn abort_at_the_last_node_of_a_stop_cancels_the_later_stops() {
     let Journey { coordinator, mut agents, .. } = Journey::new();
     coordinator.apply();
     for agent in agents.values() {
@@ -313,7 +313,7 @@ fn abort_while_the_last_node_is_being_upgraded_cancels_the_remaining_stops_of_th
 // Invariant: PATH-3
 /// Despite the crash, every node must be upgraded exactly once at each stop.
 #[test]
-fn multi_stop_upgrade_completes_after_a_coordinator_crash_at_any_store_commit() {
+fn multi_stop_upgrade_completes_no_matter_when_the_coordinator_crashes() {
     for commits in 0.. {
         let mut journey = Journey::new();
         journey.coordinator.apply();

@@ -26,7 +26,7 @@ impl Coordinator {
 /// The test aborts the first rollout, restarts the coordinator, and then applies the same document
 /// again.
 #[test]
-fn applying_the_same_upgrade_plan_document_again_starts_no_second_rollout() {
+fn applying_a_document_twice_starts_only_one_rollout() {
     for (followed, operator) in [(file(), "plans:plan.yaml"), (object("1"), "upgradeplan:autumn")] {
         let coordinator = Coordinator::new();
         let _agents = coordinator.connect_all();
@@ -46,7 +46,7 @@ fn applying_the_same_upgrade_plan_document_again_starts_no_second_rollout() {
 
 // Invariant: PLAN-3
 #[test]
-fn upgradeplan_that_is_deleted_and_created_again_counts_as_a_new_object() {
+fn recreated_upgradeplan_counts_as_a_new_object() {
     let coordinator = Coordinator::new();
     let _agents = coordinator.connect_all();
     coordinator.apply_document(&object("1"), document()).unwrap();
@@ -55,8 +55,8 @@ fn upgradeplan_that_is_deleted_and_created_again_counts_as_a_new_object() {
     let _agents = coordinator.connect_all();
     let phase = |uid: &str| coordinator.keeper.rollout_of(uid).unwrap().phase();
     assert_eq!(phase("1"), v1::RolloutPhase::Aborted);
-    // The coordinator has acted only on the `UpgradePlan` object with the uid "1". It treats
-    // another object with the same name as new. It also treats a file with the same content as new.
+    // The coordinator has handled only the `UpgradePlan` object with the uid "1". An object with
+    // the same name but another uid counts as new. So does a file with the same content.
     assert_eq!(coordinator.keeper.acted_on(&object("2")), None);
     assert_eq!(coordinator.keeper.acted_on(&file()), None);
     coordinator.apply_document(&object("2"), document()).unwrap();
@@ -94,7 +94,7 @@ fn status_says_why_an_upgrade_plan_document_is_refused() {
 }
 
 #[test]
-fn looking_up_an_upgradeplan_object_returns_the_rollout_of_its_current_stop() {
+fn upgradeplan_object_refers_to_the_rollout_of_its_current_stop() {
     let mut journey = Journey::new();
     journey.coordinator.apply_document(&object("1"), document()).unwrap();
     let version = |rollout: v1::Rollout| rollout.plan.unwrap().to_version;
@@ -109,7 +109,7 @@ fn looking_up_an_upgradeplan_object_returns_the_rollout_of_its_current_stop() {
 
 // Invariant: SIZE-2
 #[test]
-fn upgradeplan_resource_is_not_applied_again_after_its_rollout_was_pruned() {
+fn upgradeplan_is_not_applied_again_after_its_rollout_is_deleted_from_the_store() {
     let coordinator = Coordinator::new();
     let _agents = coordinator.connect_all();
     coordinator.apply_document(&object("1"), document()).unwrap();

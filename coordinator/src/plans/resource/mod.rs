@@ -47,8 +47,8 @@ pub(crate) use nodes::nodes;
 use object::Object;
 use status::{Acceptance, Status};
 
-/// How long the API server must be unavailable before the coordinator tells operators. The short
-/// outage during an upgrade of the API server is therefore not reported.
+/// The coordinator tells operators about an outage of the API server only after this time.
+/// Upgrading the API server causes a shorter outage, which is not reported.
 const PATIENCE: Duration = Duration::from_mins(2);
 
 /// If the API server refuses an object's status, or another program changes the status, the
@@ -65,14 +65,14 @@ pub struct ResourceFollower {
     api: Option<Api>,
     /// The time at which the API server stopped answering; `None` while it answers.
     away: Option<Instant>,
-    /// When the API server refused a status update, and a message about this refusal. Operators see
-    /// the message until the coordinator retries the update.
+    /// The time at which the API server refused a status update, and a message about the refusal.
+    /// Operators see the message until the coordinator retries the update.
     unwritten: Option<(Instant, String)>,
     /// For each object's uid: the status that the coordinator last wrote, and the time of that
     /// write.
     written: BTreeMap<String, (Status, Instant)>,
-    /// If the API server has demanded a pause in requests, the time at which this pause ends.
-    /// Otherwise `None`.
+    /// The time until which the API server wants no more requests. `None` if it has not asked for a
+    /// pause.
     left_alone_until: Option<Instant>,
     /// For each object's uid: the last failed attempt to start the object's upgrade.
     attempts: BTreeMap<String, Attempts>,
@@ -199,8 +199,8 @@ impl ResourceFollower {
         }
         if let Some(plan) = self.keeper.unfinished() {
             let waits = format!("the rollout of plan {plan} has not ended yet");
-            // If this `UpgradePlan` object started the active rollout, apply any changes in the
-            // object to that rollout at once.
+            // If the active rollout belongs to this `UpgradePlan` object, apply the object's
+            // changes to the rollout at once.
             if self.keeper.rollout_of(&object.uid).is_some_and(|rollout| rollout.ended_at_ms == 0) {
                 return match attempt::edit(&self.keeper, &followed, document, hash).await {
                     Ok(()) => Acceptance::Begun,
@@ -244,17 +244,17 @@ impl ResourceFollower {
         if elsewhere && object.before.ended() {
             return None;
         }
-        // If the object's spec has changed since its rollout started, the rollout's result does not
-        // apply to the new spec. So after such a change, the status stops showing the rollout once
-        // the rollout has ended.
+        // The object's spec may have changed since the rollout started. The rollout's result does
+        // not apply to the new spec. So in that case, the status shows the rollout only until it
+        // ends.
         let rollout = self.keeper.rollout_of(&object.uid);
         let rollout = rollout.filter(|rollout| *acceptance == Acceptance::Begun || rollout.ended_at_ms == 0);
         let now_ms = self.clock.unix_ms();
         let status = Status::of(acceptance, rollout.as_ref(), object.generation, &object.before, now_ms);
         let (Some(whole), Some(api)) = (object.with_status(&status), &self.api) else { return None };
         let earlier = self.written.get(&object.uid).filter(|(earlier, _)| earlier.says_the_same(&status));
-        // If another coordinator has started the rollout, the other coordinator reports the
-        // progress. In that case, write the status only once, and do not overwrite later changes.
+        // Another coordinator may have started the rollout. That coordinator then reports the
+        // progress. So write the status only once, and do not overwrite later changes.
         if earlier.is_some_and(|(_, at)| elsewhere || at.elapsed() < WRITE_AGAIN) {
             return Some(format!(
                 "another program keeps changing the status of upgradeplan {}: make sure that only one coordinator \
@@ -298,8 +298,8 @@ impl ResourceFollower {
     }
 }
 
-/// Returns [`Acceptance::Refused`] if the upgrade of an `UpgradePlan` object did not start because
-/// a gate is closed. Returns `None` if something else prevented the start.
+/// Returns [`Acceptance::Refused`] if a closed gate prevented the upgrade from starting. Returns
+/// `None` for any other reason.
 fn refused(why: &NotBegun) -> Option<Acceptance> {
     let NotBegun::Refused(refusals) = why else { return None };
     let rule = refusals.first()?.rule.to_owned();

@@ -6,8 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// A condition's message is cut after this many characters. In a large cluster, the message of a
-/// refusal can exceed this limit, because it names every node.
+/// The maximum length of a condition's message, in characters. A longer message is truncated. This
+/// can happen in a large cluster if a refusal names every node.
 const LONGEST_MESSAGE: usize = 8192;
 
 /// The state of the upgrade.

@@ -168,7 +168,7 @@ fn lease_granted_during_the_pause_between_pools_is_reported_as_a_violation() {
 }
 
 #[test]
-fn lease_granted_despite_an_exceeded_failure_budget_is_reported_as_a_violation() {
+fn ledger_reports_a_lease_granted_after_too_many_failures() {
     let mut forged = Forged::under(bounds());
     assert_eq!(forged.then(3, failed()), []);
     assert_eq!(forged.would(1, leased(2)), [Law::FailuresBorne], "the budget allows no failure");

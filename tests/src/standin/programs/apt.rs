@@ -93,9 +93,9 @@ fn lock(call: &Call) -> Result<File> {
     ))
 }
 
-/// Locks `folder`, which is the folder with apt's package lists or the folder with its downloaded
-/// packages. If the folder is already locked, fails at once: the real apt never waits for these two
-/// locks, whatever options it is given.
+/// Locks `folder`, which holds either apt's package lists or its downloaded packages. Fails at once
+/// if the folder is already locked. The real apt never waits for these two locks either, whatever
+/// its options.
 fn lock_folder(call: &Call, folder: &str) -> Result<File> {
     let path = call.node.at(folder).join("lock");
     let file = File::options().create(true).append(true).open(&path)?;

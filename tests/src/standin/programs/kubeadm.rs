@@ -193,8 +193,8 @@ fn diff(call: &Call, own: Release, target: &str) -> Result<()> {
     Ok(())
 }
 
-/// The lines of a unified diff with a single hunk that shows the whole file. Everything from the
-/// first differing line to the last differing line is marked as changed.
+/// Returns the lines of a unified diff. The diff has a single hunk, which covers the whole file.
+/// All lines from the first difference to the last are marked as changed.
 fn diff_lines(live: &str, new: &str) -> Vec<String> {
     let (live, new): (Vec<&str>, Vec<&str>) = (live.lines().collect(), new.lines().collect());
     let same = |pair: &(&&str, &&str)| pair.0 == pair.1;

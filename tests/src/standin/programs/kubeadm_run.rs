@@ -215,8 +215,9 @@ impl<'a> Run<'a> {
 pub(super) fn kubelet_configuration(api: &Api, configuration: &str) -> Result<String> {
     let release = Release(setting(configuration, "kubernetesVersion").context("no version")?.parse()?);
     let path = Utf8Path::new(CONFIG).with_file_name(release.kubelet_config_map());
-    // The kubelets' `ConfigMap` may be missing. An upgrade may have been interrupted after writing
-    // the new version to kubeadm-config, but before creating the `ConfigMap` for that version.
+    // The kubelets' `ConfigMap` may be missing after an interrupted upgrade. An upgrade first
+    // writes the new version to kubeadm-config, and only then creates the `ConfigMap` for that
+    // version.
     let map = api.get(path.as_str()).unwrap_or_default();
     Ok(upgraded_kubelet_config(release, text(&map, "/data/kubelet").unwrap_or_default()))
 }

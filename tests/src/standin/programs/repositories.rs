@@ -1,5 +1,5 @@
-//! Code that the stand-in package managers share. It handles package files and the separate
-//! repositories for each Kubernetes minor version.
+//! Code that the stand-in package managers share. It handles package files and repositories. Each
+//! Kubernetes minor version has its own repository.
 
 use std::fs;
 

@@ -105,7 +105,7 @@ async fn attacker_cannot_replay_a_signed_plan_or_start_an_unsigned_rollback() {
 
 // Invariant: SIGN-3
 #[tokio::test]
-async fn unsigned_rollback_of_a_completed_lease_is_refused_even_after_an_agent_crash() {
+async fn completed_lease_is_not_rolled_back_without_a_signature_even_if_the_agent_crashed() {
     let (mut fleet, mut impostor, ca) = taken(1).await;
     let lease = signed(&share(&ca, "w1", vec![drain()]), ALICE);
     let mut w1 = impostor.victim("w1").await.unwrap();
@@ -115,9 +115,8 @@ async fn unsigned_rollback_of_a_completed_lease_is_refused_even_after_an_agent_c
     see("the closed journal", || closed().is_some()).await;
     fleet.kill_agent("w1").unwrap();
 
-    // Simulate a crash right after the agent wrote the journal's last record. To do so, undo the
-    // two changes that the agent made after that record: it renamed the journal, and it set
-    // `isDone` in signed-lease.json.
+    // Simulate a crash right after the agent wrote the journal's last record. After that record,
+    // the agent renamed the journal and set `isDone` in signed-lease.json. Undo these two changes.
     let (journal, last) = (closed().unwrap(), state.join("signed-lease.json"));
     fs::rename(&journal, journal.with_extension("journal")).unwrap();
     let done = fs::read_to_string(&last).unwrap();

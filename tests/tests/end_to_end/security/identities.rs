@@ -84,7 +84,7 @@ async fn upgrade_continues_after_a_node_was_off_for_days() {
 }
 
 #[tokio::test]
-async fn agent_replaces_its_expired_certificate_even_if_its_token_file_holds_a_revoked_token() {
+async fn revoked_join_token_does_not_prevent_the_renewal_of_an_expired_certificate() {
     let mut fleet = Fleet::start(&Shape::new(1, 1)).await.unwrap();
     let token = fleet.token(&["--node", "w1"]).await.unwrap();
     run(&fleet, &["token", "revoke", token.split('.').nth(1).unwrap()]).await;
@@ -144,7 +144,7 @@ async fn coordinator_ca_can_be_rotated_during_an_upgrade() {
 
 // Invariant: ACCESS-11
 #[tokio::test]
-async fn agents_still_connect_if_restoring_the_coordinator_undoes_a_ca_rotation() {
+async fn agents_reconnect_after_a_ca_rotation_is_undone_by_restoring_a_backup() {
     let mut fleet = Fleet::start(&Shape::new(1, 1)).await.unwrap();
     let (state, saved) = (format!("--state-dir={}", fleet.coordinator_state()), fleet.folder().join("saved"));
     run(&fleet, &["backup", "--output", saved.as_str(), &state]).await;

@@ -33,8 +33,8 @@ async fn fleet(signatures: usize) -> Fleet {
     Fleet::start_on(&shape, Terms { signatures, ..Terms::default() }).await.unwrap()
 }
 
-/// Runs `liftlock token create` with `options`. Then logs a user in with the new token. Returns the
-/// folder with the user's identity.
+/// Creates a token by running `liftlock token create` with `options`, and logs in with that token.
+/// Returns the folder that contains the user's identity.
 async fn log_in(fleet: &Fleet, options: &[&str]) -> Utf8PathBuf {
     let name = options[1];
     let (file, folder) = (fleet.folder().join(name), fleet.folder().join("home").join(name));

@@ -42,9 +42,9 @@ impl Machine {
     /// such as `DaemonSet` pods. These requests are not known yet for the new machine. So the
     /// forecast uses the highest values among the nodes that leave the cluster (`goers`).
     ///
-    /// A new control plane gets the taints of the control plane that it replaces. But kubeadm
-    /// taints every new control plane. So if the old control plane has no taint, the forecast gives
-    /// the new one a taint that no pod tolerates.
+    /// A new control plane gets the taints of the old one. If the old one has none, the forecast
+    /// adds a taint, because kubeadm taints every new control plane. In the forecast, no pod
+    /// tolerates this added taint.
     pub(super) fn room<'a>(
         &self,
         name: &NodeName,

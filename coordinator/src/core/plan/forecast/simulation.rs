@@ -431,9 +431,8 @@ impl<'a> Simulation<'a> {
     }
 }
 
-/// Returns the reason why the plan's policy does not allow a drain to delete these pods. Returns
-/// `None` if the policy allows the deletion. A drain refuses to start if it would have to delete
-/// pods against the policy.
+/// Returns why the plan's policy forbids deleting these pods, or `None` if the policy allows it. A
+/// drain does not start if it needs a forbidden deletion.
 fn forbidden(group: &PodGroup, policy: &Policy) -> Option<Forbidden> {
     if !group.controlled && !policy.delete_unmanaged_pods {
         Some(Forbidden::Unmanaged)
@@ -444,9 +443,8 @@ fn forbidden(group: &PodGroup, policy: &Policy) -> Option<Forbidden> {
     }
 }
 
-/// Records that the problem `what` affects one more pod of `group`. The list `met` counts the
-/// affected pods by workload and kind of problem. If `met` has no matching entry yet, this function
-/// adds one.
+/// Counts one more pod of `group` as affected by the problem `what`. The counts are in the list
+/// `met`, with one entry per workload and kind of problem. A missing entry is added.
 fn tell(met: &mut Vec<Met>, group: &PodGroup, what: What) {
     let same = |(workload, _, known): &&mut Met| {
         *workload == group.workload && discriminant(known) == discriminant(&what)

@@ -302,7 +302,7 @@ fn forecast_reports_downtime_if_a_drain_evicts_all_pods_of_a_workload_at_once() 
 }
 
 #[test]
-fn forecast_reports_a_drain_as_refused_if_it_must_delete_pods_or_data_against_the_policy() {
+fn forecast_predicts_a_refused_drain_if_the_policy_forbids_a_deletion() {
     let lone = PodGroup { workload: "Pod default/debug".to_owned(), controlled: false, ..shop(&["w2"]) };
     let scratch = PodGroup { empty_dir: true, ..shop(&["w1", "w2"]) };
     let workloads = on_two_workers(Vec::new(), vec![lone, scratch]);

@@ -110,7 +110,7 @@ mod tests {
 
     /// Add-ons for the exact version take precedence over add-ons for its minor version.
     #[test]
-    fn addons_for_the_target_version_are_applied_by_the_last_control_plane_in_the_plan() {
+    fn last_control_plane_applies_the_addons_of_the_target_version() {
         let on_all = |name, digit| ["cp1", "cp2", "cp3"].map(|node| (node, name, digit)).to_vec();
         assert_eq!(applying(&[]), [""; 0]);
         assert_eq!(applying(&on_all("v1.30", "a")), [""; 0], "the add-ons are for another version");

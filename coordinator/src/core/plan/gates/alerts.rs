@@ -6,8 +6,8 @@ use super::{Consent, Gate, Look, When};
 /// The name that an operator passes to `--accept` to ignore all firing alerts.
 pub(crate) const CONSENT: &str = "alerts-firing";
 
-/// The gate for firing alerts. It checks nothing itself and never refuses a plan, because agents do
-/// not report alerts and each rollout has its own alert filter. Instead, the keeper checks the
+/// The gate for firing alerts. This gate checks nothing and never refuses a plan: agents do not
+/// report alerts, and each rollout has its own alert filter. Instead, the coordinator checks the
 /// alerts before each node is upgraded (see [`crate::core::rollout::hold`]).
 pub(super) static FIRING: Gate = Gate {
     name: CONSENT,

@@ -56,8 +56,8 @@ pub(super) static REQUIRED_STOP: Gate = Gate {
     }),
 };
 
-/// Whether anything is left to upgrade. The catalogue's gates do not refuse a target version that
-/// the whole cluster already runs.
+/// Whether anything is left to upgrade. If the whole cluster already runs the target version, the
+/// catalogue's gates do not refuse this version.
 fn leads_there(situation: &Situation<'_>) -> bool {
     let present = situation.cluster().map(|cluster| cluster.kubeadm_config_version);
     present != Some(situation.target) || situation.to_raise().next().is_some()

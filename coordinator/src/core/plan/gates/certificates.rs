@@ -39,9 +39,9 @@ pub(super) static EXPIRING: Gate = Gate {
 };
 
 impl super::Situation<'_> {
-    /// Returns a finding for each problem that an agent reported for the gate named `rule`. An
-    /// operator must fix these problems before any upgrade. If an agent could not run its checks,
-    /// its node gets a finding that starts with "it is unknown", followed by the text `what`.
+    /// Returns a finding for each problem that agents reported for the gate `rule`. An operator
+    /// must fix these problems before any upgrade. If an agent could not run its checks, its node
+    /// gets the finding "it is unknown {what} …".
     pub(super) fn obstacles(&self, rule: &str, what: &str) -> Vec<Finding> {
         let agents = self.nodes().filter_map(|node| Some((node.name, node.agent()?)));
         let found = agents.flat_map(|(name, agent)| match &agent.obstacles {

@@ -206,9 +206,8 @@ pub(in crate::core::plan) fn has_external_etcd(cluster: &ControlPlaneReport) -> 
     cluster.etcd_members == 0 && unasked(cluster).is_none()
 }
 
-/// Checks the state of the etcd members. `problem` receives this state and returns a description of
-/// what is wrong, if anything. If the state is unknown, returns a finding that says so. `what`
-/// names the thing that could not be checked in that case.
+/// Checks the state of the etcd members with the closure `problem`. The closure describes what is
+/// wrong, if anything. If the state is unknown, returns a finding that `what` could not be checked.
 ///
 /// Returns `None` for an external etcd, because the gate `external-etcd` already refuses such a
 /// cluster.

@@ -1,12 +1,12 @@
 //! Gates for the version skew between kubelets and API servers.
 //!
-//! kubeadm is stricter than the version skew policy of Kubernetes. A kubeadm older than 1.29
-//! refuses to upgrade a control plane while any kubelet is more than one minor version behind.
+//! kubeadm is stricter than the version skew policy of Kubernetes. Before 1.29, kubeadm refuses to
+//! upgrade a control plane while any kubelet is more than one minor version behind.
 //!
-//! If a kubelet connects through a load balancer, it can reach an API server with an older version.
-//! The upgrade to 1.31 is known to break such kubelets, so a gate looks for them before this
-//! upgrade. The gate does not apply to other upgrades. There it would always be closed, because a
-//! kubeadm older than 1.33 makes every kubelet use the load balancer.
+//! A kubelet that connects through a load balancer may reach an older API server. The upgrade to
+//! 1.31 is known to break such kubelets, so a gate looks for them. The gate applies only to the
+//! upgrade to 1.31. Otherwise it would always be closed: before 1.33, kubeadm makes every kubelet
+//! use the load balancer.
 
 use liftlock_proto::version::KubernetesVersion;
 
@@ -32,8 +32,7 @@ pub(super) static UNKNOWN: Gate = Gate {
     }),
 };
 
-/// Refuses an upgrade if a kubelet is newer than the target version, or older than the target
-/// version supports.
+/// Refuses an upgrade if a kubelet is newer than the target version, or too old for that version.
 pub(super) static SKEW: Gate = Gate {
     name: "kubelet-skew",
     about: "no kubelet is newer than the target version or too old for it",

@@ -126,9 +126,9 @@ fn cgroup_v1(situation: &Situation<'_>, policy: &Policy) -> Vec<Finding> {
     let found = situation.to_raise().filter_map(|node| {
         let kubelet = node.kubelet_minor();
         let enters = kubelet < first;
-        // During an upgrade, kubeadm takes the installed kubelet's minor version and adds one. It
-        // checks whether the machine meets the requirements of that version. See
-        // `SystemVerificationCheck` in kubeadm's preflight/checks.go.
+        // During an upgrade, kubeadm checks the machine's system requirements for one minor version
+        // above the installed kubelet. See `SystemVerificationCheck` in kubeadm's
+        // preflight/checks.go.
         let checked = !ignores && kubelet + 1 >= first;
         let findings = &node.agent().filter(|_| enters || checked)?.findings;
         node.check("whether cgroup v2 is in use", &findings.cgroup_v2, |v2| {
@@ -162,9 +162,9 @@ fn cgroup_v1(situation: &Situation<'_>, policy: &Policy) -> Vec<Finding> {
     found.collect()
 }
 
-/// Returns an error message if the machine uses cgroup v1 and kubeadm of this version would
-/// therefore refuse to join it to the cluster. Returns `None` otherwise, and also if the machine's
-/// cgroup version is unknown.
+/// Returns an error message if the machine cannot join because it uses cgroup v1. Whether kubeadm
+/// refuses cgroup v1 depends on `version` and `policy`. Returns `None` if the machine's cgroup
+/// version is unknown.
 pub(crate) fn cannot_join_on_cgroup_v1(
     name: &NodeName,
     agent: &AgentReport,

@@ -155,9 +155,9 @@ impl Finding {
         Self { node: Some(node.clone()), ..self }
     }
 
-    /// Checks a fact, and returns a finding if the fact is unknown or shows a problem. For a known
-    /// fact, `problem` describes the problem, if there is one. For an unknown fact, the finding's
-    /// text starts with "it is unknown", followed by `what` (see [`Finding::unknown`]).
+    /// Returns a finding if `fact` shows a problem or is unknown. The function `problem` returns
+    /// what is wrong with a known fact. An unknown fact is reported as "it is unknown {what}" (see
+    /// [`Finding::unknown`]).
     fn of<T>(what: &str, fact: &Fact<T>, problem: impl FnOnce(&T) -> Option<String>) -> Option<Self> {
         match fact {
             Ok(fact) => problem(fact).map(Self::closed),
@@ -168,8 +168,9 @@ impl Finding {
 
 impl Candidate<'_> {
     /// Checks a fact about this node. The function `problem` returns what is wrong with the fact.
-    /// `what` describes the fact. If the fact is unknown, the finding uses this description in the
-    /// text "it is unknown {what} on {node}" (see [`Finding::of`]).
+    ///
+    /// The argument `what` describes the fact. An unknown fact is reported as "it is unknown {what}
+    /// on {node}" (see [`Finding::of`]).
     fn check<T>(
         &self,
         what: &str,
@@ -180,8 +181,8 @@ impl Candidate<'_> {
     }
 }
 
-/// The errors that prevented gates from being checked. Each error maps to the first gate that
-/// reported it in a refusal. Later refusals name that gate instead of repeating the error.
+/// Maps an error to the first gate that could not be checked because of it. If a later gate has the
+/// same error, its message only refers to the first gate.
 pub type Causes = BTreeMap<String, &'static str>;
 
 /// The possible results of a gate, the best first.
@@ -304,13 +305,13 @@ impl Gate {
         }
     }
 
-    /// Turns the findings of this gate into refusals of a plan. Findings that the operator accepted
-    /// are included. Nodes with the same problem share one refusal.
+    /// Turns this gate's findings into refusals, even if the operator has accepted the findings.
+    /// Nodes with the same problem share one refusal.
     ///
-    /// One problem can prevent the checks of several gates. Only the first of these gates explains
-    /// the problem; the refusals of the later gates refer to the first gate. If the problem is an
-    /// unreadable file, the later refusals are left out, because the gate `unreadable-file` already
-    /// tells the operator to repair the file.
+    /// One problem can make several gates impossible to check. Only the first of these gates
+    /// explains the problem. The refusals of the later gates refer to the first gate. For an
+    /// unreadable file, the later refusals are left out: the gate `unreadable-file` already tells
+    /// the operator to repair the file.
     pub fn refusals(&self, situation: &Situation<'_>, policy: &Policy, causes: &mut Causes) -> Vec<Refusal> {
         let findings = self.findings(situation, policy).into_iter();
         let findings = findings.filter(|finding| !self.awaits_repair(finding, causes));
@@ -330,9 +331,8 @@ impl Gate {
             }
             let refusal = Refusal { rule: self.name, message, acceptable };
             // If this refusal explains why a fact is unknown, record the gate's name. Later
-            // refusals with the same cause can then refer to this gate. Do not record the name if
-            // the operator has accepted the refusal, because the plan does not show accepted
-            // refusals.
+            // refusals with the same cause can then refer to this gate. Skip accepted refusals,
+            // because the plan does not show them.
             if let Some(cause) = unread.filter(|_| !refusal.is_accepted(policy)) {
                 causes.entry(cause).or_insert(self.name);
             }
@@ -358,9 +358,8 @@ impl Gate {
         }
     }
 
-    /// Returns the gate's refusals (see [`Self::refusals`]). Use this function when no report about
-    /// the cluster is available. If the gate needs such a report, the function skips the check and
-    /// returns an empty list.
+    /// Like [`Self::refusals`], but for use when no report about the cluster is available. Returns
+    /// an empty list if the gate needs such a report.
     pub fn on_machines(
         &self,
         situation: &Situation<'_>,

@@ -74,8 +74,8 @@ pub(super) static DRAIN_ONLY_NODE: Gate = Gate {
                 )))
             }
             (None, _) => {
-                // Find all nodes that will be upgraded and have no taint, including cordoned nodes.
-                // Draining these nodes would evict ordinary pods.
+                // Find the untainted nodes that will be upgraded, whether they are cordoned or not.
+                // Draining them would evict ordinary pods.
                 let emptied =
                     situation.to_raise().filter(|node| node.object().is_some_and(|object| !object.tainted));
                 let emptied = listed_if_any(emptied.map(|node| node.name))?;

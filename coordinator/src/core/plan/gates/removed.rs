@@ -64,9 +64,9 @@ pub(super) static KUBELET_FLAG: Gate = Gate {
             let gone = kubelet.flags.iter().filter_map(|flag| {
                 let (minor, removal) =
                     minors().removal(installed, target, Removed::KubeletFlag, &flag.name)?;
-                // kubeadm deletes an obsolete flag from kubeadm-flags.env only in an upgrade to the
-                // minor version in which the kubelet dropped this flag. Later minor versions of
-                // kubeadm do not know the flag, and leave it in the file.
+                // kubeadm deletes an obsolete flag from kubeadm-flags.env only if the target minor
+                // version is the first one without this flag. Later minor versions of kubeadm do
+                // not know the flag, and leave it in the file.
                 let cleaned = removal.cleaned_by_kubeadm && minor == target;
                 let stays = !(cleaned && flag.file == KUBEADM_FLAGS);
                 stays.then(|| format!("{} in {} (removed in 1.{minor})", flag.name, flag.file))
@@ -173,9 +173,9 @@ pub(super) static ADMISSION_PLUGIN: Gate = Gate {
     }),
 };
 
-/// Refuses an upgrade if clients request API versions that the target version does not serve. After
-/// the upgrade, these clients would get a 404. The API server records the deprecated API versions
-/// that clients have requested since the server started.
+/// Refuses an upgrade if clients use API versions that the target version no longer serves. After
+/// the upgrade, these clients would get a 404. The API server records which deprecated API versions
+/// were requested. Its record starts anew at each restart.
 pub(super) static API: Gate = Gate {
     name: "removed-api",
     about: "the target version serves every API version that clients request",

@@ -209,7 +209,7 @@ fn error_that_affects_several_gates_is_reported_once() {
 
 // Invariant: NODE-6
 #[test]
-fn unreadable_file_is_reported_by_only_one_gate_and_that_gate_cannot_be_accepted() {
+fn unreadable_file_closes_only_one_gate_which_cannot_be_accepted() {
     const WHY: &str = "/var/lib/kubelet/config.yaml: it is UTF-16 text; save it as UTF-8";
     let mut report = cluster_at(30);
     let agent = report.agent_mut("w1");
@@ -237,7 +237,7 @@ fn plan_is_refused_if_a_backup_would_not_fit_on_disk() {
 }
 
 #[test]
-fn if_several_gates_cannot_read_a_manifest_only_the_first_gate_shows_the_error() {
+fn only_the_first_affected_gate_shows_the_error_of_an_invalid_manifest() {
     let mut report = cluster_at(30);
     report.agent_mut("cp2").findings.api_server = Err("kube-apiserver.yaml is no pod".to_owned());
     let found = told(&report, &Policy::default());
@@ -257,7 +257,7 @@ fn nodes_that_cannot_install_the_target_version_are_listed_in_one_refusal() {
 }
 
 #[test]
-fn refusal_of_an_unavailable_version_says_which_package_repository_to_add() {
+fn version_not_offered_error_says_which_repository_to_add() {
     let (mut report, mut target) = (cluster_at(30), version(31));
     target.patch = 9;
     let refusals = make_plan(&report, target, &Policy::default()).unwrap_err();
@@ -269,7 +269,7 @@ fn refusal_of_an_unavailable_version_says_which_package_repository_to_add() {
 
 // Invariant: HOLD-2
 #[test]
-fn accept_option_cannot_override_the_refusal_of_a_removed_kubelet_flag() {
+fn removed_kubelet_flag_blocks_the_upgrade_even_if_its_gate_is_accepted() {
     let mut report = cluster_at(23);
     report.kubelet_mut("w1").flags = vec![flag("--network-plugin", "/etc/default/kubelet")];
     report.agent_mut("w2").findings.kubelet = Err("permission denied".to_owned());
@@ -380,7 +380,7 @@ fn upgrade_of_the_only_control_plane_causes_an_api_outage_even_with_external_etc
 /// An old kubeadm waits until a `CoreDNS` pod is ready. With such a kubeadm, the upgrade cannot
 /// succeed while no `CoreDNS` pod is ready.
 #[test]
-fn operator_can_accept_the_coredns_unready_gate_only_if_kubeadm_does_not_wait_for_coredns() {
+fn operator_can_accept_the_coredns_gate_unless_kubeadm_waits_for_coredns() {
     let down = |minor| {
         let mut report = cluster_at(minor);
         report.report_mut().dns = Ok(Some(Replicas { wanted: 2, ready: 0 }));
@@ -394,9 +394,8 @@ fn operator_can_accept_the_coredns_unready_gate_only_if_kubeadm_does_not_wait_fo
         &["0 of 2 CoreDNS pods", "wait until a CoreDNS pod is ready"],
         false,
     );
-    // In the cluster `new`, unready CoreDNS pods do not block a node's upgrade if the operator has
-    // accepted the gate. In the cluster `old`, they block it even then, because the older kubeadm
-    // itself waits for CoreDNS.
+    // The operator accepts the gate. Unready CoreDNS pods then no longer block the cluster `new`.
+    // They still block the cluster `old`, because its kubeadm waits for CoreDNS.
     let accepted = accepting(&["coredns-unready"]);
     assert_eq!(closed(&new, Role::ControlPlane, &accepted), None);
     assert_eq!(closed(&new, Role::ControlPlane, &Policy::default()), Some("coredns-unready"));
@@ -426,7 +425,7 @@ fn no_worker_is_upgraded_during_a_rolling_update_of_kube_proxy() {
 }
 
 #[test]
-fn plan_is_refused_if_all_control_planes_are_in_one_zone_unless_the_gate_is_accepted() {
+fn operator_must_accept_a_gate_if_all_control_planes_are_in_one_zone() {
     let mut report = cluster_at(30);
     for node in ["cp1", "cp2", "cp3"] {
         report.object_mut(node).zone = Some("a".to_owned());
@@ -510,7 +509,7 @@ fn upgrade_is_refused_if_the_cluster_uses_a_setting_that_the_next_version_remove
 }
 
 #[test]
-fn error_for_an_unsupported_api_server_flag_value_lists_the_allowed_values() {
+fn refusal_of_an_api_server_flag_says_which_values_are_allowed() {
     let mut report = cluster_at(19);
     set_arguments(
         &mut report,
@@ -540,7 +539,7 @@ fn use_of_a_removed_api_version_closes_a_gate_that_the_operator_can_accept() {
 }
 
 #[test]
-fn upgrade_needs_the_accept_option_if_it_removes_an_api_kind_that_still_has_objects() {
+fn gate_is_closed_while_objects_of_a_removed_api_kind_exist() {
     let mut report = cluster_at(24);
     let kind = "podsecuritypolicies.policy".to_owned();
     findings(&mut report).stored = Ok(vec![StoredKind { kind, objects: 1 }]);
@@ -562,8 +561,8 @@ fn upgrade_to_1_31_is_refused_if_the_kubelet_of_a_control_plane_uses_a_load_bala
     let words = ["cp2", "https://lb:6443", "https://cp2:6443", "127316"];
     assert_refused(&behind(30, "cp2"), "kubelet-ahead", &words, true);
     assert_passes(&behind(29, "cp2"));
-    // A worker's kubelet may use the load balancer, because all API servers are upgraded before any
-    // worker.
+    // A worker's kubelet may connect through the load balancer. This is safe, because all API
+    // servers are upgraded before the workers.
     assert_passes(&behind(30, "w1"));
 }
 
@@ -608,7 +607,7 @@ fn manifest_edit_blocks_the_upgrade_only_if_the_edit_would_be_lost() {
 }
 
 #[test]
-fn kube_proxy_edit_reported_by_several_control_planes_causes_only_one_refusal() {
+fn same_kube_proxy_edit_on_three_control_planes_is_refused_only_once() {
     let words = ["env[HTTPS_PROXY]=http://proxy:3128", "would become nothing", "add-on"];
     needs_consent(30, "drift", &words, |report| {
         let file = "DaemonSet kube-system/kube-proxy";
@@ -620,7 +619,7 @@ fn kube_proxy_edit_reported_by_several_control_planes_causes_only_one_refusal() 
 }
 
 #[test]
-fn gate_checks_a_manually_added_flag_only_if_the_upgrade_keeps_the_flag() {
+fn gate_ignores_a_flag_that_the_upgrade_will_overwrite() {
     let mut report = cluster_at(29);
     let mut set = |fate| {
         let file = "/etc/kubernetes/manifests/kube-apiserver.yaml";

@@ -23,7 +23,7 @@ fn with(hooks: &[(&str, Option<&str>)]) -> ClusterReport {
 
 /// The `beforeNode` hooks run right after the backup. The `afterNode` hooks are the last step.
 #[test]
-fn before_node_hooks_run_right_after_the_backup_and_after_node_hooks_run_last() {
+fn node_hooks_run_right_after_the_backup_and_as_the_last_step() {
     let plan =
         make_plan(&with(&[("out", None), ("mute", None), ("in", None)]), version(20), &policy()).unwrap();
     for node in &plan.nodes {
@@ -41,7 +41,7 @@ fn before_node_hooks_run_right_after_the_backup_and_after_node_hooks_run_last() 
 }
 
 #[test]
-fn error_for_a_refused_hook_names_the_field_that_lists_the_hook() {
+fn hook_error_says_which_field_contains_the_hook() {
     let refused =
         make_plan(&with(&[("in", None), ("mute", Some("the program is missing"))]), version(20), &policy())
             .unwrap_err();

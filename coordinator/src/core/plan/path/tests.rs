@@ -129,7 +129,7 @@ fn refusal_for_an_edited_manifest_is_not_repeated_at_later_stops() {
 }
 
 #[test]
-fn setting_edited_on_several_nodes_is_listed_once_with_the_names_of_these_nodes() {
+fn identical_edits_on_several_nodes_are_listed_once() {
     let edit = |setting: &str, fate| Edit {
         file: "config.yaml".to_owned(),
         setting: setting.to_owned(),
@@ -203,7 +203,7 @@ fn message_says_how_the_new_plan_differs_from_the_applied_plan() {
 }
 
 #[test]
-fn plan_of_a_stop_counts_as_unchanged_if_the_only_difference_is_a_deleted_node() {
+fn deleting_a_node_does_not_count_as_changing_the_plan_of_a_later_stop() {
     let ahead = Stop::of(&path(&report(3, 3, minor(19, 7)), minor(20, 7)).first);
     let without_w3 = path(&report(3, 2, minor(19, 7)), minor(20, 7)).first;
     let gone = |node: &str| BTreeSet::from([name(node)]);
@@ -365,7 +365,7 @@ fn on_the_way(report: &ClusterReport, target: KubernetesVersion, gate: &str) -> 
 }
 
 #[test]
-fn refusal_of_a_plan_names_exactly_the_closed_gates() {
+fn plan_refusal_lists_every_closed_gate_and_no_other() {
     let sound = report(3, 2, minor(30, 7));
     let (mut unreported, mut annotated) = (sound.clone(), sound.clone());
     unreported.cluster = None;
@@ -385,7 +385,7 @@ fn refusal_of_a_plan_names_exactly_the_closed_gates() {
 
 // Invariant: PATH-2
 #[test]
-fn plan_is_refused_if_a_flag_or_api_in_use_is_removed_in_any_version_on_the_upgrade_path() {
+fn plan_is_refused_if_any_stop_removes_a_flag_or_api_that_is_in_use() {
     let mut report = report(3, 2, minor(23, 7));
     let flag = Setting { name: "--network-plugin".to_owned(), file: "/etc/default/kubelet".to_owned() };
     report.kubelet_mut("w1").flags = vec![flag];
@@ -406,7 +406,7 @@ fn plan_is_refused_if_a_flag_or_api_in_use_is_removed_in_any_version_on_the_upgr
 
 // Invariant: PATH-2
 #[test]
-fn check_for_removed_feature_gates_also_covers_versions_that_a_worker_skips() {
+fn plan_is_refused_if_a_skipped_version_removes_a_workers_feature_gate() {
     let mut report = report(3, 2, minor(29, 7));
     let gate =
         Setting { name: "KubeletPodResources".to_owned(), file: "/var/lib/kubelet/config.yaml".to_owned() };
@@ -433,7 +433,7 @@ fn upgrade_with_an_outdated_etcd_is_refused_unless_an_earlier_stop_upgrades_etcd
 }
 
 #[test]
-fn gate_that_cannot_be_checked_causes_only_one_refusal_in_a_path_with_several_stops() {
+fn uncheckable_gate_is_reported_once_for_the_whole_upgrade_path() {
     let mut report = report(3, 2, minor(19, 7));
     report.agent_mut("w1").findings.swap = Err("permission denied".to_owned());
     let against = refusals(&report, minor(22, 2));

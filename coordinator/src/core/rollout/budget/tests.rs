@@ -112,8 +112,7 @@ fn other_leases_continue_when_a_failure_halts_the_rollout() {
 }
 
 // Invariant: WORKER-2
-/// If the failures stay within the failure budget, the rollout first upgrades all other nodes, and
-/// halts only at the end.
+/// The rollout upgrades all remaining nodes, and only then halts because of the failed node.
 #[test]
 fn rollout_continues_while_failures_are_within_the_failure_budget() {
     let start = pooled(&["w1@w", "w2@w", "w3@w", "w4@w"], vec![pool("w", 2)], 1);
@@ -202,7 +201,7 @@ fn rollout_can_pause_between_two_pools() {
 }
 
 #[test]
-fn pause_between_pools_does_not_begin_until_pending_node_rollbacks_have_finished() {
+fn rollout_finishes_pending_rollbacks_before_it_pauses_between_pools() {
     let pools = vec![PlannedPool { pause_after: true, ..pool("gpu", 2) }, pool("others", 2)];
     let start = pooled(&["w8@gpu", "w9@gpu", "w1@others"], pools, 0);
     let both = after(&start, &[granted("w8", 1), granted("w9", 2), blocked("w8", 1), ended("w9", 2, None)]);
@@ -230,7 +229,7 @@ fn node_whose_drain_was_blocked_is_rolled_back_even_if_the_rollout_is_paused() {
 
 // Invariant: CRASH-8
 #[test]
-fn node_that_reports_an_unknown_lease_is_upgraded_before_nodes_in_other_zones() {
+fn node_with_an_unknown_lease_is_upgraded_before_nodes_in_other_zones() {
     let start = pooled(&["w1@w/a", "w2@w/b"], vec![pool("w", 1)], 0);
     let found = after(&start, &[Event::LeaseFound { node: name("w2"), lease: lease(1) }]);
     assert_eq!(due(&found), ["w2"]);

@@ -19,7 +19,7 @@ fn saturdays(from: &str, to: &str) -> Conduct {
     Conduct { windows: vec![window], ..Conduct::default() }
 }
 
-/// The current time in these tests, which is on a Friday.
+/// The current time in these tests. The day is a Friday.
 fn now() -> Timestamp {
     "2026-11-27T12:00:00Z".parse().unwrap()
 }

@@ -143,7 +143,7 @@ fn retries_and_rollbacks_do_not_wait_for_hooks() {
 /// The `afterPlan` hook is called after an abort, but only if the rollout has already granted a
 /// lease or called a hook.
 #[test]
-fn after_plan_hook_is_called_even_if_a_started_rollout_is_aborted() {
+fn aborting_a_started_rollout_still_calls_the_afterplan_hook() {
     let hooks = Hooks { after_plan: vec![named("ap")], ..Hooks::default() };
     let untouched = ready(hooks.clone()).after(&Event::Aborted { at_ms: 9 }).unwrap();
     assert_eq!((untouched.phase(), untouched.hook_after()), (Phase::Aborted, None));
@@ -210,7 +210,7 @@ fn only_the_host_of_a_hook_url_is_shown() {
 }
 
 #[test]
-fn hook_trigger_point_can_be_converted_to_a_string_and_parsed_back() {
+fn hook_trigger_point_round_trips_through_a_string() {
     let moments = [
         Moment::BeforePlan,
         Moment::AfterPlan,

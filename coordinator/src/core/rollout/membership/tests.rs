@@ -153,7 +153,7 @@ fn rollback_is_refused_after_a_node_has_started_to_leave() {
 /// If the drain of an old node has failed, this node can be rolled back individually. A new machine
 /// that has joined can be rolled back only together with the whole cluster.
 #[test]
-fn old_node_whose_drain_failed_can_be_rolled_back_without_a_cluster_rollback() {
+fn old_node_can_be_rolled_back_individually_if_its_drain_failed() {
     let failed = lease(&after_leases(&surge(), 2), Some("blocked"), 1);
     let alone = |node: &str| failed.after(&rollback(node));
     assert!(alone("n1").unwrap_err().to_string().contains("--cluster"));

@@ -16,11 +16,11 @@ use crate::testing::http;
 #[derive(Default)]
 pub(super) struct State {
     pub(super) objects: Vec<Value>,
-    /// Outdated versions of the objects, which the server returns for list requests instead of
-    /// `objects`. `None` if the server lists the current objects.
+    /// Outdated versions of the objects. If this field is set, the server answers list requests
+    /// with these versions instead of `objects`.
     pub(super) behind: Option<Vec<Value>>,
-    /// Errors that the server will send instead of its normal answers, in this order. Each entry
-    /// names an HTTP method, and the error with which the server answers a request of that method.
+    /// Errors that the server will send instead of its normal answers, in this order. Each entry is
+    /// an HTTP method and the error for a request with that method.
     pub(super) faults: VecDeque<(&'static str, String)>,
     /// The HTTP method of each request that the server has received.
     pub(super) asked: Vec<String>,

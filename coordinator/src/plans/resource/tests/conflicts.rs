@@ -47,7 +47,7 @@ async fn status_update_is_retried_after_a_conflict() {
 }
 
 #[tokio::test]
-async fn no_error_is_reported_if_the_status_cannot_be_written_because_the_object_was_deleted() {
+async fn failure_to_write_the_status_of_a_deleted_object_is_ignored() {
     let server = ApiServer::start(vec![autumn()]).await;
     server.state().faults.push_back(("PUT", refusal("404 Not Found", "", "not found")));
     let mut follower = follower(&server);
@@ -100,7 +100,7 @@ async fn status_is_written_only_once_even_if_the_api_server_returns_a_stale_list
 
 // Invariant: PLAN-7
 #[tokio::test]
-async fn coordinator_overwrites_the_status_of_another_coordinator_only_once() {
+async fn status_written_by_another_coordinator_is_overwritten_only_once() {
     let server = ApiServer::start(vec![autumn()]).await;
     server.state().write("autumn", |object| object["status"] = running());
     let mut stale = follower(&server);

@@ -49,7 +49,7 @@ async fn failure_to_create_an_event_is_ignored() {
 /// An event is a warning if an operator must act, for example after a halt. An event's name and
 /// message are shortened if they are too long.
 #[test]
-fn kubernetes_event_has_the_type_warning_if_an_operator_must_act() {
+fn kubernetes_event_is_a_warning_if_an_operator_must_act() {
     let known = |phase, before: &Before| {
         let status = Status::of(&Acceptance::Begun, Some(&rollout(phase, "w1: drain")), 3, before, NOW_MS);
         let told = status.news(before).map(|news| (news.reason.to_owned(), news.is_warning));

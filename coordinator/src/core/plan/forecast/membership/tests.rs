@@ -148,7 +148,7 @@ fn forecast_assumes_that_a_new_node_lacks_labels_set_by_operators() {
 // Invariant: FORECAST-2
 /// A pod that is bound to a removed node stays pending until a node with the same name joins.
 #[test]
-fn forecast_shows_a_pod_as_pending_if_the_only_node_it_can_run_on_is_removed() {
+fn forecast_shows_a_pod_as_pending_if_its_only_eligible_node_is_removed() {
     let bound = PodGroup { only_on: Some([node("w1")].into()), ..shop(&["w1"]) };
     let other = PodGroup { workload: "Deployment default/cart".to_owned(), ..shop(&["w2", "w2"]) };
     let workloads = cluster(2, &[("n1", 4), ("w1", 4)], vec![bound, other]);
@@ -192,7 +192,7 @@ fn blue_green_forecast_does_not_move_pods_to_drained_nodes() {
 }
 
 #[test]
-fn forecast_reports_that_an_unmanaged_pod_prevents_draining_an_old_node() {
+fn forecast_shows_that_an_unmanaged_pod_blocks_the_drain() {
     let lone = PodGroup { workload: "Pod default/debug".to_owned(), controlled: false, ..shop(&["w1"]) };
     let workloads = cluster(1, &[("n1", 4)], vec![lone]);
     let path = surge(&[(&["n1"], &["w1"])]);
@@ -201,7 +201,7 @@ fn forecast_reports_that_an_unmanaged_pod_prevents_draining_an_old_node() {
 }
 
 #[test]
-fn forecast_reports_that_pods_fit_nowhere_even_if_their_node_is_removed_without_a_drain() {
+fn forecast_reports_a_lack_of_capacity_even_if_a_node_is_removed_without_a_drain() {
     let pods = PodGroup { budgets: vec![0], cpu_m: 1500, ..shop(&["w1", "w1"]) };
     let mut workloads = cluster(1, &[("n1", 2)], vec![pods]);
     workloads.budgets = vec![budget(2, 2)];

@@ -109,7 +109,7 @@ fn path_through_a_minor_version_without_an_approved_release_is_refused() {
 }
 
 #[test]
-fn refusal_names_a_required_intermediate_version_if_its_packages_are_unavailable() {
+fn path_is_refused_if_a_required_stop_has_no_packages() {
     let report = report(3, 2, minor(19, 7));
     let refusals = refused(&report, minor(21, 2), &["v1.20.7", "v1.21.1 required", "v1.21.2"]);
     assert_eq!((refusals.len(), refusals[0].0), (1, "version-not-offered"), "{refusals:?}");
@@ -121,7 +121,7 @@ fn refusal_names_a_required_intermediate_version_if_its_packages_are_unavailable
 
 // Invariant: PATH-5
 #[test]
-fn planning_a_stop_fails_if_the_catalogue_no_longer_allows_its_version() {
+fn stop_is_refused_if_the_catalogue_no_longer_allows_its_version() {
     let report = report(3, 2, minor(19, 7));
     let planned = |entries: &[&str]| {
         let stop =

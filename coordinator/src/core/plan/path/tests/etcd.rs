@@ -60,7 +60,7 @@ fn path_upgrades_etcd_right_before_the_stop_that_needs_the_newer_etcd() {
 }
 
 #[test]
-fn outdated_etcd_is_upgraded_first_on_a_path_to_kubernetes_1_37() {
+fn outdated_etcd_is_upgraded_before_kubernetes_1_37_is_installed() {
     let policy = accepting(&["unknown-minor"]);
     let to_1_37 = |etcd| {
         let mut report = with_etcd(minor(36, 7), etcd);
@@ -80,10 +80,9 @@ fn path_is_refused_for_a_cluster_with_external_etcd() {
     assert_eq!(rules(&refusals(&report, minor(35, 2))), ["external-etcd"]);
 }
 
-/// An old agent does not report whether etcd's version is pinned, so the coordinator treats the pin
-/// as unknown.
+/// An old agent does not report whether etcd's version is pinned.
 #[test]
-fn etcd_upgrade_is_refused_if_the_agent_does_not_report_whether_the_etcd_version_is_pinned() {
+fn etcd_upgrade_is_refused_if_it_is_unknown_whether_etcd_is_pinned() {
     let mut report = with_etcd(minor(33, 7), "3.5.24");
     report.report_mut().findings.etcd_pin = Err(crate::core::cluster::UNSAID.to_owned());
     let against = refusals(&report, minor(34, 2));
@@ -126,11 +125,11 @@ fn plan_completes_an_unfinished_etcd_upgrade_before_it_upgrades_kubernetes() {
 }
 
 proptest! {
-    /// The keeper plans each stop again just before that stop starts. The new plan must equal the
-    /// original plan for this stop, even if an earlier stop has installed a newer etcd release than
+    /// The coordinator plans each stop again just before the stop starts. The new plan must equal
+    /// the original plan. This holds even if an earlier stop installed a newer etcd release than
     /// expected.
     #[test]
-    fn replanning_each_stop_gives_the_same_plan_even_if_the_path_upgrades_etcd(
+    fn replanning_a_stop_gives_the_same_plan_even_after_an_etcd_upgrade(
         from in 30_u16..35, distance in 1_u16..5, skips in any::<bool>(), newer in any::<bool>(),
     ) {
         let mut now = with_etcd(minor(from, 2), if from < 34 { "3.5.12" } else { "3.6.4" });

@@ -47,8 +47,8 @@ fn closed(report: &ClusterReport, plan: &Plan, at: usize) -> Option<String> {
     closed_before(report, plan, &plan.nodes[at], &Membership::of(plan).unwrap())
 }
 
-/// Lists the plan's steps that belong to adding or removing a node. Each entry names the node and
-/// the step, such as `n1: kubeadm-join`.
+/// Lists the steps in `plan` that are needed to add or remove a node. Each entry has the form `n1:
+/// kubeadm-join`.
 fn changes(plan: &Plan) -> Vec<String> {
     let all = plan.nodes.iter().flat_map(|node| node.steps.iter().map(move |step| (node, step)));
     let changes =
@@ -103,7 +103,7 @@ fn node_object_of_a_dead_worker_is_deleted_after_its_replacement_has_joined() {
 /// A dead node's machine can be reinstalled and then join as the replacement for that node. The
 /// operator does not need to accept a gate for this.
 #[test]
-fn dead_node_can_be_replaced_by_its_own_machine_after_a_reinstall() {
+fn reinstalled_machine_can_replace_its_own_dead_node() {
     let mut report = report();
     dead(&mut report, "cp3");
     let agent = report.agent_mut("cp3");
