@@ -35,8 +35,8 @@ const NEXT_KEY: &str = "next-key.pem";
 const RENEWED_KEY: &str = "renewed-key.pem";
 
 /// How long the agent may use one key, in milliseconds: 12 hours. Without this limit, the agent
-/// would replace its key only halfway through the certificate's lifetime. That would be after 15
-/// days with older coordinators, which issue 30-day certificates.
+/// would keep its key for half of the certificate's lifetime. Older coordinators issue 30-day
+/// certificates, so the agent would keep the key for 15 days.
 const LONGEST_USE_MS: u64 = 12 * 3600 * 1000;
 
 /// Asks the coordinator for a certificate, on a connection without a client certificate.

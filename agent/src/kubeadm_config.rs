@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn underscores_in_extra_args_names_become_hyphens() {
+    fn underscores_in_a_flag_name_are_replaced_with_hyphens() {
         let given = arguments("kube-scheduler", "scheduler: {extraArgs: {log_dir: /var/log}}");
         assert_eq!(given, [("--log-dir".to_owned(), "/var/log".to_owned())]);
     }

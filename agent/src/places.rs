@@ -13,9 +13,9 @@ pub const CERTIFICATES: &str = "/etc/kubernetes/pki";
 /// kubeadm's default folder for etcd's data.
 const ETCD_DATA: &str = "/var/lib/etcd";
 
-/// The flags of these two static pods show where kubeadm's certificate folder is. Each entry has
-/// three parts: the pod's name, a certificate flag, and the certificate's file name. At least one
-/// of the two manifests exists even during an upgrade, because kubeadm replaces them one at a time.
+/// The static pods whose flags reveal kubeadm's certificate folder. Each entry is a pod name, a
+/// flag, and the certificate's file name. kubeadm replaces manifests one at a time, so at least one
+/// of these two manifests always exists.
 const WITNESSES: [(&str, &str, &str); 2] = [
     ("kube-apiserver", "kubelet-client-certificate", "apiserver-kubelet-client.crt"),
     ("kube-controller-manager", "root-ca-file", "ca.crt"),
@@ -24,9 +24,8 @@ const WITNESSES: [(&str, &str, &str); 2] = [
 /// The absolute path of this node's certificate folder. On a simulated node, the path is not
 /// prefixed with the node's root folder.
 ///
-/// On a worker, this is always kubeadm's default folder, even if the kubelet's CA is elsewhere. The
-/// reason is that `kubeadm reset` empties the returned folder. Another folder might contain files
-/// that must stay.
+/// On a worker, returns kubeadm's default folder, even if the kubelet's CA is elsewhere. `kubeadm
+/// reset` will empty the returned folder, and any other folder might contain files that must stay.
 pub async fn certificates(files: &dyn Files, layout: &Layout) -> HostResult<Utf8PathBuf> {
     for (pod, flag, name) in WITNESSES {
         let pod = manifest(files, layout, pod).await?;
@@ -40,9 +39,8 @@ pub async fn certificates(files: &dyn Files, layout: &Layout) -> HostResult<Utf8
     Ok(CERTIFICATES.into())
 }
 
-/// The absolute path of this node's etcd data folder. The data folder may be a symbolic link. On a
-/// simulated node, the path is as the node sees it, without the prefix of the simulated root
-/// folder.
+/// The absolute path of this node's etcd data folder. The folder may be a symbolic link. On a
+/// simulated node, the path is not prefixed with the node's root folder.
 pub async fn etcd_data(files: &dyn Files, layout: &Layout) -> HostResult<Utf8PathBuf> {
     let etcd = manifest(files, layout, "etcd").await?;
     let folder = etcd.as_ref().and_then(|etcd| etcd.flag("data-dir")).map(Utf8Path::new);

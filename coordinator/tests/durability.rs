@@ -41,9 +41,9 @@ fn batch(number: u32) -> Batch {
     batch
 }
 
-/// Opens a store and returns a function that commits one number. The tests' child process calls
-/// this function and then acknowledges the number. If `kind` is `flush-only`, the store relies only
-/// on sled's `flush`.
+/// Opens a store and returns a function that commits one number. The child process of the tests
+/// acknowledges each number after its commit. If `kind` is `flush-only`, the store relies only on
+/// sled's `flush` for durability.
 fn open(kind: &str, folder: &Path) -> Box<dyn Fn(u32)> {
     if kind == "flush-only" {
         let db = sled::Config::new().path(folder).flush_every_ms(None).open().unwrap();

@@ -1,5 +1,6 @@
-//! The size limit for waiting on kube-proxy. After kubeadm changes the kube-proxy `DaemonSet`,
-//! Kubernetes replaces its pods one by one. Liftlock waits for the new pods only in small clusters.
+//! The largest cluster size at which Liftlock waits for new kube-proxy pods. When kubeadm changes
+//! the kube-proxy `DaemonSet`, Kubernetes replaces the pods one by one. So Liftlock waits only in
+//! small clusters.
 
 /// Liftlock waits for the new kube-proxy pods only if the cluster has at most this many nodes. In a
 /// larger cluster, replacing all pods can take longer than the upgrade itself: kubelets of 1.20 can

@@ -258,9 +258,8 @@ fn write_restarted_store(folder: &Path, acknowledge: &mut dyn FnMut(&str)) {
     }
 }
 
-/// Commits data to sled, with only a `flush` after each commit. This does not make the commits
-/// durable, so the power cut test must detect a problem. The coordinator's real store does make its
-/// commits durable.
+/// Writes commits to sled and calls only `flush` after each commit. Unlike the coordinator's store,
+/// this function does not make the commits durable. The power cut test must detect this flaw.
 fn write_unsynced_store(folder: &Path, acknowledge: &mut dyn FnMut(&str)) {
     wait_to_be_followed().unwrap();
     let db = sled::Config::new().path(folder).flush_every_ms(None).open().unwrap();
@@ -391,8 +390,8 @@ fn furnish(root: &Path) {
     }
 }
 
-/// Returns the root folder of the simulated node, a sibling of `folder`. The node keeps its backups
-/// in `folder`. The test records all changes in `folder`.
+/// Returns the simulated node's root folder, which is next to `folder`. `folder` itself holds the
+/// node's backups, and the test records every change to it.
 fn node_of(folder: &Path) -> Utf8PathBuf {
     utf8(folder).with_file_name("node")
 }

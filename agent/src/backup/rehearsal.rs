@@ -62,8 +62,9 @@ pub async fn rehearse<C: Clearance>(
     let scratch = folder.path().join(SCRATCH);
     let restore = argv::etcd_rehearse(tool.program, path.as_str(), scratch.as_str());
     if host.files.exists(&scratch).await? {
-        // An interrupted trial restore has left the temporary folder behind. Its restore command
-        // may still be running. So wait with `run_undisturbing` before removing the folder.
+        // An interrupted trial restore has left the temporary folder behind. The restore command
+        // may still be running. `run_undisturbing` waits for this command, so that the folder can
+        // be removed safely.
         //
         // If the command has already ended, `run_undisturbing` starts it again. That run fails at
         // once, because the folder exists.

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn verification_accepts_liftlocks_own_additions_to_a_backup() {
+    fn backup_stays_valid_when_liftlock_adds_its_own_files() {
         for name in [ADDONS, CLOSED, "found-1766476800000/etc/hosts"] {
             let later = findings(|disk, folder| disk.put(folder.join(name), "{}", 0o600));
             assert_eq!(later, [""; 0], "{name}");

@@ -141,13 +141,13 @@ impl Edits {
         Ok(Some(edits))
     }
 
-    /// Finds an operator's changes to the file at `path`, which is one of [`REWRITTEN`]. Compares
-    /// the file with its earlier content, `copy`. `kubeadm` is the kubeadm version that is about to
-    /// overwrite the file.
+    /// Finds an operator's changes to a file. `path` is one of [`REWRITTEN`], and `copy` is the
+    /// file's earlier content. `kubeadm` is the kubeadm version that is about to overwrite the
+    /// file.
     ///
-    /// The result includes patches that preserve the operator's changes. [`late_patches`] returns
-    /// their file names. The result is `None` if the file at `path` is missing or damaged, for
-    /// example after a power cut.
+    /// The result includes patches that preserve the changes. [`late_patches`] returns the file
+    /// names of these patches. The result is `None` if the file at `path` is missing or damaged,
+    /// for example after a power cut.
     pub async fn since(
         host: &Host,
         kubeadm: KubernetesVersion,

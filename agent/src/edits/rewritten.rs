@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn unreadable_manifest_edits_are_reported_as_unknown() {
+    fn manifest_has_unknown_changes_if_its_edits_cannot_be_read() {
         let edits = EditFacts { unread: "the API server hangs".to_owned(), files: Vec::new() };
         assert_eq!(reported(SCHEDULER, Some(&edits), &[]).lost, ["unknown changes (the API server hangs)"]);
     }

@@ -13,8 +13,8 @@ use crate::host::lease::{Lease, LeaseLost, Permit};
 use crate::host::outputs::Origin;
 use crate::host::{Bounds, Host, HostResult, Lines};
 
-/// Receives each step's output, and the time that the step spends running commands and waiting. In
-/// production, the implementation sends the output to the coordinator.
+/// Receives the output of each step. Also receives how long the step ran commands or waited. In
+/// production, the output goes to the coordinator.
 pub trait Reporter: Send + Sync {
     /// Reports a line of output. The line comes from a child process or from the step itself. For
     /// example, a drain lists the pods that it waits for.
@@ -108,9 +108,9 @@ impl Context {
         Ok(self.running(what).await?.is_some())
     }
 
-    /// Returns the full command line of a command from an earlier agent process. `what` is the
-    /// command's short name. The line is split at every space, even inside an argument. Returns
-    /// `None` if there is no such command, or if an agent has already read its result.
+    /// Returns the full command line of the command with the short name `what`. An earlier agent
+    /// process started this command. The line is split at every space, even inside an argument.
+    /// Returns `None` if there is no such command, or if an agent has already read its result.
     pub async fn running(&self, what: &str) -> HostResult<Option<Argv>> {
         let unit = format!("{}.service", self.unit(what));
         let state = self.timed(TimeSpent::Child, self.host.commands.unit_state(&unit)).await?;

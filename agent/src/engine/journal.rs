@@ -44,8 +44,8 @@ pub struct Header {
     pub step_list: u32,
     /// The lease's steps, in order.
     pub steps: Vec<Step>,
-    /// The node's state before each step, as captured during this plan's earlier leases. A step
-    /// that was rolled back has no entry.
+    /// The node's state before each step. Earlier leases of this plan captured these states. A step
+    /// has no entry if it was rolled back.
     pub inherited: Captured,
     /// The time at which the agent received the lease, in milliseconds since the Unix epoch.
     pub granted_at_ms: u64,

@@ -100,7 +100,7 @@ impl Journals {
         Ok(self.entries()?.iter().any(|entry| entry.plan == *plan && entry.token == token))
     }
 
-    /// Whether one of this machine's leases for `plan` contains the step `kubeadm-join`.
+    /// Whether this node has had a lease for `plan` with the step `kubeadm-join`.
     pub(crate) fn joined_under(&self, plan: &PlanId) -> Result<bool, JournalError> {
         for entry in self.entries()?.iter().filter(|entry| entry.plan == *plan) {
             if self.read(entry)?.header.steps.iter().any(|step| matches!(step, Step::KubeadmJoin { .. })) {
@@ -270,9 +270,9 @@ impl Journals {
 
 /// Whether the journal of a plan's first lease is lost. The argument is the plan's newest journal.
 ///
-/// The first journal counts as lost if the step `back-up-node` found an existing backup that no
-/// journal records. An earlier lease must have made this backup. That lease may also have run other
-/// steps, which a rollback must undo.
+/// The first journal counts as lost if the step `back-up-node` found a backup without a journal
+/// entry. An earlier lease must have made this backup, and may have run other steps too. A rollback
+/// has to undo those steps.
 fn lacks_first_lease(Reading { header, state, .. }: &Reading) -> bool {
     header.steps.iter().enumerate().any(|(index, step)| {
         matches!(step, Step::BackUpNode { .. })
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn journal_prevents_rerunning_a_lease_that_has_ended() {
+    fn ended_lease_does_not_run_again() {
         let disk = MemoryDisk::default();
         let mut journal = begin(&disk, 7);
         journal.append(1, &ended()).unwrap();
@@ -487,8 +487,8 @@ mod tests {
         let open = disk.content(Utf8Path::new("/journal/p-0123456789ab-2.journal"));
         close(&disk, 2);
         (10..30).for_each(|token| over(&disk, "p-dddddddddddd", token));
-        // Write a damaged journal. Its lease never counts as ended, even after newer leases have
-        // started.
+        // Write a damaged journal. The agent treats its lease as unfinished, even if newer leases
+        // exist.
         let path = Utf8Path::new("/journal/p-0123456789ab-3.journal");
         disk.put(path, &open[..open.len() / 2]);
         let went = prune(&disk, &[]);

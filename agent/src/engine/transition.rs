@@ -423,7 +423,7 @@ mod tests {
         );
         let (early, other) = (
             "step second cannot run before the earlier steps are done",
-            "step first has started again, but with a different saved state than in its first attempt",
+            "step first has started again, but its saved state has changed since the first attempt",
         );
         for (events, why) in [
             (vec![started(1, 1)], early),

@@ -23,8 +23,8 @@ const FLAG_FILES: [&str; 3] =
 /// the agent skips /lib if it has already found the kubelet's drop-in files in /usr/lib.
 const UNIT_FOLDERS: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 
-/// The source that the agent reports for kubelet settings from the cluster-wide configuration. For
-/// other settings, the source is usually a file.
+/// The name of the cluster-wide kubelet configuration. The agent reports this name as the source of
+/// a setting. Other sources are usually files.
 const CLUSTERS: &str = "the ConfigMap kubelet-config";
 
 /// Collects facts about the flags and the configuration of this node's kubelet.

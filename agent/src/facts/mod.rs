@@ -107,9 +107,10 @@ pub async fn gather(host: &Host, resources: &Resources) -> NodeFacts {
         (Some(_), ..) => (Vec::new(), "the version of kubeadm or of the API server is unknown".to_owned()),
     };
     let edits = match kubeadm_version.parse() {
-        // The search for the operator's edits needs an API server: it compares the node's files
-        // with the cluster's configuration. So skip the search on a machine that has not joined the
-        // cluster. Also skip it on a control plane that could not read the cluster's facts.
+        // Finding the operator's edits requires an API server, because the node's files are
+        // compared with the cluster's configuration. So skip this search if the machine has not
+        // joined the cluster. Also skip it if this control plane could not read the cluster's
+        // facts.
         Ok(kubeadm) if !not_joined && (cluster.is_some() || !control_plane) => {
             let manifests = control_plane.then_some(manifests.as_slice());
             edits::facts(Edits::find(host, kubeadm, manifests).await)

@@ -1,6 +1,5 @@
-//! Finds admission webhooks whose pods all run on one node. A drain of that node could block the
-//! cluster: it evicts all pods of the webhook, and the API server then refuses every new pod. Even
-//! the webhook's own pods are refused.
+//! Finds admission webhooks whose pods all run on one node. Draining that node evicts all these
+//! pods. The API server could then refuse every new pod, even the webhook's own.
 
 use std::collections::BTreeMap;
 

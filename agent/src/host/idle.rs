@@ -12,8 +12,8 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 #[derive(Debug, Clone, Default)]
 pub struct Turn(Arc<Mutex<()>>);
 
-/// Holds the [`Turn`] lock. The agent keeps this guard while it runs the steps of a lease.
-/// Meanwhile, it cannot do housekeeping such as removing old backups.
+/// A guard for the [`Turn`] lock. The agent holds the guard while it runs the steps of a lease.
+/// This blocks housekeeping, such as removing old backups.
 #[derive(Debug)]
 pub struct Busy(#[expect(dead_code, reason = "dropping the guard releases the lock")] OwnedMutexGuard<()>);
 

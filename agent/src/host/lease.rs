@@ -62,9 +62,8 @@ impl Lease {
         Self { token, state: Arc::new(Mutex::new(State::Held { deadline })), known: Vec::new() }
     }
 
-    /// Stores a description of the files that kubeadm will overwrite. The agent reported this
-    /// description before it got the lease. The coordinator then sent the description back with the
-    /// lease. [`Self::known`] returns it.
+    /// Stores the agent's earlier report about the files that kubeadm will overwrite. The
+    /// coordinator sent this report back with the lease. [`Self::known`] returns the report.
     #[must_use]
     pub fn knowing(self, known: Vec<RewrittenFile>) -> Self {
         Self { known, ..self }

@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn path_is_within_only_itself_and_its_ancestors() {
+    fn path_is_within_itself_and_its_ancestors_but_not_within_other_paths() {
         let path = Name::from("pki/etcd/ca.crt");
         for above in ["", "pki", "pki/etcd", "pki/etcd/ca.crt"] {
             assert!(path.is_within(&above.into()), "{above}");

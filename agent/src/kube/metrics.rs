@@ -40,7 +40,7 @@ mod tests {
     }
 
     #[test]
-    fn parser_ignores_lines_that_report_no_deprecated_api() {
+    fn metrics_parser_ignores_unrelated_and_incomplete_lines() {
         for line in [
             "# HELP apiserver_requested_deprecated_apis [STABLE] Gauge of deprecated APIs",
             "apiserver_request_total{code=\"200\",resource=\"pods\",version=\"v1\"} 7",

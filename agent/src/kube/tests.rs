@@ -288,7 +288,7 @@ async fn pod_deletion_has_the_uid_as_a_precondition() {
 }
 
 #[tokio::test]
-async fn agent_does_not_retry_evicting_a_pod_on_another_node() {
+async fn eviction_fails_permanently_if_the_pod_belongs_to_another_node() {
     let error = evict([replay(recorded!("api/eviction-refused-other-node"))]).await.0.unwrap_err();
     let HostError::Api { what, why, transient: false, .. } = &error else { panic!("{error}") };
     assert_eq!(what, "cannot evict default/app");

@@ -32,8 +32,8 @@ use crate::session::{Heard, Line, LineError, jitter};
 const SILENT: &str =
     "the agent's network half has stopped answering: see `systemctl status liftlock-agent-network`";
 
-/// The agent's root half asks the network half to serve metrics. This is the pause before that
-/// request is repeated, for example after a restart of the network half.
+/// How long the agent's root half waits before it asks the network half again to serve metrics. The
+/// root half must ask again if, for example, the network half has restarted.
 const AGAIN: Duration = Duration::from_secs(5);
 
 /// The socket of the network half.

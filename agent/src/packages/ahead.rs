@@ -17,7 +17,8 @@ use super::minor::{SplitFile, led_to, minors_of};
 use crate::host::real::scratch::Folder;
 use crate::host::{HostResult, Lines};
 
-/// To hide a source file or folder from apt, the agent gives apt this path instead.
+/// The path that hides apt's package sources. The agent passes it to apt in place of a sources file
+/// or folder.
 const NOTHING: &str = "/dev/null";
 
 /// The folder with apt's source files and package lists for later minor versions.

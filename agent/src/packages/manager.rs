@@ -189,9 +189,9 @@ impl Machine {
 
     /// Fills the folder `to` with package source files for another Kubernetes minor version.
     ///
-    /// The original files are in the folder `from`. If a file has an entry in the argument `led`,
-    /// this method writes the entry's content to `to`. The other files are linked into `to` if
-    /// `all` is true, and left out otherwise.
+    /// The original files are in the folder `from`. The argument `led` holds new content for some
+    /// of them. These files are written to `to` with the new content. The other files are linked
+    /// into `to` if `all` is true, and left out otherwise.
     pub(super) async fn copy_sources(
         &self,
         from: &str,

@@ -97,8 +97,8 @@ fn led(content: &str, from: u16, to: u16) -> String {
     words(content).map(lead).collect()
 }
 
-/// Splits a package source file into words. Each word includes its trailing separator, and comes
-/// with a flag. The flag is false if the word's line is commented out or disabled.
+/// Splits a package source file into words. Each word keeps its trailing separator. The `bool` is
+/// false if the word's line is commented out or disabled.
 fn words(content: &str) -> impl Iterator<Item = (&str, bool)> {
     lines(content)
         .into_iter()

@@ -312,7 +312,7 @@ mod tests {
         }
 
         #[test]
-        fn version_is_offered_only_if_all_three_packages_have_it(
+        fn version_is_available_only_if_kubeadm_kubelet_and_kubectl_all_have_it(
             rows in proptest::collection::vec((0_usize..3, 0_u16..4, 0_u16..4), 0..30)
         ) {
             let row = |(package, minor, patch): &(usize, u16, u16)| {

@@ -210,8 +210,8 @@ mod tests {
         run(&twin, describe(&host, &wanted))
     }
 
-    /// The test also covers requests for a specific version. The agent must offer that version or
-    /// none.
+    /// The test also requests specific versions. The agent must never offer a version other than
+    /// the requested one.
     #[test]
     fn agent_offers_its_newest_allowed_version_if_no_version_is_requested() {
         for (by_dnf, wanted, offered) in [

@@ -21,7 +21,8 @@ use crate::host::{HostError, HostResult, Lines};
 /// The folder for downloaded packages, inside the state folder.
 pub(super) const RPMS: &str = "rpms";
 
-/// The name of the file that lists the available versions of later Kubernetes minors, one per line.
+/// The name of a file with one version per line. It lists the available versions of later
+/// Kubernetes minors.
 const OFFERS: &str = "offers";
 
 /// A package manager that installs rpm packages.

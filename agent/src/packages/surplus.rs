@@ -112,8 +112,8 @@ mod tests {
         inventory.backups.into_iter().map(|backup| backup.name).collect()
     }
 
-    /// Creates the Kubernetes package files and binaries for each of `versions` and for every
-    /// supported package manager.
+    /// Creates the Kubernetes binaries and package files for each version in `versions`. The files
+    /// cover all supported package managers.
     fn put_all(twin: &Twin, versions: &[&str]) {
         let mut world = twin.world();
         world.change(NODE, |machine| {

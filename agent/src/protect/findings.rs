@@ -75,8 +75,7 @@ impl Finding {
         !matches!(self.cure, Cure::Follows | Cure::None(_) | Cure::Left)
     }
 
-    /// Whether the agent saves the changed file before it restores the original. The saved file
-    /// goes to the backup folder.
+    /// Whether the agent saves the changed file in the backup folder before restoring the original.
     pub fn is_kept_aside(&self) -> bool {
         let replaced = [Difference::Content, Difference::Type];
         self.cure == Cure::Aside || replaced.iter().any(|difference| self.differences.contains(difference))

@@ -52,9 +52,10 @@ pub struct Rules(Vec<Rule>);
 /// The program whose write access is restricted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Program {
-    /// kubeadm. It must not write to paths with the protection class `sealed`.
+    /// The program kubeadm. It must not write to paths with the protection class `sealed`.
     Kubeadm,
-    /// The package manager. It may install files in some protected paths of the class `sealed`.
+    /// The package manager. It may write to some paths even if they have the protection class
+    /// `sealed`.
     PackageManager,
 }
 
@@ -327,7 +328,7 @@ mod tests {
     /// `/etc/default/kubelet`.
     // Invariant: PROTECT-5
     #[test]
-    fn kubeadm_cannot_write_to_protected_paths_of_the_class_sealed() {
+    fn sealed_paths_are_read_only_for_kubeadm() {
         let rules = read(None, &[("a.conf", "/srv\nlive /srv/spool\n")]).unwrap();
         let layout = Layout { root: "/node".into(), state_dir: "/node/var/lib/liftlock".into() };
         let kubeadm = rules.bounds(Program::Kubeadm, &layout, limits());

@@ -31,14 +31,16 @@ const FENCE: &str = "fence";
 /// The name of the journals' folder, which is inside the agent's state folder.
 const JOURNALS: &str = "journal";
 
-/// The suffix for files that the import renames. An existing file is in the way if it has the same
-/// path as a saved file but a different type. The import renames such a file to
+/// The suffix for files that the import moves aside. An existing file may have the same path as a
+/// saved file, but a different type. The import then renames the existing file to
 /// `.NAME.liftlock-found`.
 const FOUND: &str = ".liftlock-found";
 
-/// Proof that this node's operating system is freshly installed. On a fresh system, an import
-/// cannot overwrite newer data. The system counts as fresh if it has seen neither the export's
-/// lease nor a newer lease.
+/// Proof that this node's operating system is freshly installed. A fresh system has no newer data
+/// that an import could overwrite.
+///
+/// The node's files were exported under a lease. A system counts as fresh if it has no record of
+/// that lease or of a newer one.
 struct Bare(());
 
 impl Clearance for Bare {}
@@ -196,14 +198,15 @@ pub async fn import(
     Import { host, export, index: &index, key, by: Bare(()) }.all().await
 }
 
-/// Checks whether the node's current system has seen the lease that made the export, or a newer
-/// lease. If so, the system is not newly installed.
+/// Checks whether the node's operating system is newly installed. `export` was made under a lease.
+/// The system is not new if it has a record of that lease or of a newer one. The function then
+/// returns the recorded fencing token.
 ///
 /// `fence` is the content of the fencing token file. If that file is missing or damaged, the
 /// function searches the journals instead.
 ///
-/// If the token file is missing, an open journal of the export's lease does not count. An
-/// interrupted import may have restored that journal without writing the token file.
+/// An interrupted import may have restored the open journal of the export's lease without writing
+/// the token file. So that journal is ignored if the token file is missing.
 async fn seen_since(
     host: &Host,
     export: &Export,
@@ -339,8 +342,8 @@ impl Import<'_> {
         }
     }
 
-    /// Prepares `place` for the saved `entry`. If `place` contains something of a different file
-    /// type, this function moves it aside. Returns whether something was moved.
+    /// Makes room for the saved `entry`. If the file at `place` has a different type, moves that
+    /// file aside and returns `true`.
     async fn gave_way(&self, place: &Place, entry: &Entry) -> HostResult<bool> {
         let path = place.display();
         let there = self.host.trees.survey(Survey::at(&*path)).await?.root;

@@ -87,7 +87,7 @@ impl TryFrom<Words> for Replacement {
 }
 
 impl Replacement {
-    /// The path of the export folder on this machine.
+    /// The path of the folder for the node's exported files.
     pub fn store(&self, layout: &Layout) -> Utf8PathBuf {
         layout.at(self.store.as_str())
     }

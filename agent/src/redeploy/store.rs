@@ -23,8 +23,8 @@ pub struct Export {
 }
 
 impl Export {
-    /// Returns the `Export` that holds the saved files of `node`. `token` is the fencing token of
-    /// the lease in which they are saved. The export's folder is inside the folder `store`.
+    /// Returns the `Export` for the saved files of `node`. Its folder is `<store>/<node>-<token>`.
+    /// `token` identifies the lease under which the node saves the files.
     pub fn of(store: &Utf8Path, node: &NodeName, token: FencingToken) -> Self {
         Self { node: node.clone(), token, folder: store.join(format!("{node}-{token}")) }
     }

@@ -174,7 +174,7 @@ async fn restored_files_keep_their_metadata() {
 }
 
 #[tokio::test]
-async fn redeploy_export_is_private_and_deduplicated() {
+async fn exported_files_are_deduplicated_and_readable_only_by_the_owner() {
     let bench = Bench::new();
     bench.put("data/one", &"x".repeat(100_000));
     bench.put("data/two", &"x".repeat(100_000));
@@ -301,7 +301,7 @@ async fn import_ignores_unknown_files_and_incomplete_exports() {
 }
 
 #[tokio::test]
-async fn only_a_new_system_treats_a_missing_export_as_an_error() {
+async fn missing_saved_files_are_an_error_only_on_a_newly_installed_system() {
     let bench = Bench::new();
     bench.export().await;
     let store = bench.replacement.store(&bench.host.layout);

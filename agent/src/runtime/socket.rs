@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn runtime_endpoint_is_parsed_if_a_space_separates_the_flag_from_its_value() {
+    fn runtime_endpoint_flag_and_its_value_may_be_separated_by_a_space() {
         let found = |text| in_flags(text).as_deref().map(socket).map(ToString::to_string);
         let text = "KUBELET_KUBEADM_ARGS=\"--a=b --container-runtime-endpoint unix:///run/crio.sock --c\"\n";
         assert_eq!(found(text).as_deref(), Some("/run/crio.sock"));

@@ -202,7 +202,7 @@ async fn client_falls_back_to_cri_v1alpha2_for_an_old_runtime() {
 }
 
 #[tokio::test]
-async fn runtime_returns_the_uid_of_each_pod_with_a_sandbox() {
+async fn runtime_returns_the_uids_of_pods_that_have_a_sandbox() {
     let (_folder, _, runtime) = start("v1");
     let pods = runtime.pods_with_sandboxes().await.unwrap();
     assert_eq!(pods.iter().map(String::as_str).collect::<Vec<_>>(), ["u1", "u2"]);

@@ -209,8 +209,8 @@ async fn signed_lease(
 /// Parses `approval`. Returns the signatures and this node's part of the signed plan. The caller
 /// must check the signatures.
 ///
-/// Fails if that part names a different node or cluster. Also fails if the node has already
-/// accepted a lease with a newer part.
+/// Fails if the part names a different node or cluster. Also fails if the part is outdated, because
+/// the node has already accepted a newer one.
 async fn open(
     place: &Workplace,
     node: &NodeName,

@@ -287,9 +287,11 @@ impl Duties {
         }
     }
 
-    /// Starts a new session with the coordinator. The agent still sends facts that the previous
-    /// session requested, but does not mark them as an answer. It also resends its step reports,
-    /// because the coordinator may have missed them.
+    /// Starts a new session with the coordinator. The agent resends its step reports, because the
+    /// coordinator may have missed them.
+    ///
+    /// If a request for facts is still open from the previous session, the agent sends the facts.
+    /// It does not mark them as the answer to that request.
     pub(crate) fn of_another_session(&mut self) {
         self.inquiry.of_another_session();
         self.outbox.forget_what_facts_answer();
@@ -672,8 +674,8 @@ async fn carry_out(fence: &Mutex<Fence>, journals: &Journals, mut header: Header
     }
 }
 
-/// Creates the result of a lease. Used if no journal records the end of this lease. `failure` says
-/// why the lease failed, or is `None` if there was nothing to do.
+/// Creates the result of a lease whose end is not in any journal. `failure` says why the lease
+/// failed. It is `None` if there was nothing to do.
 fn not_run(failure: Option<String>) -> End {
     End { failure, lease_ms: 0, spent: Spent::default(), blocked: false }
 }

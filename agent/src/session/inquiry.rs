@@ -12,8 +12,8 @@ use crate::resources::Resources;
 use crate::session::duties::Workplace;
 use crate::session::tasks::Task;
 
-/// Handles the coordinator's requests for the node's facts. Holds the task that collects the facts,
-/// and the next request if one is waiting.
+/// Handles the coordinator's requests for facts about this node. Stores the running task and at
+/// most one waiting request.
 #[derive(Default)]
 pub(crate) struct Inquiry {
     /// The number of the coordinator's current request for facts, and the task that is collecting

@@ -40,8 +40,8 @@ use crate::session::tasks::{Task, TaskFailed};
 /// answer may require reading a whole disk.
 const AT_ONCE: usize = 4;
 
-/// The maximum size of the workload description that the agent sends, in bytes. In Liftlock's first
-/// release, the coordinator accepts at most 1 MiB per message from an agent.
+/// The maximum size of a workload description, in bytes. The limit exists because a coordinator of
+/// Liftlock's first release accepts at most 1 MiB per agent message.
 const LARGEST_DESCRIPTION: usize = 1000 * 1024;
 
 /// The tasks that are computing answers to operators' questions, each with the number of its

@@ -131,9 +131,8 @@ mod tests {
         }
     }
 
-    /// The test also covers a node without a journal. If its lease installs neither kubeadm nor the
-    /// kubelet, the agent cannot prove that the node is unchanged. So this node counts as changed
-    /// too.
+    /// A node without a journal also counts as changed if its lease installs neither kubeadm nor
+    /// the kubelet. The agent then cannot prove that the node is unchanged.
     // Invariant: BACK-2
     #[test]
     fn node_with_a_journal_counts_as_changed() {

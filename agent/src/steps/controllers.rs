@@ -61,8 +61,8 @@ async fn led_within(cx: &Context, limit: Duration) -> HostResult<()> {
     cx.timed(TimeSpent::Wait, try_join_all(leaders)).await.map(drop)
 }
 
-/// A drain that evicts only `kube-system` pods waits for the new kube-proxy pods only if the
-/// cluster has at most this many nodes. Most drains of control planes are of this kind. All other
+/// The largest cluster size, in nodes, at which a drain waits for the new kube-proxy pods. This
+/// limit applies if the drain evicts only `kube-system` pods, as is usual on a control plane. Other
 /// drains use the higher limit [`FEW_NODES`].
 ///
 /// The wait matters less in `kube-system`: the important pods there have a second replica, and DNS
@@ -73,9 +73,8 @@ const FEW_NODES_WITHOUT_APPS: u32 = 3;
 /// a minute, because it deletes the old pod only at its next garbage collection of sandboxes.
 const KUBE_PROXY: Duration = Duration::from_mins(1);
 
-/// Returns two limits for a drain's wait for the new kube-proxy pods. The first is a number of
-/// nodes: in a larger cluster, the drain does not wait. The second is the timeout. `going` lists
-/// the pods that the drain evicts.
+/// A drain waits for the new kube-proxy pods, but only in a small cluster. Returns the maximum
+/// number of nodes in such a cluster, and the timeout. The drain evicts the pods in `going`.
 fn patience(going: &[PodState]) -> (u32, Duration) {
     let apps = going.iter().any(|pod| pod.namespace != "kube-system");
     let few = if apps { FEW_NODES } else { FEW_NODES_WITHOUT_APPS };
@@ -117,7 +116,7 @@ mod tests {
 
     // Invariant: DRAIN-4
     #[test]
-    fn drain_waits_longer_for_kube_proxy_when_it_evicts_application_pods() {
+    fn drain_waits_longer_for_kube_proxy_if_application_pods_are_evicted() {
         let pod = |namespace: &str| PodState { namespace: namespace.to_owned(), ..PodState::default() };
         assert_eq!(patience(&[pod("kube-system")]), (3, Duration::from_mins(4)));
         assert_eq!(patience(&[pod("kube-system"), pod("shop")]), (10, Duration::from_mins(11)));

@@ -39,9 +39,9 @@ impl StepRunner for InstallKubelet {
         kubelet::put_back_files(cx, &backup).await?;
         let earlier = before.installed.get("kubelet").and_then(|version| kubernetes_version(version));
         let Some(earlier) = earlier else { return Ok(()) };
-        // Restart the kubelet even if it already runs the earlier version. A previous agent process
-        // may have left a restart unfinished. In that case, `kubelet::restart` waits until that
-        // restart ends, and then removes the systemd unit of the restart command.
+        // Restart the kubelet even if it already runs the earlier version, because a previous agent
+        // process may have left a restart unfinished. `kubelet::restart` waits for such a restart
+        // to end. It then removes the restart's temporary systemd unit.
         kubelet::restart(cx).await?;
         kubelet::wait_until_ready(cx, Some(earlier)).await?;
         if static_pods::are_here(cx).await? {

@@ -100,9 +100,9 @@ pub(super) async fn put_back(cx: &Context, backup: &Backup) -> Result<(), StepFa
         let before: Value = serde_json::from_slice(&json)?;
         let Some(now) = patiently(cx, || addon.read(&cx.host)).await? else { continue };
         let is_same = now.pointer("/spec/template") == before.pointer("/spec/template");
-        // Skip the add-on if kubeadm has not replaced it: its images are unchanged, and the
-        // rollback did not rewrite the add-ons. Any difference from the backup is then an
-        // operator's change and must be kept.
+        // Skip the add-on unless kubeadm has replaced it. There are two signs of a replacement: the
+        // images have changed, or the rollback has rewritten the add-ons. Without these signs, any
+        // difference from the backup is an operator's change and must be kept.
         if is_same || (!written_again && images(&now) == images(&before)) {
             continue;
         }

@@ -62,9 +62,8 @@ impl StepRunner for ControlPlane {
         control_plane::observe(cx, self.0.version).await
     }
 
-    /// Records which optimisations for kubeadm (`Shortcuts`) the agent's configuration allows.
-    /// Saves no files for a rollback, because the node's backup already contains everything that
-    /// kubeadm changes.
+    /// Records the kubeadm optimisations (`Shortcuts`) that the agent's configuration allows. Saves
+    /// no files for a rollback: the node's backup already contains everything that kubeadm changes.
     async fn capture(&self, cx: &Context) -> Result<PreState, StepFailure> {
         shortcuts::capture(cx)
     }
@@ -81,9 +80,9 @@ impl StepRunner for ControlPlane {
         control_plane::upgrade(cx, self.0.version, &self.0.command, pre).await
     }
 
-    /// Rolls back this node. Leaves the `ConfigMap` kubeadm-config unchanged, because it belongs to
-    /// the whole cluster. If this was the last control plane to be upgraded, kubeadm also applied
-    /// its add-ons here. Those add-ons are then rolled back too.
+    /// Rolls back this node. Does not change the cluster-wide `ConfigMap` kubeadm-config. kubeadm
+    /// upgrades its add-ons together with the last control plane. If this node is that control
+    /// plane, the add-ons are rolled back too.
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         let backup = Backup::original(cx).await?;
         self.0.command.settle(cx).await?;

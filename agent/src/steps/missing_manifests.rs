@@ -25,8 +25,8 @@ const STOPS_WITHIN: Duration = Duration::from_mins(2);
 /// Restores each standard static pod manifest that is missing or invalid. Returns true if at least
 /// one manifest was restored.
 ///
-/// The source is kubeadm's newest copy from this plan, because that copy was in use last. If
-/// kubeadm made no copy, the source is Liftlock's own backup.
+/// Uses the newest copy that kubeadm saved during this plan. That copy is the last version that was
+/// in use. If kubeadm saved no copy, uses Liftlock's own backup.
 pub(super) async fn put_back(cx: &Context, backup: Option<&Backup>) -> Result<bool, StepFailure> {
     let missing = find(cx, backup).await?;
     let mut copies = Vec::new();

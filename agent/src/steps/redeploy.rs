@@ -153,9 +153,9 @@ impl Redeploy {
         let boot = (BOOT.to_owned(), cx.host.boot_id().await?);
         let mut mark = Mark { version: self.version, seen: [lease, boot].into() };
         if !cx.is_running(UNIT).await? {
-            // If a `Mark` from this lease exists, the agent was interrupted after it started the
-            // redeploy command. Replacing the operating system removes the mark. So if the mark has
-            // survived a reboot, the command did not replace the system.
+            // This lease may already have written a `Mark`. If so, the agent started the redeploy
+            // command and was then interrupted. A new operating system has no mark. So if the mark
+            // is still there after a reboot, the command did not replace the system.
             let earlier =
                 Mark::read(cx).await?.filter(|earlier| earlier.seen.get(LEASE) == mark.seen.get(LEASE));
             match earlier {
@@ -170,8 +170,8 @@ impl Redeploy {
                 Some(_) if self.is_exported(cx, &replacement).await? => {}
                 _ => {
                     self.stop(cx).await?;
-                    // Protected files of the class `sealed` must never change. Restore them first,
-                    // so that their original content is exported.
+                    // Files with the protection class `sealed` must never change. Restore them
+                    // first, so that the export contains their original content.
                     repair::restore(cx).await?;
                     let export = export::export(cx, &replacement).await?;
                     cx.reporter.line(

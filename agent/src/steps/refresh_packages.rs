@@ -9,8 +9,8 @@ use crate::engine::step::{Preparation, StepFailure};
 use crate::host::HostError;
 
 /// How long the step waits for another package manager process to finish. During this time, the
-/// step retries `refresh`. Each call has a much shorter timeout, because `liftlock plan` also needs
-/// `refresh` and waits only a minute.
+/// step calls `refresh` repeatedly. A single call has a much shorter timeout, because `liftlock
+/// plan` also uses `refresh`. That command waits only a minute.
 const PATIENCE: Duration = Duration::from_mins(15);
 
 pub(super) struct RefreshPackages;

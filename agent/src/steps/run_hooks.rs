@@ -105,8 +105,8 @@ impl RunHooks {
     }
 }
 
-/// Makes the error show `command`, the hook's command as it was configured. The full command line
-/// also contains the agent's extra environment variables, which the error should not show.
+/// Replaces the command line in `error` with the hook's configured `command`. This hides the
+/// environment variables that the agent adds.
 fn in_its_own_words(mut error: HostError, command: &Argv) -> HostError {
     if let HostError::Command { argv, .. }
     | HostError::CommandKilled { argv, .. }

@@ -53,9 +53,9 @@ pub(super) async fn has_reconnected(cx: &Context) -> HostResult<bool> {
     Ok(time_left(cx).await?.is_zero())
 }
 
-/// Returns how much longer the agent must wait for a kube-proxy replacement to reconnect to the API
-/// server. The wait counts from the last start of etcd or the API server on this node. So
-/// restarting the agent does not reset the wait.
+/// Returns the remaining time to wait for a kube-proxy replacement to reconnect to the API server.
+/// The wait begins when etcd or the API server last started on this node. Restarting the agent does
+/// not reset the wait.
 async fn time_left(cx: &Context) -> HostResult<Duration> {
     let running = patiently(cx, || cx.host.runtime.running()).await?;
     let pods = API.map(|component| name_of(cx, component));

@@ -11,9 +11,9 @@ use crate::engine::context::Context;
 use crate::engine::step::{PreState, StepFailure};
 use crate::host::Shortcuts;
 
-/// Returns the shortcuts that the agent's configuration allows. A shortcut is a way to speed up
-/// kubeadm. A step writes the result to the journal before it runs kubeadm. No files are saved,
-/// because the backup already has everything that kubeadm changes.
+/// Returns the settings that say how the agent may speed up kubeadm. The step stores these settings
+/// in the journal before it runs kubeadm. This function saves no files: the backup already contains
+/// everything that kubeadm changes.
 pub(super) fn capture(cx: &Context) -> Result<PreState, StepFailure> {
     Ok(serde_json::to_value(cx.host.shortcuts)?)
 }

@@ -373,9 +373,8 @@ where
     .await
 }
 
-/// Waits until this node's own API server is ready and runs the version in its manifest. Logs a
-/// line first. If the API server does not start, this line tells operators what the step is waiting
-/// for.
+/// Waits until this node's own API server is ready and runs the version in its manifest. The wait
+/// is logged first, so operators can see why the step is blocked.
 pub(super) async fn wait_for_own_api_server(cx: &Context) -> Result<(), StepFailure> {
     let manifest = Manifest::read(cx, "kube-apiserver").await?;
     if let Some(version) = manifest.and_then(|manifest| manifest.version()) {

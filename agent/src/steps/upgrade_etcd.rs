@@ -90,8 +90,8 @@ impl StepRunner for UpgradeEtcd {
 
     /// Saves only the agent's settings for speeding up kubeadm (see `shortcuts`).
     ///
-    /// This function need not save any files. A rollback takes the manifests from the node's
-    /// backup, and etcd's earlier image tag from kubeadm-config.
+    /// No files need to be saved for a rollback. The manifests are in the node's backup, and etcd's
+    /// earlier image tag is in kubeadm-config.
     async fn capture(&self, cx: &Context) -> Result<PreState, StepFailure> {
         shortcuts::capture(cx)
     }

@@ -31,9 +31,8 @@ use crate::host::{HostResult, RunningContainer};
 const API_SERVER: &str = "kube-apiserver";
 const ETCD: &str = "etcd";
 
-/// How long the old API server may take to finish its requests after kubeadm has replaced its
-/// manifest. This grace period is skipped if etcd has stopped, because all requests would then
-/// fail.
+/// How long the old API server may take to finish its requests. This period starts when kubeadm
+/// replaces the manifest. It is skipped if etcd has stopped, because all requests would then fail.
 const GRACE: Duration = Duration::from_secs(3);
 
 /// How long the kubelet may take to notice a new manifest through inotify. The agent waits this
@@ -119,9 +118,9 @@ pub(super) async fn end_each_time(cx: &Context, backup: &Backup) -> Result<(), S
     }
 }
 
-/// Returns the latest time at which the kubelet sends its deletion request for the old etcd's
-/// mirror pod. The kubelet checks the old etcd at intervals. It sends the request to the API server
-/// as soon as it finds that this etcd has stopped.
+/// Returns the time by which the kubelet will have asked the API server to delete the old etcd's
+/// mirror pod. The kubelet polls the old etcd, and sends this request as soon as it finds etcd
+/// stopped.
 fn asked_by(etcd_replaced: Duration, etcd_gone: Duration) -> Duration {
     let (earliest, latest) = LOOKS_AGAIN;
     let from = if etcd_gone < etcd_replaced + earliest { etcd_replaced } else { etcd_gone };

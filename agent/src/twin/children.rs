@@ -62,7 +62,8 @@ pub(super) fn say(line: &str) -> Op {
 }
 
 impl Op {
-    /// Names this action's change for tests. `None` if the action changes nothing.
+    /// Returns a label for the change that this action makes, or `None` if it changes nothing.
+    /// Tests use the label.
     fn change(&self) -> Option<String> {
         Some(match self {
             Self::Common(action) => return kubeadm::change(action),

@@ -52,8 +52,7 @@ pub(super) struct Faults {
 #[derive(Debug, Clone)]
 struct Armed {
     node: String,
-    /// The fault is triggered by the node's `nth` change from now. The next change has the number
-    /// 1.
+    /// Which of the node's future changes triggers the fault. 1 means the next change.
     nth: usize,
     fault: Fault,
 }

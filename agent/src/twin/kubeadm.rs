@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn simulated_kubeadm_creates_no_extra_backup_files() {
+    fn simulated_kubeadm_backs_up_only_files_that_the_real_kubeadm_backs_up() {
         const TMP: &str = "/etc/kubernetes/tmp";
         let twin = cluster();
         let apply = argv::kubeadm_upgrade_apply(TO, &[]);

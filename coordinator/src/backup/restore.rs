@@ -86,13 +86,12 @@ struct Authorities {
 }
 
 impl Authorities {
-    /// Chooses the CA and the next CA for the restored state. The next CA is the new CA of a
-    /// rotation. Normally both CAs come from the backup.
+    /// Chooses two CAs for the restored state: the active CA and the next CA, which a rotation
+    /// introduces. Normally both come from the backup.
     ///
-    /// The exception is a backup that contains the current CA, which is in the folder `present`.
-    /// The restored state then keeps the current CA. It takes the next CA from `present`, or from
-    /// the backup if `present` has none. This way, a restore does not undo the progress of a CA
-    /// rotation.
+    /// The folder `present` holds the CAs from before the restore. If the backup also contains the
+    /// active CA of `present`, that CA stays active. The next CA then comes from `present`, or from
+    /// the backup if `present` has none. This way, a restore does not undo a CA rotation.
     fn choose(backup: &Backup, present: &Path, clock: &dyn Clock) -> Result<Self, FileError> {
         let (in_use, present_next) = (ca_fingerprint(present)?, rotation::intact_next_ca(present, clock)?);
         let used = [in_use.clone(), present_next.as_ref().and_then(KeyAndCertificate::fingerprint)];
@@ -234,8 +233,8 @@ mod tests {
         rotation::finish(&folder).unwrap();
         started(state.path());
         assert!(restored(&during, 4_000) == (new, None, false));
-        // This backup is older than the CA rotation, so the restore cannot tell that the current CA
-        // is the successor of the backup's CA. The restore therefore puts the old CA back.
+        // This backup is older than the CA rotation. So the restore cannot know that the current CA
+        // replaced the backup's CA, and it reinstalls the old CA.
         assert!(restored(&before, 5_000) == (old, None, true));
     }
 

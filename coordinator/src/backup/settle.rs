@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn halted_rollout_is_also_paused_when_the_coordinator_is_restored() {
+    fn restoring_the_coordinator_pauses_even_a_halted_rollout() {
         let (stopped, saved) = settled(&with(failed(Purpose::Raise)));
         assert_eq!(stopped, Some(Stopped::Halted(KubernetesVersion::new(1, 31, 2))));
         assert_eq!(saved.rollouts[&1].intent, Intent::Pause);

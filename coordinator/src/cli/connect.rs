@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_coordinator_address_is_reported_with_its_file_name() {
+    fn invalid_coordinator_address_produces_an_error_that_names_the_file() {
         let folder = tempfile::tempdir().unwrap();
         for part in [KEY, CERTIFICATE, CA, COORDINATOR] {
             files::write(&folder.path().join(part), "lift.example\n").unwrap();

@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn subcommand_from_another_tool_is_an_alias_or_fails_with_a_hint() {
+    fn subcommands_familiar_from_other_tools_work_as_aliases_or_give_a_hint() {
         assert!(matches!(parsed(&["upgrade", "v1.31.2"]), Ok(Some(Verb::Operator(OperatorVerb::Apply(_))))));
         assert!(matches!(parsed(&["cancel"]), Ok(Some(Verb::Operator(OperatorVerb::Abort(_))))));
         assert!(matches!(parsed(&["undo", "w1"]), Ok(Some(Verb::Operator(OperatorVerb::Rollback(_))))));
@@ -188,7 +188,7 @@ mod tests {
 
     /// Options such as `--canary` cannot be combined with `--file`.
     #[test]
-    fn option_given_with_a_document_is_refused_and_the_error_suggests_a_field() {
+    fn error_suggests_a_yaml_field_if_an_option_conflicts_with_the_file_option() {
         for (given, field) in [
             (&["--canary", "1"][..], "spec.workers.canary.nodes"),
             (&["--on-failure", "halt"], "spec.policy.onFailure"),

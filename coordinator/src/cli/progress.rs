@@ -65,8 +65,8 @@ impl Display for Documents {
 /// the same point.
 #[derive(Default)]
 struct Alarm {
-    /// Where and since when the rollout was stuck, as of the last check: a node and a time. `None`
-    /// if the rollout was not stuck.
+    /// The node at which the rollout was stuck, and the time at which it became stuck. `None` if
+    /// the last check found that the rollout was not stuck.
     reported: Option<(Option<String>, Option<Timestamp>)>,
 }
 

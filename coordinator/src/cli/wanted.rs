@@ -73,9 +73,10 @@ struct PolicyArgs {
     /// `w3=force` applies only to the worker w3. Repeatable. [default: pause]
     #[arg(long, help_heading = "Policy", value_name = "[NODE=]WHAT")]
     on_blocked: Vec<BlockedWord>,
-    /// All control planes that the cluster will have after the upgrade. Their number cannot change.
-    /// Liftlock first upgrades the current control planes. Then the listed new machines replace the
-    /// unlisted control planes, one at a time. [default: the current control planes]
+    /// The control planes that the cluster should have after the upgrade. The number of control
+    /// planes must stay the same. Liftlock first upgrades the current control planes. It then
+    /// replaces each unlisted one with a new machine from this list, one at a time. [default: the
+    /// current control planes]
     #[arg(long, help_heading = "Control planes", value_name = "NODE,…", value_delimiter = ',')]
     control_planes: Vec<String>,
     /// How many workers may be unavailable at once, such as 2 or 20%. Workers in different zones

@@ -134,8 +134,8 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// Returns the first part of an [`etcdctl()`] command line. The command runs in the pod of a
-    /// voting etcd member whose version is known.
+    /// Returns the first part of an [`etcdctl()`] command line. The command runs in the pod of an
+    /// etcd member. The chosen member can vote and has reported its version.
     pub(super) fn etcdctl(&self) -> String {
         let member = self.members.iter().find(|member| !member.version.is_empty() && !member.learner);
         etcdctl(member.map_or("CONTROL-PLANE", |member| member.name.as_str()), &self.certificates)
@@ -441,8 +441,7 @@ pub enum Addons {
     },
 }
 
-/// The command that replaces a node's whole operating system, and any reason why this command
-/// cannot run now.
+/// How to replace a node's whole operating system, and whether this is possible now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Redeploy {
     /// The command that replaces the operating system, from the agent's configuration.

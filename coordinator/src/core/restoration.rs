@@ -20,9 +20,8 @@ use liftlock_proto::version::KubernetesVersion;
 pub use self::tools::Tools;
 
 const MANIFESTS: &str = "/etc/kubernetes/manifests";
-/// The title of the first stage of every etcd restore, whether of one member or of all members.
-/// This stage installs missing programs and stops no pod. It comes first because programs are
-/// harder to install after the control plane has stopped.
+/// The title of the first stage of every etcd restore. This stage installs missing programs and
+/// stops no pods. It comes first because installing is harder once the control plane has stopped.
 const PREPARE: &str = "prepare etcd's tools";
 /// The manifests of the static pods that need etcd.
 const CLIENTS: [&str; 3] = ["kube-apiserver.yaml", "kube-controller-manager.yaml", "kube-scheduler.yaml"];
@@ -36,8 +35,8 @@ pub struct Situation {
     pub workers: Vec<NodeName>,
     /// What the running etcd members report; `None` if no member answers.
     pub running: Option<Running>,
-    /// The names of some kubeadm preflight checks. The newest plan ignores the errors of these
-    /// checks, and so does the etcd restore.
+    /// The kubeadm preflight checks whose errors the etcd restore ignores. This list comes from the
+    /// newest plan.
     pub ignore_preflight_errors: Vec<String>,
 }
 
@@ -286,8 +285,8 @@ impl Situation {
         let mut start = tell(&initial_cluster.join(","));
         start.push(back("etcd.yaml"));
         stages.push(stage("start etcd", member, start));
-        // Run the health check on the new member. On other members, the check ignores the new
-        // member until that member has started.
+        // Run the health check on the new member. Other members would ignore the new member until
+        // it has started.
         stages.push(wait_for_all(member));
         stages.push(rest(member));
         stages.retain(|stage| !stage.instructions.is_empty());

@@ -1,5 +1,5 @@
 //! Join tokens. A client exchanges a join token for a certificate. A token is shown only once, at
-//! its creation. Each token can be used for only one key.
+//! its creation. Each token is valid for only one client key.
 
 use std::hint::black_box;
 

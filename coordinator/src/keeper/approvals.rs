@@ -158,8 +158,8 @@ impl State {
         true
     }
 
-    /// Describes the signatures that the plan still lacks. Returns `None` if it lacks none. The
-    /// node's agent decides which signatures each `purpose` requires.
+    /// Describes the signatures that the plan still lacks, or returns `None` if it lacks none. The
+    /// required signatures depend on `purpose` and on the node's agent.
     pub(super) fn missing_signatures(
         &self,
         node: &NodeName,

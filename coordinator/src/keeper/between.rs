@@ -22,8 +22,8 @@ use crate::core::rollout::hold::Hold;
 use crate::core::rollout::path_progress::Next;
 use crate::core::rollout::{NodeState, Rollout};
 
-/// While the next node's upgrade is blocked, control planes collect facts repeatedly. This is the
-/// pause between two collections, in milliseconds.
+/// The pause between two collections of facts, in milliseconds. The control planes keep collecting
+/// facts while the next node's upgrade is blocked.
 const LOOK_AGAIN_MS: u32 = 5000;
 
 /// How long the control planes may take to send new facts, in milliseconds. After this time,
@@ -40,8 +40,8 @@ pub(super) struct Between {
     asked: Asked,
     /// The time at which the keeper requested the facts, in milliseconds on the steady clock.
     asked_at_ms: u64,
-    /// The coordinator asks workers to report on their files. This map holds the request number for
-    /// each worker. Only workers that could get the next lease are asked.
+    /// The ID of the last request for facts to each worker. The answer shows whether the worker's
+    /// files have changed. The coordinator asks only workers that could get the next lease.
     workers: BTreeMap<NodeName, u64>,
 }
 
@@ -117,11 +117,12 @@ impl State {
         Word::Closed(hold)
     }
 
-    /// Returns whether the keeper still waits for a worker to report the files that kubeadm
-    /// overwrites. Requests a new report whenever a lease has started or ended.
+    /// Whether the coordinator is still waiting for this worker's report. The report covers the
+    /// files that kubeadm overwrites. This function requests a new report whenever a lease has
+    /// started or ended.
     ///
-    /// The report is needed only for a comparison with the worker's recorded files. If the rollout
-    /// has recorded none, no report is requested.
+    /// The coordinator compares the report with the files that the rollout has recorded for this
+    /// worker. If no files are recorded, no report is requested.
     fn awaits_worker(&mut self, rollout: &Rollout, planned: &PlannedNode) -> bool {
         let node = &planned.name;
         if planned.role.is_control_plane() {
@@ -208,9 +209,9 @@ impl State {
         (!answered || !silent.is_empty()).then_some(silent)
     }
 
-    /// Returns the machines that replace the node `planned` and take over its pods. They joined the
-    /// cluster under the previous plan. The list is empty if `planned` stays in the cluster, or if
-    /// the current plan adds machines itself.
+    /// Returns the machines that joined under the previous plan to replace the node `planned`.
+    /// These machines take over its pods. The list is empty if `planned` stays in the cluster, or
+    /// if any machines join under the current plan.
     fn joined_before(&self, planned: &PlannedNode, membership: &Membership) -> Vec<NodeName> {
         if planned.part() != Part::Leave || !membership.joins.is_empty() {
             return Vec::new();

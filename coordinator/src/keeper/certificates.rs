@@ -209,11 +209,12 @@ impl Keeper {
         Ok((certificate_pem, Issued { key_sha256: key.key_sha256.clone(), from_s, signed_by, was_member }))
     }
 
-    /// Fails if a client's certificate is revoked, or if a user's certificate has expired. The
-    /// expiry must be checked here, because TLS checks it only when a connection starts.
+    /// Fails if the certificate is revoked. For a user, it also fails if the certificate has
+    /// expired. TLS alone is not enough, because it checks the expiry only when a connection
+    /// starts.
     ///
-    /// An agent's expired certificate is accepted, because an agent does not reconnect when it
-    /// renews its certificate.
+    /// An agent's certificate may be expired. After a renewal, the agent keeps its connection,
+    /// which still uses the old certificate.
     ///
     /// This function never waits for the disk.
     pub fn check_peer(&self, peer: &Peer) -> Result<()> {

@@ -132,8 +132,8 @@ fn check_server_certificate(path: &Path, now_s: i64) -> Check {
     check_certificate("certificate", "the coordinator's certificate", path, now_s, fix)
 }
 
-/// Checks the CA in `folder`. If the coordinator started during a CA rotation, `running` describes
-/// that rotation.
+/// Checks the CA in `folder`. `running` is the CA rotation that was in progress when the
+/// coordinator started, if any.
 fn check_ca(folder: &Path, running: Option<&v1::CaRotation>, now_s: i64) -> Result<Check, FileError> {
     let restart = "run `systemctl restart liftlock` on the coordinator's machine";
     Ok(if rotation::is_finished(folder)? {

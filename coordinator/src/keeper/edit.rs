@@ -66,9 +66,9 @@ impl Keeper {
             )));
         }
         if changed.is_empty() {
-            // The document changes nothing. This is a success if an operator submitted it by hand.
-            // For a document that the coordinator watches, return an error. The document then does
-            // not count as handled, and the coordinator checks it again after the rollout.
+            // The document changes nothing. If an operator submitted it by hand, report success. If
+            // the coordinator watches the document, return an error. After an error, the
+            // coordinator checks the document again when the rollout has ended.
             if acted_on.is_none() {
                 return Ok(());
             }

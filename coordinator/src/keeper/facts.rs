@@ -92,8 +92,8 @@ impl Keeper {
         Refusal::joined(silent.iter().map(|node| (node, refusal(node))))
     }
 
-    /// Waits at most `limit` for the agents to send new facts. The coordinator requests these facts
-    /// when leases end. Only the latest requests are awaited.
+    /// When a lease ends, the coordinator asks agents for new facts. This function waits for the
+    /// answers to the latest such request, for at most `limit`.
     pub async fn facts_after_leases(&self, limit: Duration) {
         let asked = self.lock().after_leases.clone();
         self.wait_for_facts(&asked, limit).await;

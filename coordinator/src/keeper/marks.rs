@@ -1,10 +1,10 @@
-//! Manages the taint that marks nodes as not yet upgraded. Whenever the set of these nodes may have
-//! changed, the coordinator orders one control plane to update the taint. It repeats the order
-//! until a control plane confirms the update, even after the rollout has ended. Each order tells
-//! the agent to wait for some time first. This delay grows after each failure.
+//! Manages the taint on nodes that are not upgraded yet. Whenever the set of these nodes may have
+//! changed, the coordinator orders one control plane to update the taint. The coordinator repeats
+//! the order until the update is confirmed, even after the rollout has ended. The delay between
+//! attempts grows after each failure.
 //!
-//! The taint is only a hint for the scheduler, so a rollout does not wait long for an update. The
-//! next node waits for the first answer to the order, but for at most [`PATIENCE_MS`].
+//! The taint is only a hint for the scheduler. So the next node's upgrade waits only for the first
+//! answer to the order, and at most for [`PATIENCE_MS`].
 
 use std::collections::BTreeSet;
 
@@ -117,15 +117,15 @@ impl Keeper {
 
 impl State {
     /// Returns whether this node must wait for a pending taint update. The taint marks the nodes
-    /// that are not upgraded yet. Only a node's first lease waits.
+    /// that are not upgraded yet. A node waits only before its first lease.
     pub(super) fn awaits_marks(&self, rollout: &Rollout, node: &NodeName) -> bool {
         let told = self.marks.as_ref().and_then(|marks| marks.told.as_ref());
         matches!(rollout.node(node), Some((_, NodeState::Prepared)))
             && told.is_some_and(|order| order.awaited)
     }
 
-    /// When an agent starts a new session, forgets its pending order to update the taint. The state
-    /// of that order is unknown: the agent may still be carrying it out, or may never have received
+    /// Handles a new session of the node's agent. Forgets any unanswered order to that agent to
+    /// update the taint. The agent may still be carrying out the order, or may never have received
     /// it.
     pub(super) fn marks_of_a_new_session(&mut self, node: &NodeName) {
         if let Some(marks) = &mut self.marks {
@@ -134,8 +134,8 @@ impl State {
         }
     }
 
-    /// Forgets an unanswered order to update the taint if the order's agent has disconnected. The
-    /// keeper can then send the order to another agent.
+    /// Forgets an unanswered taint update if its agent has disconnected. The update can then be
+    /// sent to another agent.
     fn forget_lost_orders(&mut self) {
         let Self { marks, sessions, .. } = self;
         if let Some(marks) = marks {
@@ -207,8 +207,8 @@ impl State {
     /// Chooses which connected control plane updates the taint next.
     ///
     /// The first choice is an agent that may still be working on an earlier update. The second
-    /// choice is an agent that holds no lease and is not next in line for one. If an update has
-    /// failed, the agent with the latest failure is the last choice.
+    /// choice is an agent that holds no lease and is not about to get one. If an update has failed,
+    /// the agent that failed most recently is the last choice.
     fn to_be_told_marks(&self, now_ms: u64) -> Option<NodeName> {
         let marks = self.marks.as_ref()?;
         let rollout = self.rollout();

@@ -116,8 +116,7 @@ struct State {
     /// [`State::within_role`] removes this claim from the facts that the keeper uses. The
     /// unfiltered facts stay here until a known control plane confirms the claim.
     unconfirmed: BTreeMap<NodeName, v1::NodeFacts>,
-    /// The keeper may ask for new facts when a lease ends. This field holds the latest of these
-    /// requests.
+    /// The latest request for new facts that the keeper made at the end of a lease.
     after_leases: facts::Asked,
     /// The keeper's last request for new facts. The keeper needs these facts to check the gates
     /// before each node's upgrade. `None` if the keeper checks the gates only before the rollout.
@@ -128,9 +127,8 @@ struct State {
     alerts: Option<alerts::Alerts>,
     /// The reason why the upgrade of the next node does not start.
     held: Option<Hold>,
-    /// The nodes whose upgrade is blocked by a problem with their files. These nodes are not
-    /// upgraded yet. Each value describes the problem, such as a manually changed setting that the
-    /// upgrade would overwrite.
+    /// The nodes that cannot be upgraded yet because of a problem with their files. Each value
+    /// describes the problem. For example, the upgrade would overwrite a manually changed setting.
     ahead: BTreeMap<NodeName, Hold>,
     /// The names of the hooks in the coordinator's configuration. `None` if hooks are not called.
     hooks: Option<BTreeSet<String>>,
@@ -144,8 +142,8 @@ struct State {
     /// The state of the taint that marks nodes that are not upgraded yet. `None` if the coordinator
     /// does not manage this taint.
     marks: Option<marks::Marks>,
-    /// The time of the last question about disconnected nodes, in milliseconds on the steady clock.
-    /// The keeper asks a control plane whether these nodes have left the cluster.
+    /// When the keeper last asked a control plane whether the disconnected nodes have left the
+    /// cluster. The time is in milliseconds on the monotonic clock.
     asked_for_absent_ms: Option<u64>,
     last_seen_ms: BTreeMap<NodeName, u64>,
     /// The time at which a node's last session ended, in milliseconds since the Unix epoch.
@@ -276,9 +274,9 @@ impl Keeper {
         self
     }
 
-    /// Makes the keeper manage Liftlock's taint through the agents on the control planes. If
-    /// `wished` is true, a rollout taints each node until that node is upgraded. If `wished` is
-    /// false, the taint is removed from every node.
+    /// Enables management of Liftlock's taint. The agents on the control planes set and remove the
+    /// taint. With `true`, a rollout keeps each node tainted until the node is upgraded. With
+    /// `false`, the taint is removed from every node.
     #[must_use]
     pub fn marking_nodes(self, wished: bool) -> Self {
         self.lock().marks = Some(marks::Marks::new(wished));

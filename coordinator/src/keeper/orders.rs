@@ -82,10 +82,11 @@ impl Keeper {
         make_path(&self.lock().report(), target, policy, &catalogue)
     }
 
-    /// Starts the rollout of the first plan of `path`. `conduct` holds the maintenance windows,
-    /// alerts and hooks. `name` is the name of the `UpgradePlan` document. The keeper first
-    /// recomputes the plans from the current facts. It fails if they differ from the plans in
-    /// `path`.
+    /// Starts the rollout of the first plan in `path`. The keeper first recomputes the plans from
+    /// the current facts. If the result differs from `path`, this method fails.
+    ///
+    /// `conduct` holds the maintenance windows, alerts and hooks. `name` is the name of the
+    /// `UpgradePlan` document.
     pub fn apply_conducted(
         &self,
         path: &Path,
@@ -267,11 +268,12 @@ impl Keeper {
 }
 
 impl State {
-    /// Converts an operator's command to an event. Also returns the kind and the text for the
-    /// history.
+    /// Converts an operator's command to an event. Also returns the kind and the text of the
+    /// history entry.
     ///
-    /// There are two special cases. If a node waits because its upgrade would discard an operator's
-    /// settings, a retry accepts this loss. If a rollback is stuck, an abort ends the rollback.
+    /// There are two special cases. A node may be waiting because its upgrade would discard an
+    /// operator's settings. A retry then accepts the loss of these settings. If a rollback is
+    /// stuck, an abort ends the rollback.
     fn event_of(&self, order: &Order, at_ms: u64) -> (Event, HistoryKind, String) {
         if *order == Order::Abort && self.rollback_is_stuck(at_ms) {
             let text = "the rollout is aborted, and not every node is rolled back";

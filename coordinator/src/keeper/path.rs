@@ -66,9 +66,11 @@ impl Keeper {
         if given_up || moved_on || against || soaks || waits {
             self.advance(&mut state);
         }
-        // Time alone can change the rollout's status, so notify the watching clients in two cases:
-        // a soak time is counting down, or an agent has not reconnected in time after a coordinator
-        // restart.
+        // The rollout's status can change just because time passes. Notify the watching clients in
+        // these two cases:
+        //
+        // - A soak time is counting down.
+        // - The coordinator has restarted, and an agent is late to reconnect.
         let now_ms = state.soak_time_ms(self.clock.as_ref());
         let waits = state.rollout().and_then(|rollout| rollout.due(now_ms).err());
         let soaks = matches!(waits, Some(Wait::Soaking { .. } | Wait::LookingAtNewNodes { .. }));

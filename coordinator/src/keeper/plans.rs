@@ -41,9 +41,9 @@ impl fmt::Display for Followed {
 }
 
 impl Followed {
-    /// Returns a [`Change`] that marks this document as handled. Once the change is stored, the
-    /// document must be edited before it can start another rollout. `document` is the document's
-    /// current hash. `rollout` is the number of its rollout.
+    /// Returns a [`Change`] that marks this document as handled. A handled document starts no
+    /// further rollout until it is edited. The arguments are the document's current hash and the
+    /// number of its rollout.
     pub(super) fn remember(&self, document: String, rollout: Option<u64>) -> Change {
         match self {
             Self::File { .. } => Change { acted_on: Some(ActedOn { document }), ..Change::default() },

@@ -194,10 +194,9 @@ impl State {
         newest_first.find(|(_, rollout)| rollout.plan.id == *id).map(|(number, rollout)| (*number, rollout))
     }
 
-    /// Returns a message that tells the operator to wait for the active rollout and then plan
-    /// again. During a rollout, the gates would mistake its unfinished changes for cluster
-    /// problems. Returns `None` if no rollout is active, or if the rollout has reached a stop of
-    /// its path.
+    /// Returns a message that tells the operator to plan again after the active rollout. The gates
+    /// would mistake the rollout's unfinished changes for cluster problems. Returns `None` if no
+    /// rollout is active, or if the rollout has finished upgrading to its current stop.
     pub(super) fn under_way(&self) -> Option<String> {
         let rollout = self.rollout().filter(|rollout| !rollout.is_final() && !rollout.is_raised())?;
         let now = match rollout.phase() {

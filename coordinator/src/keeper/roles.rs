@@ -104,7 +104,7 @@ impl State {
     }
 
     /// If this event changes a node's role, returns the node's updated record. A new machine gets
-    /// its role together with its lease to join the cluster. After `kubeadm reset`, a node counts
+    /// its role when its lease for `kubeadm join` is granted. After `kubeadm reset`, a node counts
     /// as a worker.
     pub(super) fn role_after(&self, event: &Event) -> Option<(NodeName, Enrolled)> {
         let (node, role) = match event {

@@ -399,7 +399,7 @@ impl Keeper {
         HistoryRecord { at_ms, ..record }
     }
 
-    /// Records an agent's remark about a step in the history. Ignores remarks from earlier leases.
+    /// Adds an agent's remark about a step to the history. Ignores remarks from earlier leases.
     fn remarked(&self, state: &mut State, node: &NodeName, remark: &v1::Remark) -> Result<()> {
         let token = FencingToken(remark.fencing_token);
         if !state.holds(node, token) {
@@ -698,9 +698,9 @@ impl State {
 
 /// Returns `result`, but turns a store error into `Ok`.
 ///
-/// The keeper has already reported the error to operators, and grants no further lease. Ignoring
-/// the error keeps the agent's session open, so the agent can renew its lease and finish its work.
-/// Once the store works again, the agent reports the end of the lease again.
+/// The coordinator has already reported the error to operators, and grants no further lease.
+/// Ignoring the error keeps the agent's session open. The agent can then renew its lease and finish
+/// its work. When the store has recovered, the agent resends its report that the lease has ended.
 pub(super) fn unless_unrecorded(node: &NodeName, result: Result<()>) -> Result<()> {
     match result {
         Err(KeeperError::Store(error)) => {

@@ -12,9 +12,8 @@ pub(super) struct Soak {
     /// The start of the soak period, in milliseconds since the Unix epoch. This value also
     /// distinguishes one soak period from the next.
     ended_at_ms: u64,
-    /// The system time and the steady time at which the keeper started to measure the soak time,
-    /// both in milliseconds. The system time counts from the Unix epoch and is at least
-    /// `ended_at_ms`.
+    /// When the keeper started to measure the soak time, in milliseconds. The first value is Unix
+    /// time, and is at least `ended_at_ms`. The second value is from the monotonic clock.
     seen: (u64, u64),
 }
 

@@ -647,7 +647,7 @@ async fn planning_uses_facts_collected_after_the_last_lease_ended() {
 }
 
 #[test]
-fn refused_plan_says_how_long_to_wait_for_agents_to_reconnect() {
+fn planning_error_says_how_long_to_wait_for_a_disconnected_agent() {
     let coordinator = Coordinator::new();
     coordinator.enrolled("w1");
     let _agents = ["cp1", "cp2", "cp3"].map(|node| coordinator.connect(node));

@@ -146,8 +146,8 @@ impl Keeper {
         }
         let record = about(&token, self.record(HistoryKind::TokenRevoked, text));
         // If this token was used, also revoke the other used tokens of the same node or user. A
-        // client can reuse a token until it expires. With one of those tokens, the client could
-        // otherwise get a new certificate for its enrolled key.
+        // used token stays valid until it expires. The client could otherwise reuse one of these
+        // tokens to get a new certificate for its enrolled key.
         let ends = |(other_id, other): &(&String, &TokenRecord)| {
             *other_id == id || (used && other.subject == subject && other.used_for.is_some())
         };

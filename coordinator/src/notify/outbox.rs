@@ -1,6 +1,6 @@
-//! The coordinator's stored state for one notification destination. It holds the notifications that
-//! the destination has not accepted yet. It also holds the last observed state of the rollout. So a
-//! restart neither loses nor repeats a notification.
+//! The stored state of one notification destination: the undelivered notifications and the
+//! rollout's last observed state. Because both are stored, a coordinator restart neither loses nor
+//! repeats a notification.
 
 use serde::{Deserialize, Serialize};
 

@@ -107,7 +107,7 @@ async fn notification_is_queued_for_retry_if_the_receiver_returns_an_error() {
 /// The list of destinations shows whether each destination has accepted a test message. If a
 /// destination's URL file does not exist, the list says so.
 #[tokio::test]
-async fn each_notification_destination_shows_whether_it_accepted_the_test_message() {
+async fn notifier_reports_whether_a_destination_accepted_the_test_message() {
     let folder = tempfile::tempdir().unwrap();
     let url_file = folder.path().join("chat.url");
     let table = format!("name = 'chat'\ntype = 'slack'\nurl-file = '{}'\n", url_file.display());

@@ -57,8 +57,8 @@ struct Failed {
 }
 
 impl Attempts {
-    /// Starts the upgrade that a document describes. If this document was refused recently and the
-    /// gates still give the same results, only returns that refusal again.
+    /// Starts the upgrade that a document describes. Does not retry a recently refused document
+    /// while the gates give the same results. In that case, returns the previous refusal.
     pub(super) async fn begin(
         &mut self,
         keeper: &Arc<Keeper>,

@@ -53,9 +53,9 @@ pub(super) fn operator<T>(
     Ok(peer.subject.name)
 }
 
-/// Fails if the client's certificate was revoked while the request waited for the keeper. Call this
-/// function before sending new tokens to the client. Otherwise a revoked client could get valid
-/// tokens, because a revocation affects only the tokens that already exist.
+/// Fails if the client's certificate was revoked while the request waited for the [`Keeper`]. Call
+/// this function before sending new tokens. A revocation affects only existing tokens, so a revoked
+/// client could otherwise receive valid new tokens.
 pub(super) fn recheck<T>(keeper: &Keeper, request: &Request<T>) -> Result<(), Status> {
     authenticated(keeper, request).map(drop)
 }

@@ -10,8 +10,8 @@ use super::settings::{ServeOptions, Settings};
 pub(crate) struct Installed {
     /// The URL at which agents reach the coordinator.
     pub(crate) url: String,
-    /// The folder with root's operator certificate. The coordinator creates this folder on its own
-    /// machine at startup.
+    /// The folder that holds the operator certificate for the user root. The coordinator creates
+    /// this local folder at startup.
     pub(crate) operator: PathBuf,
 }
 

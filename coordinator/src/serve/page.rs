@@ -269,8 +269,8 @@ async fn welcome(
     }
 }
 
-/// Answers a browser's requests on one connection. The connection counts towards the limit for
-/// unknown clients until it carries a request from a signed-in user.
+/// Answers a browser's requests on one connection. At first, the limits for unknown clients apply
+/// to the connection. They no longer apply once a signed-in user has sent a request.
 async fn answer(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     address: SocketAddr,

@@ -36,8 +36,8 @@ pub struct ServeOptions {
     /// Address and port to listen on; port 0 selects a free port [default: 0.0.0.0:7443]
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = listen_address)]
     pub listen: Option<SocketAddr>,
-    /// Folder for the coordinator's database, its CA and a client certificate. When run as root on
-    /// the coordinator's machine, `liftlock` uses this certificate [default:
+    /// Folder for the coordinator's database, its CA and a client certificate. `liftlock` uses this
+    /// certificate if you run it as root on the coordinator's machine [default:
     /// /var/lib/liftlock-coordinator]
     #[arg(long, value_name = "DIR")]
     pub state_dir: Option<PathBuf>,
@@ -47,7 +47,7 @@ pub struct ServeOptions {
     #[arg(long = "name", value_name = "NAME")]
     pub names: Vec<String>,
     /// Folder with one `UpgradePlan` document, for example a Git checkout or a mounted `ConfigMap`.
-    /// When the document is new or has changed, the coordinator starts this upgrade [default: none]
+    /// A new or changed document starts an upgrade [default: none]
     #[arg(long, value_name = "DIR")]
     pub plans: Option<PathBuf>,
     /// Kubeconfig with which the coordinator reads the `UpgradePlan` objects in the cluster. When

@@ -408,7 +408,7 @@ mod tests {
 
     // Invariant: CRASH-6
     #[test]
-    fn store_cannot_be_opened_after_data_loss_even_on_a_second_attempt() {
+    fn every_attempt_to_open_a_corrupt_store_fails() {
         let folder = filled(100);
         let path = folder.path().join("db");
         let clean = fs::File::open(&path).unwrap().metadata().unwrap().len();

@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn store_keeps_its_old_content_if_its_replacement_is_interrupted() {
+    fn interrupted_restore_leaves_the_old_store_unchanged() {
         let folder = tempfile::tempdir().unwrap();
         let (store, other) = (folder.path().join("store"), folder.path().join("other"));
         put(&store, "old");

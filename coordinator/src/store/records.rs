@@ -89,8 +89,8 @@ pub struct Saved {
     /// The `UpgradePlan` objects that the coordinator has handled, by uid. Each of them has started
     /// a rollout or needed no upgrade.
     pub objects: BTreeMap<String, ActedOnObject>,
-    /// The newest proposal and its signatures. A proposal is what operators are asked to sign: the
-    /// plans and some related values.
+    /// The newest proposal and its signatures. A proposal contains the plans and related values for
+    /// operators to sign.
     pub approved: Option<Approved>,
 }
 
@@ -193,8 +193,8 @@ struct NodeRecord {
     /// The reason why the rollout has skipped the node; `None` if the node was not skipped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     quarantined: Option<String>,
-    /// The state of some of the node's files at the start of the rollout. These are the files that
-    /// kubeadm overwrites during an upgrade.
+    /// Describes the files that kubeadm will overwrite on this node. The description dates from the
+    /// start of the rollout.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     files: RewrittenFiles,
 }
@@ -837,7 +837,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn store_remembers_for_each_node_which_files_kubeadm_overwrites() {
+    fn store_remembers_which_files_kubeadm_overwrites_on_each_node() {
         let file = RewrittenFile { sha256: "0".repeat(64), lost: ["maxPods=250".to_owned()].into() };
         let files = RewrittenFiles::from([("/var/lib/kubelet/config.yaml".to_owned(), file)]);
         let started = rollout(3);
@@ -865,7 +865,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn store_cannot_be_loaded_if_its_format_or_a_record_is_unknown() {
+    fn store_fails_to_load_if_it_has_an_unknown_format_or_an_invalid_record() {
         let with = |key: &str, value: &serde_json::Value| {
             let store = Arc::new(MemoryStore::default());
             Saved::load(&store).unwrap();

@@ -133,9 +133,8 @@ fn reached(rollout: &RolloutView) -> bool {
     goes_on && !rollout.onward.is_empty()
 }
 
-/// Describes the rollout's new phase. After a node failure, the text omits the reason for the halt,
-/// because the node's own line shows it. If the rollout halts with all nodes upgraded, the text
-/// includes the reason.
+/// Describes the rollout's new phase. For a halt, the reason is included only if all nodes are
+/// upgraded. After a node failure, the line about that node already shows the reason.
 fn phase(now: &RolloutView) -> Change {
     let state = format!("the rollout is {}", now.phase.name().replace('-', " "));
     let text = match (now.phase, &now.reason) {

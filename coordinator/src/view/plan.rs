@@ -576,9 +576,9 @@ impl PlanView {
         match (&self.way_back, &self.point_of_no_return) {
             (way_back, Some(end)) => {
                 let line = format!("Point of no return: {} on {}.", end.step, end.node);
-                // After the point of no return, usually no node can be rolled back.
-                // `Cause::ApiMinor` is the exception. With it, rolling back a single node stays
-                // possible until the whole cluster is upgraded.
+                // Usually no node can be rolled back after the point of no return. But with
+                // `Cause::ApiMinor`, single nodes can be rolled back until the whole cluster is
+                // upgraded.
                 let until = match way_back {
                     PointOfNoReturn::At { cause: Cause::ApiMinor, .. } => {
                         " After the last node is upgraded, nothing can be rolled back."

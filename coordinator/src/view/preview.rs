@@ -151,8 +151,8 @@ impl Preview {
     fn rollback(&self, paint: Paint) -> String {
         let mut waiting = self.in_phase(|phase| phase == NodePhase::ToRollBack);
         waiting.reverse();
-        // The control plane with `Part::End` is rolled back last, because it deletes the Node
-        // objects of other machines. Those machines must have left the cluster first.
+        // One control plane (`Part::End`) deletes the Node objects of other machines. It is rolled
+        // back last, because those machines must leave the cluster first.
         waiting.sort_by_key(|node| node.part() == Part::End);
         let back = [self.in_phase(|phase| phase == NodePhase::Leased), waiting].concat();
         let (from, to) = (self.plan.to_version, self.plan.from_version);
@@ -314,7 +314,7 @@ mod tests {
 
     /// The preview of `resume` shows the next nodes and the point of no return.
     #[test]
-    fn preview_of_resuming_shows_the_next_nodes() {
+    fn resume_preview_shows_the_next_nodes() {
         use NodePhase::{Failed, Prepared, Raised};
         let begins = preview(RolloutPhase::Running, [Prepared; 3]).continuation(Paint::OFF);
         assert!(begins.contains("\n   3  w2, worker\nPoint of no return: "), "{begins}");

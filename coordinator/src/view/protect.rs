@@ -115,8 +115,8 @@ impl From<v1::ProtectedPath> for ProtectedPathView {
 }
 
 impl ProtectedPathView {
-    /// Returns a table cell that summarises the recorded content of this path. `sealed` is true if
-    /// the agent has already recorded the protected paths.
+    /// Returns a table cell that shows what the agent has recorded about this path. `sealed` is
+    /// true if the agent already has a record of the protected paths.
     fn state(&self, sealed: bool) -> Cell {
         match (self.files, self.bytes) {
             _ if !self.exists => Cell::new(Tone::Faint, "missing"),

@@ -127,8 +127,8 @@ impl RolloutView {
         }
         let mut nodes = self.nodes.iter();
         match self.phase {
-            // During preparation, return only a disconnected node. All connected nodes are prepared
-            // at the same time, so none of them is next in line.
+            // Connected nodes are all prepared at the same time. So only a disconnected node can be
+            // next.
             RolloutPhase::Preparing => nodes.find(|node| node.phase == NodePhase::Pending && !node.connected),
             RolloutPhase::Running => nodes.find(|node| {
                 matches!(node.phase, NodePhase::Pending | NodePhase::Prepared | NodePhase::ToRetry)
@@ -333,7 +333,7 @@ mod tests {
     /// The view shows a rollback as "on hold" only if the coordinator has set the field
     /// `waits_for`.
     #[test]
-    fn rollback_appears_on_hold_only_if_it_waits_for_something() {
+    fn rollback_is_shown_as_on_hold_only_while_it_is_waiting() {
         let rollout = |waits_for: &str| v1::Rollout {
             phase: v1::RolloutPhase::RollingBack.into(),
             reason: "w2: step drain: a budget allows none".to_owned(),
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn status_shows_since_when_the_next_agent_has_been_disconnected() {
+    fn status_shows_when_the_agent_of_the_next_node_disconnected() {
         let rollout = v1::Rollout {
             phase: v1::RolloutPhase::Running.into(),
             reason: "w1 is next, but no agent is connected there".to_owned(),

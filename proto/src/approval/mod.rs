@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn signed_rollback_needs_upgrade_signatures_but_accepts_expired_ones() {
+    fn rollback_requires_the_upgrade_to_be_signed_but_accepts_expired_upgrade_signatures() {
         let upgrade = [signed("alice", Purpose::Raise, 10), signed("bob", Purpose::Raise, 10)];
         let rollback = [signed("carol", Purpose::RollBack, 100)];
         let both = [upgrade.as_slice(), &rollback].concat();

@@ -55,9 +55,9 @@ pub fn kubeadm_upgrade_apply_back(version: KubernetesVersion, ignored: &[String]
 }
 
 /// The kubeadm command to run after etcd is restored. It updates kubeadm-config, kubelet-config and
-/// kube-proxy to the nodes' version. From Kubernetes 1.32 on, it skips the node's files and
-/// `CoreDNS`, so both keep the operator's settings. Errors of the preflight checks in `ignored` are
-/// ignored.
+/// kube-proxy to the nodes' version. From Kubernetes 1.32 on, it changes neither `CoreDNS` nor the
+/// node's files. This preserves the operator's settings there. `ignored` lists the preflight checks
+/// that may fail.
 pub fn kubeadm_upgrade_objects(version: KubernetesVersion, ignored: &[String]) -> Argv {
     let mut argv = kubeadm_upgrade_apply_force(version, ignored);
     if version.minor >= PHASES {

@@ -113,8 +113,8 @@ impl Coordinator {
     }
 
     fn enroll(&self, request: &v1::EnrollRequest) -> Option<()> {
-        // Call the parser directly, so that the fuzzer reaches it. If a request has a join token,
-        // the keeper parses the CSR only if that token is valid.
+        // Call the CSR parser directly, so that the fuzzer reaches it. The keeper does not parse
+        // the CSR if the request has an invalid join token.
         _ = CheckedRequest::parse(&request.csr_der);
         self.keeper.enroll(request).ok().map(drop)
     }

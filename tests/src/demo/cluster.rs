@@ -1,5 +1,5 @@
-//! Helpers for the demo, with or without `--hold`. They start a sample app, and stop the
-//! coordinator, the agents and the cluster.
+//! Helpers that start the demo's sample app and shut the demo down. The shutdown stops the
+//! coordinator, the agents and the cluster. The demo uses these helpers with or without `--hold`.
 
 use std::path::Path;
 use std::time::Duration;

@@ -119,10 +119,10 @@ impl Mixture {
 const BLOCK: usize = 512;
 
 impl Recording {
-    /// Returns the distinct states that a power cut can leave. The cut can come before or after any
-    /// system call. For each cut, the function tries every fixed [`Mixture`] and some random ones.
-    /// `mixtures` is the number of random ones. If there are more than `limit` states, the function
-    /// returns an evenly spread sample.
+    /// Returns the distinct states that a power cut can leave. Simulates a cut before and after
+    /// each system call. Each cut is combined with every fixed [`Mixture`] and with random
+    /// mixtures. The argument `mixtures` is the number of random mixtures. If there are more than
+    /// `limit` states, returns an evenly spread sample.
     pub fn states(&self, mixtures: u64, limit: usize) -> Vec<State> {
         let mut states: Vec<State> = Vec::new();
         let mut seen = BTreeSet::new();

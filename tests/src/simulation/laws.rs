@@ -41,8 +41,8 @@ pub(super) struct State {
     wanted: Option<Wanted>,
     /// How often each kind of fault has occurred.
     pub(super) struck: BTreeMap<&'static str, u64>,
-    /// The planned faults that an agent triggers when it changes its node, appends to its journal
-    /// or waits.
+    /// The faults that are scheduled for agents. Such a fault occurs while an agent is changing its
+    /// node, writing to its journal, or waiting.
     pub(super) misfortunes: Vec<Misfortune>,
     /// The agents and machines that the simulation must stop next, because a fault has hit them.
     pub(super) ended: Vec<(String, End, Duration)>,
@@ -54,8 +54,7 @@ struct NodeLaws {
     /// The time at which each lease of the agent expires, as far as the agent knows.
     held_until: BTreeMap<u64, Duration>,
     /// The last plan for which the node was backed up. Later leases of this plan reuse the backup.
-    /// So `Law::BackupFirst` lets these leases repair the node before their own backup step is
-    /// complete.
+    /// So they may change the node during their backup step without violating `Law::BackupFirst`.
     backed_up: Option<String>,
     /// True while the node imports the data that was saved before its system was replaced.
     imports: bool,
@@ -290,8 +289,8 @@ impl Laws {
         arrives
     }
 
-    /// Counts one more `await` of this node's agent. If a fault is scheduled for this `await`, the
-    /// simulation stops the agent or its machine.
+    /// Increments the number of `await` points that this node's agent has reached. If a fault is
+    /// scheduled for the new number, stops the agent or its machine.
     pub(super) fn awaits(&self, node: &str) {
         let mut state = self.lock();
         let awaits = &mut state.node(node).awaits;

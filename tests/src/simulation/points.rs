@@ -24,11 +24,11 @@ use super::violation::{Law, Violation};
 /// agent's lease to expire.
 const AWAY: Duration = Duration::from_secs(45);
 
-/// The outage starts this much later in each new run. In run n, it starts at n × `EVERY`.
+/// Each simulation run starts the outage at a different time. Run n starts it at n × `EVERY`.
 const EVERY: Duration = Duration::from_secs(3);
 
-/// The change that fails on the worker `w1`, counted from 1. The failed step is not retried, so the
-/// cluster is rolled back.
+/// The sixth change to the worker `w1` fails. The failed step is not retried, and the cluster is
+/// rolled back.
 const FAILS: u64 = 6;
 
 /// Returns one fault of each kind. The caller uses [`at_point`] to schedule each fault at a point
@@ -52,8 +52,8 @@ fn faults() -> Vec<Misfortune> {
     faults
 }
 
-/// Returns `fault`, scheduled for the `n`th point at which it can occur. A point is, for example, a
-/// commit to the store. `n` starts at 1.
+/// Schedules `fault` for its `n`th opportunity, such as the `n`th commit to the store. `n` starts
+/// at 1.
 fn at_point(mut fault: Misfortune, n: u64) -> Misfortune {
     match &mut fault {
         Misfortune::Ends { at: Moment::Change(nth) | Moment::Append(nth, _), .. }

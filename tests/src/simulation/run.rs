@@ -591,8 +591,8 @@ impl<'a> Simulation<'a> {
                     }
                 }
             }
-            // The session has already ended, so there is nothing to do. The agent has either closed
-            // the stream or sent a late message.
+            // The session has already ended, so ignore a closed stream or a late message from the
+            // agent.
             (_, None) => {}
             (Some(said), Some(session)) => match keeper.hear(&name, session, said) {
                 Ok(true) => {}

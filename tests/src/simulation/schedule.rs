@@ -88,7 +88,7 @@ pub enum Misfortune {
     },
     /// The coordinator is restored from a copy of its store.
     CoordinatorRestored {
-        /// The number of the last commit that the copy of the store contains.
+        /// The copy contains all commits up to and including the commit with this number.
         copy: u64,
         /// The time at which the copy is restored, measured from the start of the simulation.
         at: Duration,
@@ -293,9 +293,9 @@ impl Schedule {
             1 | 2 => OnFailure::RollBackCluster,
             _ => OnFailure::Halt,
         };
-        // Decide whether workers are upgraded in parallel. Use a separate random sequence for this,
-        // so that the main sequence is not affected. If a recorded seed gives only one worker, its
-        // schedule then stays the same.
+        // Decide whether workers are upgraded in parallel. Use a separate random sequence, so that
+        // this decision does not shift the main sequence. Recorded seeds with a single worker thus
+        // keep their schedules.
         let side_by_side = workers > 1 && Dice::apart(seed, 5).percent(60);
         let mut schedule = Self {
             seed,

@@ -24,8 +24,8 @@ pub enum Law {
     CanaryFirst,
     /// A worker gets a lease although some control plane is not upgraded yet.
     ControlPlanesFirst,
-    /// The plan pauses after a pool, but a worker gets a lease before an operator resumes the
-    /// rollout.
+    /// A worker gets a lease during a planned pause between pools, before an operator has resumed
+    /// the rollout.
     PauseKept,
     /// A node gets a lease although the failures exceed the failure budget.
     FailuresBorne,
@@ -51,13 +51,13 @@ pub enum Law {
     Quorum,
     /// A node leaves before its replacement is Ready.
     NewBeforeOld,
-    /// A new lease reuses a fencing token, or its token is lower than that of an already started
-    /// lease.
+    /// A new lease reuses a fencing token, or has a lower token than a lease that has already
+    /// started.
     TokensRise,
     /// The coordinator sends a lease that it has never stored.
     LeaseDurable,
-    /// A node is changed under an older lease after a newer lease has already been used to change a
-    /// node. This is allowed only for two workers that may be upgraded in parallel.
+    /// A node is changed under an old lease, although a newer lease is already in use. Exception:
+    /// the two leases belong to workers that may be upgraded in parallel.
     StaleLease,
     /// A node is changed under an expired lease.
     LapsedLease,
@@ -65,8 +65,7 @@ pub enum Law {
     IntentFirst,
     /// A node is changed before its backup exists.
     BackupFirst,
-    /// A backup is removed too early: its node still holds a lease, or some nodes are not upgraded
-    /// yet.
+    /// A backup is removed while its node still holds a lease, or before all nodes are upgraded.
     BackupsStay,
     /// kubeadm starts while a static pod manifest is missing.
     ManifestsBack,

@@ -294,8 +294,8 @@ impl Wire {
         arrives.into_iter().chain(heals).min()
     }
 
-    /// Returns the next message that has arrived at the coordinator. First delivers all earlier
-    /// messages to agents.
+    /// Returns the next message that has arrived at the coordinator. Any messages for agents that
+    /// arrived earlier are delivered first.
     pub(super) fn arrive(&self) -> Option<Arrived> {
         let mut state = lock(&self.state);
         let now = state.now;
@@ -393,9 +393,8 @@ impl State {
     fn hand_down(&mut self, number: u64, told: Result<Told, Status>) {
         let Some(connection) = self.connections.get(&number) else { return };
         let node = connection.node.clone();
-        // An error tells the agent that its connection is lost. A real agent notices a lost
-        // connection even without receiving a message. So the simulation delivers errors even while
-        // the network is cut off.
+        // Deliver errors even while the network is cut off. An error stands for a lost connection,
+        // and a real agent needs no message to notice that loss.
         if told.is_ok()
             && let Some(until) = self.cut_off_until(&node, Way::Down)
         {

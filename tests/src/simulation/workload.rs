@@ -131,9 +131,9 @@ pub(super) fn ends_inside(unix_ms: u64) -> bool {
 }
 
 impl Wanted {
-    /// Chooses a kind of rollout at random, and returns its schedule. `raise` is the schedule of a
-    /// plain upgrade. It is adapted to the chosen kind, which may also change the simulated
-    /// cluster. For most seeds, `raise` is returned unchanged.
+    /// Chooses a kind of rollout at random, and returns its schedule. The argument `raise` is the
+    /// schedule of a plain upgrade. Most seeds return it unchanged. The other seeds adapt it to the
+    /// chosen kind, and may also change the simulated cluster.
     pub(super) fn draw(raise: Schedule) -> Schedule {
         let dice = &mut Dice::apart(raise.seed, 7);
         match dice.within(0..100) {

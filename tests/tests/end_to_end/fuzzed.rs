@@ -105,8 +105,9 @@ fn conversation(nodes: &[v1::NodeEntry], plan: &v1::Plan, replies: &[v1::Reply])
     frames.concat()
 }
 
-/// Builds an input for the fuzz target `to_agent`, without the input's first byte. The input starts
-/// with the orders for a signed upgrade of cp1. One order of every other kind follows.
+/// Builds an input for the fuzz target `to_agent`. The caller must prepend the first byte. The
+/// input contains the orders for a signed upgrade of cp1, and then one order of each remaining
+/// kind.
 fn orders(proposal: v1::Proposal) -> Vec<u8> {
     let plan = proposal.plans[0].clone();
     let mut proposal = Proposal::try_from(proposal).unwrap();

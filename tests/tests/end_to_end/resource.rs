@@ -103,9 +103,9 @@ async fn upgradeplan_is_applied_once_and_its_conditions_show_the_progress() {
 
     let fault = begin(&fleet).await;
     until(&fleet, "autumn", "Progressing", "True", "Running").await;
-    // The running rollout belongs to the `UpgradePlan` `autumn`. A second `UpgradePlan` must wait
-    // for this rollout to end, even with the same target version. `autumn` itself must report
-    // `Waiting` if its policy is edited.
+    // The running rollout belongs to the `UpgradePlan` named `autumn`. A second `UpgradePlan` must
+    // wait for this rollout to end, even if both have the same target version. `autumn` must also
+    // report `Waiting` if its policy is edited.
     deliver(&fleet, "same", "v1.31.2", CONSENT);
     let why = until(&fleet, "same", "Accepted", "Unknown", "Waiting").await;
     assert!(why.starts_with("the rollout of plan p-"), "{why}");

@@ -153,8 +153,8 @@ fn everything(node: &NodeTree) {
     put(&node.at("/etc/default/shop/order"), b"1", 0o600);
 }
 
-/// Adds a protection rule for `/etc/default/shop`. By default, this folder is not protected. The
-/// rule does not stop the package manager from writing there.
+/// Adds a protection rule for `/etc/default/shop`, which has no default rule. The package manager
+/// can still write to this path.
 fn seal_shop(node: &NodeTree) {
     put(&node.at("/etc/liftlock/protect.d/shop.conf"), b"/etc/default/shop\n", 0o644);
 }

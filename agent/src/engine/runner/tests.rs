@@ -330,7 +330,7 @@ fn step_is_retried_as_often_as_its_policy_allows() {
 
 /// If the step's command is killed a second time, the engine pauses before the next attempt.
 #[test]
-fn killed_command_is_retried_without_delay_only_the_first_time() {
+fn killed_command_is_retried_immediately_once_and_then_after_a_pause() {
     for (killed, pauses) in [(1, 0), (2, 1)] {
         let bench = Bench::new(Behaviour { killed: all(killed), attempts: all(3), ..Behaviour::default() });
         let end = bench.ended(header(7));

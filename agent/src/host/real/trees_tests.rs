@@ -393,12 +393,12 @@ async fn restore_during_swaps(swaps: u64) {
 
 // Invariant: PROTECT-3
 #[tokio::test]
-async fn symlink_in_place_of_the_temporary_file_is_not_followed_during_a_restore() {
+async fn restore_does_not_follow_a_symlink_that_replaces_its_temporary_file() {
     restore_during_swaps(20_000).await;
 }
 
 #[tokio::test]
 #[ignore = "takes minutes"]
-async fn restore_withstands_ten_million_link_races_on_its_temporary_file() {
+async fn restoring_files_is_safe_during_ten_million_link_attacks() {
     restore_during_swaps(10_000_000).await;
 }

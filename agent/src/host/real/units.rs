@@ -261,10 +261,11 @@ impl Units {
         }
     }
 
-    /// Starts to record the output of a step's command in a file on the node. If recording fails,
-    /// the command still runs.
+    /// Starts to record a command's output in a file on the node. If recording fails, the command
+    /// still runs.
     ///
-    /// `there` is the state of the command's systemd unit at the agent's first query.
+    /// The argument `there` describes the command's systemd unit. It holds the state that the agent
+    /// saw when it first queried the unit.
     async fn keep_output(
         &self,
         log: &mut UnitLog,

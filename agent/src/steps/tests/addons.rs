@@ -145,7 +145,7 @@ fn only_objects_that_liftlock_applied_are_deleted() {
 /// The setting `take-over` allows Liftlock to overwrite the fields of another field manager.
 // Invariant: ADDON-3
 #[test]
-fn addon_needs_the_take_over_setting_to_overwrite_another_managers_fields() {
+fn addon_overwrites_another_managers_fields_only_if_allowed() {
     let mut leased = ready();
     let theirs =
         json!({"kind": "Deployment", "metadata": {"name": "dns"}, "spec": {"replicas": 2, "image": "dns:1"}});

@@ -1,5 +1,5 @@
-//! Runs complete leases with the real engine and its journal. The tests run each lease many times.
-//! Each run injects a fault right before a different change, until all changes are covered.
+//! Runs complete leases with the real engine and its journal. A test repeats its lease once for
+//! each change that the lease makes. Each run injects a fault right before that change.
 
 use std::sync::Arc;
 
@@ -25,8 +25,8 @@ impl Observer for Deaf {
     fn journalled(&self, _: &str, _: u32, _: &Event) {}
 }
 
-/// Runs a granted lease as an agent does. This also works for a lease that is granted again after
-/// the agent restarts.
+/// Runs the steps of a lease, as an agent does. Calling this function again simulates an agent that
+/// continues the lease after a restart.
 fn granted(leased: &Leased, disk: &MemoryDisk) -> Outcome<Result<End, Stopped>> {
     let Context { host, node, plan, lease, reporter, .. } = leased.context(&leased.steps[0]);
     let journals = Journals::new(Arc::new(disk.clone()), "/journal".into(), node.clone()).unwrap();

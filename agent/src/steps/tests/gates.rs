@@ -17,7 +17,7 @@ fn first_of(control_planes: usize) -> Leased {
 /// An etcd cluster with one or two members loses its quorum while a member restarts.
 // Invariant: ETCD-1
 #[test]
-fn quorum_gate_requires_accepting_an_api_outage_if_etcd_has_one_or_two_members() {
+fn operator_must_accept_an_api_outage_if_etcd_has_fewer_than_three_members() {
     for (members, needed) in [(1, true), (2, true), (3, false), (5, false)] {
         let mut leased = first_of(members);
         match leased.carry(&Step::EtcdQuorumGate { allow_api_outage: false }) {

@@ -1,7 +1,7 @@
-//! Checks a proposal before the operator signs it. The check runs on the operator's machine. A
-//! proposal contains the plans of an upgrade.
+//! Checks the plans of an upgrade before the operator signs them. Together, these plans are called
+//! a proposal. The check runs on the operator's machine.
 //!
-//! The coordinator makes these plans. The operator knows only their versions and their policy, and
+//! The coordinator makes the plans. The operator knows only their versions and their policy, and
 //! does not read every step. So this module checks that each step matches the versions and the
 //! policy.
 

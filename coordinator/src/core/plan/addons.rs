@@ -24,8 +24,8 @@ pub fn addons<'a>(node: &Candidate<'a>, name: &str) -> Option<&'a Addons> {
     node.agent()?.findings.addons.as_ref().ok()?.get(name)
 }
 
-/// Adds the step that applies the add-ons. It becomes the final step of the plan's last control
-/// plane.
+/// Adds the step that applies the add-ons. This step runs on the plan's last control plane, after
+/// that node's other steps.
 pub fn append(situation: &Situation<'_>, planned: &mut [PlannedNode]) {
     let Some(name) = set_of(situation) else { return };
     let Some(last) = planned.iter_mut().rev().find(|node| node.role.is_control_plane()) else { return };

@@ -26,8 +26,9 @@ pub struct EtcdMinor {
     /// Describes what can go wrong if a member is upgraded to this minor version from a release
     /// older than `wants`. Error messages contain this text.
     pub otherwise: &'static str,
-    /// The intermediate etcd release. Liftlock installs it first if a member is too old for a
-    /// direct upgrade to this minor version. Its image is in Kubernetes' own registry.
+    /// An intermediate etcd release. If a member is too old for a direct upgrade, Liftlock first
+    /// upgrades the member to this release. The image of this release is in Kubernetes' own
+    /// registry.
     pub before: EtcdRelease,
     /// The first Kubernetes minor version that requires this minor version of etcd. In that
     /// Kubernetes version and later ones, kubeadm passes etcd a flag that older etcd versions
@@ -91,9 +92,9 @@ impl EtcdMinor {
     }
 }
 
-/// Returns the etcd minor version that comes with Kubernetes `target`. Also returns the etcd
-/// members that are too old for an upgrade to this etcd version. Returns `None` if no member is too
-/// old, or if the operator has pinned etcd to an older minor version.
+/// Finds the etcd members that are too old to upgrade. The new etcd minor version is the one that
+/// comes with Kubernetes `target`. Returns that version and these members. Returns `None` if no
+/// member is too old, or if the operator has pinned etcd to an older minor version.
 pub fn too_early(
     cluster: &ControlPlaneReport,
     target: KubernetesVersion,

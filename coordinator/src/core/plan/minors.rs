@@ -35,8 +35,8 @@ pub struct Minor {
     /// The flags, APIs and other features that the previous minor still had and this minor lacks.
     #[serde(default)]
     pub removed: Vec<Removal>,
-    /// The kinds of features for which this minor version has no removals, such as kubelet flags.
-    /// Each entry has a URL with the evidence.
+    /// The kinds of features from which this minor version removes nothing. Kubelet flags are one
+    /// such kind. Each entry has a URL as evidence.
     #[serde(default, rename = "nothing-removed")]
     pub nothing_removed: Vec<NothingRemoved>,
     /// Flag values that this minor version refuses, although the previous minor version accepted
@@ -95,10 +95,11 @@ pub struct Removal {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NothingRemoved {
-    /// The kinds of features for which this minor version has no removals, such as kubelet flags.
+    /// This minor version removed no features of these kinds. One example of a kind is kubelet
+    /// flags.
     pub what: Vec<Removed>,
-    /// The URL of the evidence that this minor version removed nothing of the kinds in `what`. The
-    /// evidence can be a comparison of two release branches, for example.
+    /// A URL that shows that this minor version removed none of these kinds of features. For
+    /// example, it can point to a diff of two release branches.
     pub source: String,
 }
 
@@ -245,9 +246,9 @@ mod tests {
 
     use super::*;
 
-    /// The first minor version that the tests compare with its two neighbours. The comparison finds
-    /// missing entries in minors.toml. For example, if 1.32 and 1.34 both remove kubelet flags,
-    /// 1.33 also needs an entry about kubelet flags.
+    /// The tests look for missing entries in minors.toml, starting at this minor version. They
+    /// compare each version with the previous and the next one. For example, if 1.32 and 1.34 both
+    /// remove kubelet flags, 1.33 also needs an entry about kubelet flags.
     const FIRST_COMPARED: u16 = 31;
 
     fn read() -> Minors {
@@ -261,11 +262,11 @@ mod tests {
         assert_eq!(minors, (19..=38).collect::<Vec<u16>>());
     }
 
-    /// Finds recent entries in minors.toml that are probably incomplete. For example, an entry lies
-    /// between two entries that both list removed kubelet flags. This entry must then say whether
-    /// its own minor version removes kubelet flags.
+    /// Finds recent entries in minors.toml that are probably incomplete. For example, suppose that
+    /// versions N-1 and N+1 both removed kubelet flags. The entry for version N must then say
+    /// whether it removed any.
     #[test]
-    fn minors_toml_does_not_omit_a_category_that_both_neighbouring_versions_have() {
+    fn minors_toml_covers_each_kind_of_removal_found_in_both_adjacent_versions() {
         let table = read();
         let removes = |minor: &Minor, what| minor.removed.iter().any(|removal| removal.what == what);
         for row in table.rows.iter().filter(|row| row.minor >= FIRST_COMPARED) {
@@ -276,9 +277,10 @@ mod tests {
             let looked = |what| row.nothing_removed.iter().any(|nothing| nothing.what.contains(&what));
             for what in kinds {
                 let expected = neighbours.iter().all(|minor| removes(minor, what));
-                // An entry may be older than the release of its Kubernetes minor version. Its list
-                // of removals may then be incomplete. But it must still list the removed feature
-                // gates and APIs, because Kubernetes removes those early in a release cycle.
+                // An entry may have been written before its Kubernetes minor version was released.
+                // Its list of removals may then be incomplete. But the list must still contain the
+                // removed feature gates and APIs, because Kubernetes removes those early in a
+                // release cycle.
                 let may_come = row.unread.is_some() && !matches!(what, Removed::FeatureGate | Removed::Api);
                 let there = removes(row, what) || looked(what) || may_come;
                 assert!(!expected || there, "1.{} has no entry for removed {what:?}", row.minor);
@@ -287,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn table_of_minor_versions_has_no_contradictions_about_removals() {
+    fn table_of_minor_versions_never_both_lists_and_denies_a_removal() {
         for row in read().rows {
             for what in row.nothing_removed.iter().flat_map(|nothing| &nothing.what) {
                 assert!(row.removed.iter().all(|removal| removal.what != *what), "1.{}: {what:?}", row.minor);

@@ -223,8 +223,9 @@ pub fn gates_on_the_way(
         let (mut worst, mut messages) = (Verdict::Passed, Vec::new());
         let mut told = BTreeSet::new();
         for (approach, situation, causes) in &mut situations {
-            // An impossible stop ends the path early. Only the gate `unknown-minor` can then be
-            // checked for the target version, because this gate does not depend on the stops.
+            // The path ends early if a stop is impossible. The gate `unknown-minor` does not depend
+            // on the stops. So it is the only gate that can still be checked for the target
+            // version.
             if gate.name == gates::UNKNOWN_MINOR.name
                 && let Some(situation) = approach.beyond(target)
             {
@@ -319,8 +320,8 @@ impl Approach<'_> {
     }
 }
 
-/// Returns the stops on the way to `target`. If a stop cannot be reached, it is the last entry of
-/// the list.
+/// Returns the stops on the way to `target`. The list ends early at the first stop that cannot be
+/// reached, and includes that stop.
 fn approaches<'a>(
     report: &ClusterReport,
     target: KubernetesVersion,

@@ -141,8 +141,8 @@ pub fn plan_for_etcd(
     let mut refusals: Vec<Refusal> =
         gates::GATES.into_iter().flat_map(|gate| gate.refusals(situation, policy, &mut causes)).collect();
     refusals.retain(|refusal| !refusal.is_accepted(policy));
-    // kubeadm-config can pin the etcd version. If the agent does not report this setting, it is too
-    // old to run the plan's steps, so refuse the plan.
+    // Refuse the plan if it is unknown whether kubeadm-config pins the etcd version. An agent that
+    // does not report this setting is too old to run the plan's steps.
     if let Some(Err(why)) = situation.cluster().map(|cluster| &cluster.findings.etcd_pin) {
         refusals.push(refusal!(
             "etcd-version",
@@ -246,8 +246,8 @@ fn policy_rules(policy: &Policy) -> Vec<Refusal> {
     refusals
 }
 
-/// Returns a refusal for each invalid name in `policy.accepted`. A name is invalid if no gate has
-/// it, or if the gate cannot be accepted.
+/// Returns a refusal for each invalid name in `policy.accepted`. Only the names of gates that an
+/// operator may accept are valid.
 pub fn unknown_consents(policy: &Policy) -> impl Iterator<Item = Refusal> {
     let consents: Vec<&str> = gates::consents().collect();
     let is_known = |name: &str| consents.iter().any(|gate| gate.eq_ignore_ascii_case(name));

@@ -26,12 +26,12 @@ pub fn prepare(role: Role, version: KubernetesVersion) -> Vec<Step> {
     ]
 }
 
-/// Adds a step that switches the node to the package repository for the minor release of `version`.
-/// A node needs this step only if it uses a separate repository for each minor release. If no step
-/// installs a package, nothing is added.
+/// Adds a step that switches the node's package repository. The new repository is the one for the
+/// minor release of `version`. The switch is needed only if each minor release has its own
+/// repository. If no step installs a package, nothing is added.
 ///
 /// The new step comes right before the first package installation. A rollback undoes steps in
-/// reverse order. It therefore restores all packages before it switches the repository back.
+/// reverse order, so it restores all packages before it switches the repository back.
 pub fn with_switched_repository(mut steps: Vec<Step>, version: KubernetesVersion) -> Vec<Step> {
     if let Some(first) = steps.iter().position(|step| matches!(step, Step::InstallKubeadm { .. })) {
         steps.insert(first, Step::SwitchRepository { version });

@@ -10,8 +10,8 @@ use liftlock_proto::version::KubernetesVersion;
 
 use crate::core::plan::refusal::Refusal;
 
-/// The name of the gate that checks the strategy for replacing nodes, such as `surge`. The gate
-/// refuses an unsuitable strategy.
+/// The name of the gate that refuses an unsuitable strategy. A strategy, such as `surge`, says how
+/// nodes are upgraded or replaced.
 pub(super) const RULE: &str = "strategy";
 
 /// Whether workers are replaced instead of upgraded.
@@ -24,9 +24,9 @@ pub(super) fn replaces_control_planes(policy: &Policy) -> bool {
     !policy.control_planes.strategy.is_in_place()
 }
 
-/// Returns the refusal for a path on which the workers would skip `version`, although the catalogue
-/// requires a stop there. This happens if the strategy replaces the workers, because they are
-/// replaced only after the last stop.
+/// Returns the refusal for a path that would let the workers skip `version`. The catalogue requires
+/// every node to stop at this version. But a strategy that replaces workers does so only after the
+/// last stop.
 pub(super) fn passes_a_required_stop(version: KubernetesVersion, policy: &Policy) -> Refusal {
     refusal!(
         RULE,

@@ -7,8 +7,8 @@ use liftlock_proto::image::{repository, tag};
 
 use super::{Instruction, run};
 
-/// The tag of an etcd image that contains etcdutl. The images from 3.6.0 to 3.6.4 lack etcdutl.
-/// 3.6.6 is the next image that kubeadm uses.
+/// The tag of an etcd image that contains etcdutl. The images from 3.6.0 to 3.6.4 lack this tool.
+/// The first later release that kubeadm uses is 3.6.6.
 const WITH_ETCDUTL: &str = "3.6.6-0";
 
 /// The place where etcd's tools are found on a node.
@@ -149,8 +149,7 @@ fn skips_revisions(release: EtcdRelease) -> bool {
     }
 }
 
-/// Whether this release's etcd image contains the tool for restoring snapshots. This refers to the
-/// image that Kubernetes publishes.
+/// Whether Kubernetes' image of this etcd release contains the tool for restoring snapshots.
 fn is_whole_image(release: EtcdRelease) -> bool {
     release.minor != 6 || release.patch >= 5
 }

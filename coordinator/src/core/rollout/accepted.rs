@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn resuming_after_a_node_failure_is_refused_with_a_hint_to_retry_the_node() {
+    fn resuming_is_refused_if_a_failed_node_must_be_retried() {
         let start = prepared(&[("cp1", Role::FirstControlPlane), ("w1", Role::Worker)]);
         let refusal = |rollout: &Rollout| rollout.after(&Event::Resumed).unwrap_err().to_string();
         assert!(refusal(&start).contains("it is not paused"));

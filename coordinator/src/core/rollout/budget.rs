@@ -157,8 +157,9 @@ impl Rollout {
         // First roll back the workers whose drain failed. No other node depends on them, so this is
         // safe. All other nodes wait.
         //
-        // One control plane removes Node objects and etcd members. It gets the last lease, because
-        // their machines must first have left the cluster.
+        // Some machines may have to leave the cluster. One control plane then removes their Node
+        // objects and etcd members. That control plane gets the last lease, because the machines
+        // must leave first.
         let ends = |planned: &PlannedNode| planned.part() == Part::End;
         let next = self.quarantined_to_put_back().last();
         let next = next.or_else(|| self.to_put_back().filter(|planned| !ends(planned)).last());
@@ -199,12 +200,12 @@ impl Rollout {
         if due.is_empty() { Err(no_more(&self.away_of_the_pool(first), limit)) } else { Ok(due) }
     }
 
-    /// Finds a node whose retry may go ahead of `planned`. This node must be in the same pool as
-    /// `planned`, but may be in another zone. If other nodes hold leases, it must be in their zone.
+    /// Finds a node to retry before `planned`. The node must be in the same pool as `planned`, but
+    /// may be in another zone. If any nodes hold leases, it must share their zone.
     ///
-    /// Such a node is already unavailable. It counts against the pool's `maxUnavailable`, so it can
-    /// block `planned`. If it also had to wait for `planned`, the rollout would deadlock. Retrying
-    /// it first makes no further node unavailable.
+    /// A node that awaits a retry is already unavailable, so retrying it costs no further
+    /// availability. The node counts against the pool's `maxUnavailable` and can therefore block
+    /// `planned`. If it also waited for `planned`, the rollout would deadlock.
     fn away_elsewhere(&self, planned: &PlannedNode) -> Option<&PlannedNode> {
         let waits = |(other, state): &(&PlannedNode, &NodeState)| {
             matches!(state, NodeState::ToRetry { .. })
@@ -320,11 +321,10 @@ impl Rollout {
             && !self.dismissed.contains(&planned.name)
     }
 
-    /// Returns a reason to halt the rollout if some workers have failed and no other node can get a
-    /// lease. Otherwise returns `None`.
+    /// Returns a reason to halt the rollout, or `None` if there is none. The rollout halts if some
+    /// workers have failed and no other node can get a lease.
     ///
-    /// Considers only the kinds of failure that the failure budget covers. After such a failure,
-    /// the rollout continues as long as other nodes can get leases.
+    /// Only the failures that count against the failure budget are considered.
     pub(super) fn at_the_end_of_the_failure_budget(&self) -> Option<String> {
         let mut failures: Vec<String> =
             self.bearable().map(|(planned, failure)| format!("{}: {failure}", planned.name)).collect();

@@ -15,8 +15,8 @@ use crate::core::rollout::{NodeState, Rollout};
 /// The expected duration of a path.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Durations {
-    /// The expected lease durations for this path. There is one entry for each combination of node
-    /// role and kind of work. An entry is missing if this cluster has not had such a lease yet.
+    /// The expected lease durations for this path, one for each combination of node role and kind
+    /// of work. A combination is omitted if it has never occurred in this cluster.
     pub roles: Vec<RoleDuration>,
     /// The expected duration of the whole path, including all soak times, in milliseconds. The
     /// estimate assumes that each pool runs as many leases at a time as its budget allows. `None`
@@ -94,8 +94,8 @@ pub fn durations<'a>(path: &Path, earlier: impl IntoIterator<Item = &'a Rollout>
     Durations { roles: known, total_ms }
 }
 
-/// Returns the soak time after this plan, in milliseconds. Returns 0 unless the plan moves all pods
-/// to new nodes.
+/// Returns how long the new nodes are observed after this plan (the soak time), in milliseconds.
+/// This time applies only if the plan moves all pods to new nodes. Otherwise returns 0.
 fn new_nodes_ms(plan: &Plan) -> u64 {
     let soak_seconds = plan.policy.workers.soak_seconds.unwrap_or(SOAK_SECONDS);
     if moves_pods_first(plan) { u64::from(soak_seconds).saturating_mul(1000) } else { 0 }

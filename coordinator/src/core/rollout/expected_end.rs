@@ -28,8 +28,8 @@ impl Rollout {
             });
         }
         if self.nodes.iter().any(waits) {
-            // A waiting node's upgrade cannot start before `progressed_at_ms`. That is the last
-            // time the rollout made progress or an operator ran a command, such as `liftlock
+            // A waiting node's upgrade cannot start before `progressed_at_ms`. That is the time of
+            // the rollout's latest progress or of the latest operator command, such as `liftlock
             // resume`.
             end_ms = end_ms.max(progressed_at_ms);
         }

@@ -79,8 +79,8 @@ pub enum Hold {
 }
 
 impl Hold {
-    /// Returns a hold unless a lease that starts now fits into an open maintenance window.
-    /// `lease_ms` is the expected duration of the lease.
+    /// Checks whether a lease can start now and end within the open maintenance window. If not,
+    /// returns the reason to wait. `lease_ms` is the expected duration of the lease.
     pub fn by_windows(conduct: &Conduct, now: Timestamp, lease_ms: u64) -> Option<Self> {
         shut(&conduct.windows, now, duration(lease_ms)).map(Self::Window)
     }

@@ -93,7 +93,7 @@ pub struct Progress {
     /// The hooks that will not be called again, because they have succeeded or the coordinator has
     /// stopped retrying them.
     pub settled: Vec<Target>,
-    /// The rollout may be waiting for a hook. This field records the calls to that hook so far.
+    /// The calls so far to the hook that the rollout is waiting for, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<Run>,
 }

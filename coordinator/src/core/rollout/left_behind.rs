@@ -287,7 +287,7 @@ mod tests {
 
     // Invariant: BACK-3
     #[test]
-    fn aborted_rollout_explains_how_to_clean_up_after_a_removed_node() {
+    fn aborted_rollout_explains_how_to_finish_removing_a_node() {
         let left = replaces_cp2(raised(), raised(), NodeState::Prepared);
         all_said(
             &left,

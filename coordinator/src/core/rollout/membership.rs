@@ -60,21 +60,18 @@ impl Rollout {
         parts().any(|part| part == (Part::Join, true)) && parts().any(|part| part == (Part::End, false))
     }
 
-    /// Whether this node waits for a retry that will move its pods to new machines. Always false
-    /// once the node has started an irreversible step.
+    /// Whether this node is waiting for a retry. Only a node whose pods move to new machines
+    /// counts. Always false once the node has started an irreversible step.
     pub fn goes_on_again(&self, node: &NodeName) -> bool {
         let Some((planned, state @ NodeState::ToRetry { .. })) = self.node(node) else { return false };
         matches!(planned.part(), Part::Empty | Part::Leave) && final_step(planned, state).is_none()
     }
 
     /// Lists the drained nodes that the next plan will remove from the cluster. Returns `None` if
-    /// there are none.
+    /// there are no such nodes, if the current plan is unfinished, or if the next plan has started.
     ///
-    /// The list exists only between two plans: the current plan is complete, and the next plan has
-    /// not started. At any other time, the result is `None`.
-    ///
-    /// If an operator starts a different upgrade instead of the next plan, these nodes stay in the
-    /// cluster and remain cordoned.
+    /// An operator may start a different upgrade instead of the next plan. These nodes then stay in
+    /// the cluster and remain cordoned.
     pub fn nodes_that_wait_emptied(&self) -> Option<String> {
         let waits = matches!(self.phase(), Phase::BetweenStops | Phase::Paused) && self.is_raised();
         let emptied = Membership::of(&self.plan).filter(|_| waits)?.empties;

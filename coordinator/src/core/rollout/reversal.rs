@@ -77,8 +77,8 @@ pub fn point_of_no_return(plan: &Plan) -> PointOfNoReturn {
     }
 }
 
-/// Explains why the cluster cannot be rolled back. Returns `None` unless the point of no return was
-/// passed before this plan started.
+/// If the cluster passed the point of no return before this rollout started, explains why the
+/// cluster cannot be rolled back. Otherwise returns `None`.
 pub fn why_not_the_cluster(plan: &Plan) -> Option<String> {
     (point_of_no_return(plan) == PointOfNoReturn::Behind).then(|| {
         format!(

@@ -106,9 +106,9 @@ pub enum NodeState {
         earlier: Progress,
         /// The purpose of the lease.
         purpose: Purpose,
-        /// The files that kubeadm will overwrite, as they were at the start of the lease. If the
-        /// upgrade would lose a later edit to these files, the agent refuses the upgrade. An empty
-        /// map disables this check.
+        /// Describes the files that kubeadm will overwrite. The description dates from the start of
+        /// the lease. Someone may edit the files afterwards. If such an edit would be lost, the
+        /// agent refuses the upgrade. An empty map disables this check.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         files_before: RewrittenFiles,
     },

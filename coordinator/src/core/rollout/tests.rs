@@ -352,7 +352,7 @@ fn rolled_back_node_cannot_be_retried_during_a_cluster_rollback() {
 }
 
 #[test]
-fn refusal_to_roll_back_a_finished_rollout_suggests_another_command() {
+fn finished_rollout_refuses_a_rollback_and_suggests_another_command() {
     let raised = after(&ready(1), &[granted("n0", 1), ended("n0", 1, None)]);
     let aborted = after(&ready(1), &[Event::Aborted { at_ms: 5 }]);
     for (rollout, command) in [(raised, "`liftlock etcd restore --cluster`"), (aborted, "`liftlock status`")]
@@ -381,7 +381,7 @@ fn failed_rollback_halts_the_rollout_until_an_operator_decides() {
 /// been rolled back. A rollback is also refused if the node was not changed, or while any node
 /// holds a lease.
 #[test]
-fn rollback_is_refused_for_an_unchanged_node_or_in_the_wrong_order_or_during_a_lease() {
+fn invalid_rollback_is_refused_with_a_reason() {
     let failed = failed_in_the_middle();
     for (event, word) in
         [(rollback("n0"), "n1 comes later in the plan"), (rollback("n2"), "nothing was changed")]
@@ -398,7 +398,7 @@ fn rollback_is_refused_for_an_unchanged_node_or_in_the_wrong_order_or_during_a_l
 /// If the rollout is already paused or is being aborted, the refusal of a rollback does not suggest
 /// `liftlock pause`.
 #[test]
-fn error_does_not_suggest_pausing_if_a_rollback_is_refused_in_a_paused_rollout() {
+fn rollback_error_does_not_suggest_pausing_an_already_paused_rollout() {
     let held = after(&ready(2), &[granted("n0", 1)]);
     for (event, words) in [
         (Event::Aborted { at_ms: 9 }, "the rollout to v1.20.2 is being aborted"),

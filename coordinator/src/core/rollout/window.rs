@@ -19,9 +19,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::lists::listed;
 
-/// How many days ahead to search for the next window. Windows repeat weekly, but the search must
-/// cover more than a week. Next week's window can be too short because daylight saving time starts
-/// or ends.
+/// How many days ahead to search for the next window. Windows repeat weekly, but one week is not
+/// enough: a daylight saving time change can make next week's window too short.
 const DAYS_AHEAD: i64 = 16;
 
 /// The time zones that are compiled into this program. They are the same on every machine.
@@ -87,8 +86,8 @@ pub struct Opening {
 pub struct Shut {
     /// How long the upgrade of the next node is expected to take.
     pub takes: SignedDuration,
-    /// The maintenance window that is open now but closes too early for the next node's upgrade.
-    /// `None` if no window is open now. Also `None` whenever `next` is `None`.
+    /// The current maintenance window, which closes too early for the next node's upgrade. `None`
+    /// if no window is open, or if the field `next` is `None`.
     pub ending: Option<Opening>,
     /// The next maintenance window with enough time for the next node's upgrade. `None` if no
     /// window is long enough.

@@ -119,7 +119,7 @@ fn rollout_halts_if_the_certificate_of_a_lease_holder_is_revoked() {
 
 // Invariant: BACK-4, CRASH-8
 #[test]
-fn rollback_can_be_aborted_only_after_the_next_agent_has_been_disconnected_for_a_minute() {
+fn rollback_can_be_aborted_once_the_next_node_has_been_disconnected_for_a_minute() {
     let (coordinator, mut agents) = prepared(Coordinator::with_clock(&Watch::at("2026-01-01T03:00:00Z")));
     agents[0].ends(&coordinator, 1, "");
     agents[1].ends(&coordinator, 2, "kubeadm failed");

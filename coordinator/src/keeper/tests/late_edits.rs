@@ -51,7 +51,7 @@ fn operator_can_allow_an_upgrade_to_overwrite_a_changed_setting() {
 // Invariant: HOLD-7
 /// The node keeps waiting even after a restart of the coordinator.
 #[test]
-fn edit_during_a_rollout_makes_the_node_wait_until_the_edit_is_undone() {
+fn node_waits_while_its_upgrade_would_overwrite_a_new_manual_setting() {
     let (coordinator, mut agents) = reporting();
     report_file(&coordinator, &agents, &["maxPods=250"]);
     assert_eq!(agents[0].grants(), []);
@@ -86,8 +86,8 @@ fn lease_waits_until_the_worker_reports_which_files_kubeadm_would_overwrite() {
 }
 
 // Invariant: HOLD-7
-/// A lease includes the worker's latest report about the files that kubeadm will overwrite. If the
-/// worker sends no new report, the keeper uses the previous report.
+/// A lease includes the worker's latest report about the files that kubeadm will overwrite. If no
+/// new report arrives, the coordinator uses the previous report.
 #[test]
 fn coordinator_waits_at_most_a_minute_for_new_facts_from_a_worker() {
     let (coordinator, mut agents) = reporting();
@@ -123,7 +123,7 @@ fn coordinator_warns_in_advance_if_an_upgrade_would_lose_a_custom_setting() {
 }
 
 #[test]
-fn each_rollout_gives_its_own_warning_about_an_edited_setting() {
+fn second_rollout_warns_again_about_the_same_edited_setting() {
     let (coordinator, agents) = reporting();
     report_file(&coordinator, &agents[2..3], &["maxPods=250"]);
     coordinator.order(&Order::Abort);

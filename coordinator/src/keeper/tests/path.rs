@@ -173,9 +173,8 @@ impl Journey {
     }
 }
 
-/// After this many periodic checks, the time limit for starting the next stop has passed, and the
-/// keeper has halted the path. The checks take time because every read advances the test's clock by
-/// a second.
+/// The number of periodic checks after which a path halts if its next stop has not started. Time
+/// passes during the checks, because the test's clock advances by one second whenever it is read.
 pub(super) const TOO_LONG: usize = 400;
 
 #[test]
@@ -293,7 +292,7 @@ fn pause_and_abort_also_work_between_two_stops() {
 }
 
 #[test]
-fn abort_at_the_last_node_of_a_stop_cancels_the_later_stops() {
+fn aborting_during_the_last_node_upgrade_of_a_stop_cancels_all_later_stops() {
     let Journey { coordinator, mut agents, .. } = Journey::new();
     coordinator.apply();
     for agent in agents.values() {
@@ -313,7 +312,7 @@ fn abort_at_the_last_node_of_a_stop_cancels_the_later_stops() {
 // Invariant: PATH-3
 /// Despite the crash, every node must be upgraded exactly once at each stop.
 #[test]
-fn multi_stop_upgrade_completes_no_matter_when_the_coordinator_crashes() {
+fn multi_stop_upgrade_survives_a_coordinator_crash_at_any_point() {
     for commits in 0.. {
         let mut journey = Journey::new();
         journey.coordinator.apply();

@@ -47,8 +47,8 @@ pub(crate) use nodes::nodes;
 use object::Object;
 use status::{Acceptance, Status};
 
-/// The coordinator tells operators about an outage of the API server only after this time.
-/// Upgrading the API server causes a shorter outage, which is not reported.
+/// How long the API server must be unreachable before the coordinator tells operators. An upgrade
+/// of the API server causes a shorter outage, which is not reported.
 const PATIENCE: Duration = Duration::from_mins(2);
 
 /// If the API server refuses an object's status, or another program changes the status, the
@@ -199,8 +199,8 @@ impl ResourceFollower {
         }
         if let Some(plan) = self.keeper.unfinished() {
             let waits = format!("the rollout of plan {plan} has not ended yet");
-            // If the active rollout belongs to this `UpgradePlan` object, apply the object's
-            // changes to the rollout at once.
+            // The active rollout may belong to this `UpgradePlan` object. If so, edits to the
+            // object take effect immediately.
             if self.keeper.rollout_of(&object.uid).is_some_and(|rollout| rollout.ended_at_ms == 0) {
                 return match attempt::edit(&self.keeper, &followed, document, hash).await {
                     Ok(()) => Acceptance::Begun,
@@ -244,9 +244,8 @@ impl ResourceFollower {
         if elsewhere && object.before.ended() {
             return None;
         }
-        // The object's spec may have changed since the rollout started. The rollout's result does
-        // not apply to the new spec. So in that case, the status shows the rollout only until it
-        // ends.
+        // If the object's spec has changed since the rollout started, the rollout's result does not
+        // apply to the new spec. The status then shows the rollout only while it is in progress.
         let rollout = self.keeper.rollout_of(&object.uid);
         let rollout = rollout.filter(|rollout| *acceptance == Acceptance::Begun || rollout.ended_at_ms == 0);
         let now_ms = self.clock.unix_ms();

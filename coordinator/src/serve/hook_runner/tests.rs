@@ -238,7 +238,7 @@ async fn hook_error_never_shows_the_secret_part_of_the_url() {
 }
 
 #[test]
-fn hook_environment_says_that_the_node_is_leaving_the_cluster() {
+fn environment_variable_tells_a_hook_that_the_node_is_leaving_the_cluster() {
     let mut order = before_w1(by_name());
     let of = |order: &HookOrder| {
         variables(order).into_iter().find(|(name, _)| *name == "LIFTLOCK_PART").map(|(_, part)| part)
@@ -292,7 +292,7 @@ async fn hook_is_not_called_if_the_configuration_no_longer_allows_its_url() {
 
 // Invariant: HOOK-6
 #[tokio::test]
-async fn hook_commands_run_in_a_separate_service_if_its_socket_is_configured() {
+async fn configuring_a_hook_socket_makes_hooks_run_in_a_separate_service() {
     let folder = tempfile::tempdir().unwrap();
     let (socket, ran) = (folder.path().join("socket"), folder.path().join("ran"));
     let script = format!("touch {}; echo \"no, $LIFTLOCK_NODE\"; exit 3", ran.display());

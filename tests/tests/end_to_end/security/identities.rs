@@ -144,7 +144,7 @@ async fn coordinator_ca_can_be_rotated_during_an_upgrade() {
 
 // Invariant: ACCESS-11
 #[tokio::test]
-async fn agents_reconnect_after_a_ca_rotation_is_undone_by_restoring_a_backup() {
+async fn agents_can_reconnect_if_a_restored_backup_has_the_previous_ca() {
     let mut fleet = Fleet::start(&Shape::new(1, 1)).await.unwrap();
     let (state, saved) = (format!("--state-dir={}", fleet.coordinator_state()), fleet.folder().join("saved"));
     run(&fleet, &["backup", "--output", saved.as_str(), &state]).await;

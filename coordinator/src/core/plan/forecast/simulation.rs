@@ -443,8 +443,8 @@ fn forbidden(group: &PodGroup, policy: &Policy) -> Option<Forbidden> {
     }
 }
 
-/// Counts one more pod of `group` as affected by the problem `what`. The counts are in the list
-/// `met`, with one entry per workload and kind of problem. A missing entry is added.
+/// Records that the problem `what` affects one more pod of `group`. The list `met` holds one pod
+/// count for each workload and kind of problem.
 fn tell(met: &mut Vec<Met>, group: &PodGroup, what: What) {
     let same = |(workload, _, known): &&mut Met| {
         *workload == group.workload && discriminant(known) == discriminant(&what)

@@ -302,7 +302,7 @@ fn forecast_reports_downtime_if_a_drain_evicts_all_pods_of_a_workload_at_once() 
 }
 
 #[test]
-fn forecast_predicts_a_refused_drain_if_the_policy_forbids_a_deletion() {
+fn forecast_reports_pods_that_the_drain_is_not_allowed_to_delete() {
     let lone = PodGroup { workload: "Pod default/debug".to_owned(), controlled: false, ..shop(&["w2"]) };
     let scratch = PodGroup { empty_dir: true, ..shop(&["w1", "w2"]) };
     let workloads = on_two_workers(Vec::new(), vec![lone, scratch]);

@@ -81,8 +81,8 @@ pub(super) static VERSION_NOT_OFFERED: Gate = Gate {
         node.object().filter(|_| situation.raises(node))?;
         let agent = node.agent().filter(|agent| agent.connected && !agent.offered.contains(&target))?;
         let offered = listed_if_any(&agent.offered).unwrap_or_else(|| "nothing".to_owned());
-        // Add the agent's errors to the message. They may show that the version seems to be missing
-        // only because a repository could not be read.
+        // Add the agent's errors to the message. They may reveal the real cause, such as an
+        // unreadable repository.
         let errors =
             if agent.errors.is_empty() { String::new() } else { format!("; {}", agent.errors.join("; ")) };
         Some(Finding::closed(format!(

@@ -206,8 +206,8 @@ pub(in crate::core::plan) fn has_external_etcd(cluster: &ControlPlaneReport) -> 
     cluster.etcd_members == 0 && unasked(cluster).is_none()
 }
 
-/// Checks the state of the etcd members with the closure `problem`. The closure describes what is
-/// wrong, if anything. If the state is unknown, returns a finding that `what` could not be checked.
+/// Checks the state of the etcd members. The closure `problem` describes what is wrong, if
+/// anything. If the state is unknown, the finding says that `what` could not be checked.
 ///
 /// Returns `None` for an external etcd, because the gate `external-etcd` already refuses such a
 /// cluster.

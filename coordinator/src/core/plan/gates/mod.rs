@@ -155,9 +155,9 @@ impl Finding {
         Self { node: Some(node.clone()), ..self }
     }
 
-    /// Returns a finding if `fact` shows a problem or is unknown. The function `problem` returns
-    /// what is wrong with a known fact. An unknown fact is reported as "it is unknown {what}" (see
-    /// [`Finding::unknown`]).
+    /// Returns a finding if `fact` is unknown or shows a problem. For a known fact, the callback
+    /// `problem` says what is wrong. For an unknown fact, the finding reads "it is unknown {what}"
+    /// (see [`Finding::unknown`]).
     fn of<T>(what: &str, fact: &Fact<T>, problem: impl FnOnce(&T) -> Option<String>) -> Option<Self> {
         match fact {
             Ok(fact) => problem(fact).map(Self::closed),
@@ -167,10 +167,10 @@ impl Finding {
 }
 
 impl Candidate<'_> {
-    /// Checks a fact about this node. The function `problem` returns what is wrong with the fact.
+    /// Checks a fact about this node. The closure `problem` returns what is wrong with the fact.
     ///
-    /// The argument `what` describes the fact. An unknown fact is reported as "it is unknown {what}
-    /// on {node}" (see [`Finding::of`]).
+    /// `what` describes the fact, for example "whether there is swap". If the fact is unknown,
+    /// [`Finding::of`] uses `what` in its message.
     fn check<T>(
         &self,
         what: &str,
@@ -181,8 +181,8 @@ impl Candidate<'_> {
     }
 }
 
-/// Maps an error to the first gate that could not be checked because of it. If a later gate has the
-/// same error, its message only refers to the first gate.
+/// An error can prevent the check of several gates. This type maps each such error to the first
+/// affected gate. The later gates refer to that gate instead of repeating the error.
 pub type Causes = BTreeMap<String, &'static str>;
 
 /// The possible results of a gate, the best first.
@@ -308,10 +308,9 @@ impl Gate {
     /// Turns this gate's findings into refusals, even if the operator has accepted the findings.
     /// Nodes with the same problem share one refusal.
     ///
-    /// One problem can make several gates impossible to check. Only the first of these gates
-    /// explains the problem. The refusals of the later gates refer to the first gate. For an
-    /// unreadable file, the later refusals are left out: the gate `unreadable-file` already tells
-    /// the operator to repair the file.
+    /// One problem can prevent several gates from being checked. The first of these gates explains
+    /// the problem, and the later gates refer to it. If the problem is an unreadable file, only the
+    /// gate `unreadable-file` reports it.
     pub fn refusals(&self, situation: &Situation<'_>, policy: &Policy, causes: &mut Causes) -> Vec<Refusal> {
         let findings = self.findings(situation, policy).into_iter();
         let findings = findings.filter(|finding| !self.awaits_repair(finding, causes));
@@ -330,9 +329,9 @@ impl Gate {
                 message = format!("{message}; to accept this, use --accept {}", self.name);
             }
             let refusal = Refusal { rule: self.name, message, acceptable };
-            // If this refusal explains why a fact is unknown, record the gate's name. Later
-            // refusals with the same cause can then refer to this gate. Skip accepted refusals,
-            // because the plan does not show them.
+            // If this refusal explains why a fact is unknown, record the gate's name. Later gates
+            // can then refer to this gate instead of repeating the explanation. Skip accepted
+            // refusals, because the plan does not show them.
             if let Some(cause) = unread.filter(|_| !refusal.is_accepted(policy)) {
                 causes.entry(cause).or_insert(self.name);
             }
@@ -358,8 +357,8 @@ impl Gate {
         }
     }
 
-    /// Like [`Self::refusals`], but for use when no report about the cluster is available. Returns
-    /// an empty list if the gate needs such a report.
+    /// Like [`Self::refusals`], but works without a report about the cluster. Returns an empty list
+    /// if the gate needs such a report.
     pub fn on_machines(
         &self,
         situation: &Situation<'_>,

@@ -209,7 +209,7 @@ fn error_that_affects_several_gates_is_reported_once() {
 
 // Invariant: NODE-6
 #[test]
-fn unreadable_file_closes_only_one_gate_which_cannot_be_accepted() {
+fn unreadable_file_causes_a_single_refusal_that_cannot_be_overridden() {
     const WHY: &str = "/var/lib/kubelet/config.yaml: it is UTF-16 text; save it as UTF-8";
     let mut report = cluster_at(30);
     let agent = report.agent_mut("w1");
@@ -257,7 +257,7 @@ fn nodes_that_cannot_install_the_target_version_are_listed_in_one_refusal() {
 }
 
 #[test]
-fn version_not_offered_error_says_which_repository_to_add() {
+fn refusal_suggests_a_repository_if_the_target_version_is_unavailable() {
     let (mut report, mut target) = (cluster_at(30), version(31));
     target.patch = 9;
     let refusals = make_plan(&report, target, &Policy::default()).unwrap_err();
@@ -425,7 +425,7 @@ fn no_worker_is_upgraded_during_a_rolling_update_of_kube_proxy() {
 }
 
 #[test]
-fn operator_must_accept_a_gate_if_all_control_planes_are_in_one_zone() {
+fn gate_is_closed_if_all_control_planes_are_in_one_zone() {
     let mut report = cluster_at(30);
     for node in ["cp1", "cp2", "cp3"] {
         report.object_mut(node).zone = Some("a".to_owned());
@@ -509,7 +509,7 @@ fn upgrade_is_refused_if_the_cluster_uses_a_setting_that_the_next_version_remove
 }
 
 #[test]
-fn refusal_of_an_api_server_flag_says_which_values_are_allowed() {
+fn planner_shows_the_allowed_values_when_it_refuses_an_api_server_flag() {
     let mut report = cluster_at(19);
     set_arguments(
         &mut report,
@@ -607,7 +607,7 @@ fn manifest_edit_blocks_the_upgrade_only_if_the_edit_would_be_lost() {
 }
 
 #[test]
-fn same_kube_proxy_edit_on_three_control_planes_is_refused_only_once() {
+fn kube_proxy_edit_causes_one_refusal_even_if_three_control_planes_report_it() {
     let words = ["env[HTTPS_PROXY]=http://proxy:3128", "would become nothing", "add-on"];
     needs_consent(30, "drift", &words, |report| {
         let file = "DaemonSet kube-system/kube-proxy";

@@ -203,7 +203,7 @@ fn message_says_how_the_new_plan_differs_from_the_applied_plan() {
 }
 
 #[test]
-fn deleting_a_node_does_not_count_as_changing_the_plan_of_a_later_stop() {
+fn later_stop_counts_as_unchanged_after_a_node_is_deleted() {
     let ahead = Stop::of(&path(&report(3, 3, minor(19, 7)), minor(20, 7)).first);
     let without_w3 = path(&report(3, 2, minor(19, 7)), minor(20, 7)).first;
     let gone = |node: &str| BTreeSet::from([name(node)]);
@@ -406,7 +406,7 @@ fn plan_is_refused_if_any_stop_removes_a_flag_or_api_that_is_in_use() {
 
 // Invariant: PATH-2
 #[test]
-fn plan_is_refused_if_a_skipped_version_removes_a_workers_feature_gate() {
+fn plan_is_refused_if_a_skipped_version_removes_a_feature_gate_that_is_in_use() {
     let mut report = report(3, 2, minor(29, 7));
     let gate =
         Setting { name: "KubeletPodResources".to_owned(), file: "/var/lib/kubelet/config.yaml".to_owned() };

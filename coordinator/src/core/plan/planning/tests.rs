@@ -80,7 +80,7 @@ fn hash_of_a_plan_depends_on_the_cluster_and_the_policy() {
 }
 
 #[test]
-fn planner_refuses_skipped_minors_downgrades_and_unavailable_versions() {
+fn planner_refuses_invalid_target_versions() {
     let report = report(3, 2);
     assert_eq!(refused(&report, version(21)), ["skipped-minor"]);
     assert!(refused(&report, KubernetesVersion::new(1, 19, 6)).contains(&"downgrade"));
@@ -204,7 +204,7 @@ fn node_problem_is_reported_even_without_facts_about_the_cluster() {
 }
 
 #[test]
-fn refusal_blames_the_unreachable_api_server_if_the_agent_is_connected() {
+fn refusal_shows_the_error_if_a_connected_agent_cannot_reach_the_api_server() {
     let mut report = report(3, 2);
     report.cluster = None;
     let why = "cannot list the Nodes (https://10.0.0.1:6443): no answer within 15s";

@@ -311,9 +311,9 @@ pub fn closed_before(
     if closed.is_some() {
         return closed;
     }
-    // An operator may have confirmed that a machine is off. If its agent is connected, the machine
-    // still runs, so wait. Skip this check for a node that has its own lease for leaving the
-    // cluster. The steps of this lease prove that the node has left.
+    // An operator may have confirmed that a machine is off. But if its agent is connected, the
+    // machine is still running, so wait. Skip nodes that leave the cluster under their own lease.
+    // The steps of that lease prove that the node has left.
     let back = |old: &&NodeName| {
         plan.nodes.iter().all(|node| node.name != **old)
             && report.agent(old).is_some_and(|agent| agent.connected && !agent.not_joined)
@@ -374,11 +374,11 @@ fn servers_closed(report: &ClusterReport, planned: &PlannedNode, membership: &Me
     })
 }
 
-/// Checks whether every newly joined machine can take over pods from `planned`. That node is about
-/// to be drained. If a machine cannot take over pods, returns the reason.
+/// Checks that every new machine can take over pods from the node `planned`. Returns the reason if
+/// a machine cannot.
 ///
-/// When a failed node is retried, only this check runs. The other checks of [`closed_before`] are
-/// skipped, because they could report problems that the failed node itself causes.
+/// Before the retry of a failed node, only this check runs. The other checks of [`closed_before`]
+/// could report problems caused by the failed node itself.
 pub fn closed_again(
     report: &ClusterReport,
     planned: &PlannedNode,

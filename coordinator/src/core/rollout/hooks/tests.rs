@@ -210,7 +210,7 @@ fn only_the_host_of_a_hook_url_is_shown() {
 }
 
 #[test]
-fn hook_trigger_point_round_trips_through_a_string() {
+fn hook_trigger_survives_conversion_to_a_string_and_back() {
     let moments = [
         Moment::BeforePlan,
         Moment::AfterPlan,

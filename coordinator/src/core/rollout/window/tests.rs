@@ -73,7 +73,7 @@ fn upgrade_of_a_node_starts_only_if_it_can_end_inside_the_window() {
 
 // Invariant: HOLD-4
 #[test]
-fn maintenance_window_shrinks_if_it_starts_or_ends_in_a_skipped_or_repeated_hour() {
+fn window_shrinks_if_a_clock_change_skips_or_repeats_its_start_or_end_time() {
     // Berlin's clocks skip the hour from 02:00 to 03:00 on 2026-03-29, and show this hour twice on
     // 2026-10-25.
     let (spring, autumn) = ("2026-03-28T00:00:00Z", "2026-10-24T00:00:00Z");
@@ -94,7 +94,7 @@ fn maintenance_window_shrinks_if_it_starts_or_ends_in_a_skipped_or_repeated_hour
 }
 
 #[test]
-fn invalid_day_time_or_zone_is_refused_with_a_valid_example() {
+fn error_for_an_invalid_maintenance_window_shows_a_valid_example() {
     for text in ["", "22", "24:00", "22:60", "9:00", "22:00:00", "-1:00", "+2:00", "aa:bb"] {
         let error = TimeOfDay::try_from(text.to_owned()).unwrap_err().to_string();
         assert!(error.contains(&format!("\"{text}\"")) && error.contains("such as 22:00"), "{error}");

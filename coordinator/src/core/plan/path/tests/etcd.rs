@@ -82,7 +82,7 @@ fn path_is_refused_for_a_cluster_with_external_etcd() {
 
 /// An old agent does not report whether etcd's version is pinned.
 #[test]
-fn etcd_upgrade_is_refused_if_it_is_unknown_whether_etcd_is_pinned() {
+fn etcd_upgrade_is_refused_if_the_agent_does_not_report_whether_etcd_is_pinned() {
     let mut report = with_etcd(minor(33, 7), "3.5.24");
     report.report_mut().findings.etcd_pin = Err(crate::core::cluster::UNSAID.to_owned());
     let against = refusals(&report, minor(34, 2));

@@ -58,7 +58,7 @@ fn workers_are_replaced_after_the_control_planes_are_upgraded() {
 }
 
 #[test]
-fn replaced_worker_rejoins_to_replace_the_next_worker() {
+fn machine_of_a_replaced_worker_is_reused_for_the_next_worker() {
     let path = path(&report(&["n1"]), 31, surge()).unwrap();
     assert_eq!(way(&path)[1..], ["n1 takes the place of w1", "w1 takes the place of w2"]);
 }
@@ -132,7 +132,7 @@ fn blue_green_strategy_skips_the_snapshot_if_etcd_is_external() {
 }
 
 #[test]
-fn refusal_says_what_a_surge_or_blue_green_upgrade_needs() {
+fn refusal_explains_an_unmet_requirement_of_surge_or_blue_green() {
     let mut without = report(&["n1"]);
     without.agent_mut("n1").offered.clear();
     let mut silent = report(&["n1"]);

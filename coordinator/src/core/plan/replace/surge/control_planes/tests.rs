@@ -41,7 +41,7 @@ fn control_planes_are_replaced_one_at_a_time_after_the_upgrade() {
 /// are not in this list are replaced. If the coordinator runs on one of them, that control plane is
 /// replaced last.
 #[test]
-fn policy_lists_the_control_planes_to_keep() {
+fn policy_determines_which_control_planes_are_kept() {
     let mut report = report(&["n1", "n2"]);
     report.coordinator_on = [name("cp1")].into();
     let way = |nodes: &[&str]| way(&path(&report, &policy(nodes)).unwrap())[1..].to_vec();
