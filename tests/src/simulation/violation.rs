@@ -56,8 +56,8 @@ pub enum Law {
     TokensRise,
     /// The coordinator sends a lease that it has never stored.
     LeaseDurable,
-    /// A node is changed under an old lease, although a newer lease is already in use. Exception:
-    /// the two leases belong to workers that may be upgraded in parallel.
+    /// A node is changed under an old lease after any node was changed under a newer lease.
+    /// Exception: the two leases belong to workers that may be upgraded in parallel.
     StaleLease,
     /// A node is changed under an expired lease.
     LapsedLease,

@@ -57,7 +57,8 @@ pub struct Kubelet {
     /// The time at which this kubelet will stop the containers of the previous kubelet. This field
     /// is set only after the kubelet's minor version has changed.
     ///
-    /// The `u32` counts the kubelet's starts so far. If the kubelet restarts, a new time is chosen.
+    /// The `u32` is the kubelet's start count from when this time was chosen. If the kubelet
+    /// restarts, a new time is chosen.
     looks_at: Option<(u32, Instant)>,
 }
 
