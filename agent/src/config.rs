@@ -30,7 +30,7 @@ use crate::signing::Signing;
 /// The default configuration file.
 pub const DEFAULT_FILE: &str = "/etc/liftlock/agent.toml";
 
-/// The default file for a join token. The path is relative to the node's root folder.
+/// The default file for a join token. The agent resolves this path under the node's root folder.
 const TOKEN_FILE: &str = "/etc/liftlock/join-token";
 
 /// The default folder for the agent's state. The agent resolves this path under the node's root

@@ -14,8 +14,8 @@ pub const CERTIFICATES: &str = "/etc/kubernetes/pki";
 const ETCD_DATA: &str = "/var/lib/etcd";
 
 /// The static pods whose flags reveal kubeadm's certificate folder. Each entry is a pod name, a
-/// flag, and the certificate's file name. kubeadm replaces manifests one at a time, so at least one
-/// of these two manifests always exists.
+/// flag, and the certificate's file name. kubeadm replaces manifests one at a time. So a control
+/// plane has at least one of these two manifests, even during an upgrade.
 const WITNESSES: [(&str, &str, &str); 2] = [
     ("kube-apiserver", "kubelet-client-certificate", "apiserver-kubelet-client.crt"),
     ("kube-controller-manager", "root-ca-file", "ca.crt"),

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn pruning_removes_unfinished_backups_before_complete_backups() {
+    fn pruning_keeps_the_newest_complete_backup() {
         assert_eq!(left(&[(9, true), (5, false), (1, false)], limits(Some(1), Some(2), Some(0)), false), [9]);
         assert_eq!(left(&[(9, false), (5, true), (1, true)], limits(Some(2), None, None), false), [5, 1]);
         assert_eq!(left(&[(9, false), (5, false)], limits(Some(1), Some(2), Some(0)), false), [9, 5]);

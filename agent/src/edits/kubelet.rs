@@ -43,7 +43,7 @@ pub(super) fn changed(earlier: &Value, node: &Value) -> Value {
     Value::Object(settings)
 }
 
-/// Returns this node's own kubelet settings: those that differ from the cluster-wide configuration.
+/// Returns this node's own kubelet settings: those that the cluster's configuration does not set.
 pub(super) fn own_settings(cluster: &Value, node: &Value) -> Value {
     Value::Object(own(cluster, node, "", &mut Vec::new()))
 }

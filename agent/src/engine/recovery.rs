@@ -270,9 +270,9 @@ impl Journals {
 
 /// Whether the journal of a plan's first lease is lost. The argument is the plan's newest journal.
 ///
-/// The first journal counts as lost if the step `back-up-node` found a backup without a journal
-/// entry. An earlier lease must have made this backup, and may have run other steps too. A rollback
-/// has to undo those steps.
+/// The first journal counts as lost if the step `back-up-node` found a backup, but no journal
+/// records that this backup was made. An earlier lease must have made it, and may have run other
+/// steps too. A rollback has to undo those steps.
 fn lacks_first_lease(Reading { header, state, .. }: &Reading) -> bool {
     header.steps.iter().enumerate().any(|(index, step)| {
         matches!(step, Step::BackUpNode { .. })

@@ -89,8 +89,8 @@ impl Lease {
         }
     }
 
-    /// Ends the lease at once, because the coordinator refused to renew it, or because the agent
-    /// has seen a higher fencing token.
+    /// Ends the lease at once, because the coordinator has revoked it, or because the agent has
+    /// seen a higher fencing token.
     pub fn lose(&self, why: &str) {
         *lock(&self.state) = State::Lost { why: why.to_owned() };
     }

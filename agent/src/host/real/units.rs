@@ -261,8 +261,8 @@ impl Units {
         }
     }
 
-    /// Starts to record a command's output in a file on the node. If recording fails, the command
-    /// still runs.
+    /// Starts to record the output of a step's command in a file on the node. If recording fails,
+    /// the command still runs.
     ///
     /// The argument `there` describes the command's systemd unit. It holds the state that the agent
     /// saw when it first queried the unit.
