@@ -292,7 +292,7 @@ async fn hook_is_not_called_if_the_configuration_no_longer_allows_its_url() {
 
 // Invariant: HOOK-6
 #[tokio::test]
-async fn configuring_a_hook_socket_makes_hooks_run_in_a_separate_service() {
+async fn hook_commands_run_in_a_separate_service_if_a_hook_socket_is_configured() {
     let folder = tempfile::tempdir().unwrap();
     let (socket, ran) = (folder.path().join("socket"), folder.path().join("ran"));
     let script = format!("touch {}; echo \"no, $LIFTLOCK_NODE\"; exit 3", ran.display());
