@@ -25,8 +25,8 @@ pub(super) fn replaces_control_planes(policy: &Policy) -> bool {
 }
 
 /// Returns the refusal for a path that would let the workers skip `version`. The catalogue requires
-/// every node to stop at this version. But a strategy that replaces workers does so only after the
-/// last stop.
+/// every node to stop at this version. But some strategies replace the workers with new machines,
+/// and this happens only after the last stop.
 pub(super) fn passes_a_required_stop(version: KubernetesVersion, policy: &Policy) -> Refusal {
     refusal!(
         RULE,

@@ -154,8 +154,8 @@ impl Rollout {
         if let Some((planned, lease)) = self.leased().next() {
             return Err(format!("node {} holds lease {}", planned.name, lease.token).into());
         }
-        // First roll back the workers whose drain failed. No other node depends on them, so this is
-        // safe. All other nodes wait.
+        // First roll back the workers that could not be drained. No other node depends on them, so
+        // this is safe. All other nodes wait.
         //
         // Some machines may have to leave the cluster. One control plane then removes their Node
         // objects and etcd members. That control plane gets the last lease, because the machines

@@ -39,8 +39,8 @@ pub struct RoleDuration {
 }
 
 /// The assumed duration of a lease in milliseconds, not counting the drain. It is used until a node
-/// with the same role has been upgraded. The value is deliberately longer than any observed lease,
-/// so that no upgrade starts with too little time left in the maintenance window.
+/// with the same role has been upgraded. The value is deliberately longer than any observed lease.
+/// This keeps the first node's upgrade from starting in a maintenance window that is too short.
 const ASSUMED_MS: u64 = 30 * 60 * 1000;
 
 /// How long the next lease of a node is expected to take, for each node role.

@@ -182,7 +182,8 @@ impl Candidate<'_> {
 }
 
 /// An error can prevent the check of several gates. This type maps each such error to the first
-/// affected gate. The later gates refer to that gate instead of repeating the error.
+/// gate that reported it in a refusal. The later gates refer to that gate instead of repeating the
+/// error.
 pub type Causes = BTreeMap<String, &'static str>;
 
 /// The possible results of a gate, the best first.

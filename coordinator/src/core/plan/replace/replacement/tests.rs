@@ -47,8 +47,8 @@ fn closed(report: &ClusterReport, plan: &Plan, at: usize) -> Option<String> {
     closed_before(report, plan, &plan.nodes[at], &Membership::of(plan).unwrap())
 }
 
-/// Lists the steps in `plan` that are needed to add or remove a node. Each entry has the form `n1:
-/// kubeadm-join`.
+/// Lists the steps in `plan` that are needed to add or remove a node. Each entry names the node and
+/// the step, such as `n1: kubeadm-join`.
 fn changes(plan: &Plan) -> Vec<String> {
     let all = plan.nodes.iter().flat_map(|node| node.steps.iter().map(move |step| (node, step)));
     let changes =
