@@ -6,8 +6,8 @@ use serde_saphyr::{DuplicateKeyPolicy, Error};
 
 use crate::host::{HostError, HostResult};
 
-/// Parses YAML from a file or from a Kubernetes object. Error messages call the source `what`, for
-/// example an absolute path or `the ConfigMap kubelet-config`.
+/// Parses YAML from a file or from a Kubernetes object. `what` names the source in error messages,
+/// for example an absolute path or `the ConfigMap kubelet-config`.
 ///
 /// # Errors
 ///

@@ -53,8 +53,8 @@ pub(super) async fn patches(cx: &Context, backup: &Backup) -> Result<Option<Utf8
                     files.create_dir(&cx.permit()?, &folder, 0o700).await?;
                     files.write(&cx.permit()?, &target, patch.content().as_bytes(), 0o600).await?;
                 }
-                // An earlier attempt may have written this patch for a manual edit. The operator
-                // has undone the edit since then, so remove the patch file.
+                // No edit needs this patch now, so remove its file. An earlier attempt may have
+                // written the file for an edit that the operator has since undone.
                 None => files.remove_file(&cx.permit()?, &target).await?,
             }
         }

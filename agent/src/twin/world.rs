@@ -29,10 +29,10 @@ const REMOVED_POD: Duration = Duration::from_secs(4);
 /// mirror pod, but the API server cannot delete it while etcd is down. The kubelet gives up after
 /// this time.
 const MIRROR_POD: Duration = Duration::from_secs(34);
-/// The delay before the kubelet starts a new controller-manager or scheduler. The kubelet first
-/// waits for the old container to stop, and polls its state only periodically. With a real kubelet,
-/// the delay is 10 to 15 s. The simulated delay is shorter, because it occurs thousands of times in
-/// the tests.
+/// The delay before the kubelet starts a new controller-manager or scheduler. The kubelet polls
+/// until the old container has stopped. That container still runs at the first check, so the new
+/// one starts at the second check. With a real kubelet, the delay is 10 to 15 s. The simulated
+/// delay is shorter, because it occurs thousands of times in the tests.
 const SECOND_CHECK: Duration = Duration::from_secs(5);
 /// How long the mirror pod of a new API server stays in the phase `Pending`. The phase changes only
 /// after the kubelet has re-established its watch on pods. A real kubelet needs 20 to 45 s for

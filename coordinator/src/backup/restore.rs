@@ -91,7 +91,8 @@ impl Authorities {
     ///
     /// The folder `present` holds the CAs from before the restore. If the backup also contains the
     /// active CA of `present`, that CA stays active. The next CA then comes from `present`, or from
-    /// the backup if `present` has none. This way, a restore does not undo a CA rotation.
+    /// the backup if `present` has none. In this case, the restore keeps the progress that a CA
+    /// rotation has made since the backup.
     fn choose(backup: &Backup, present: &Path, clock: &dyn Clock) -> Result<Self, FileError> {
         let (in_use, present_next) = (ca_fingerprint(present)?, rotation::intact_next_ca(present, clock)?);
         let used = [in_use.clone(), present_next.as_ref().and_then(KeyAndCertificate::fingerprint)];

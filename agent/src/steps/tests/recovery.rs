@@ -183,7 +183,7 @@ fn missing_manifest_is_restored_even_if_its_static_pod_never_stops() {
 }
 
 #[test]
-fn error_says_which_manifest_is_missing_if_there_is_no_backup() {
+fn error_names_the_static_pod_that_has_no_manifest_and_no_backup() {
     let mut leased = first();
     leased.meddle(|machine| machine.disk.remove("/etc/kubernetes/manifests/kube-scheduler.yaml".into()));
     leased.twin.world().change("cp2", |machine| {
