@@ -67,8 +67,8 @@ impl Keeper {
         }
         if changed.is_empty() {
             // The document changes nothing. If an operator submitted it by hand, report success. If
-            // the coordinator watches the document, return an error. After an error, the
-            // coordinator checks the document again when the rollout has ended.
+            // the coordinator watches the document, return an error. The document then does not
+            // count as handled, so the coordinator checks it again when the rollout has ended.
             if acted_on.is_none() {
                 return Ok(());
             }

@@ -1,7 +1,7 @@
 //! Manages the taint on nodes that are not upgraded yet. Whenever the set of these nodes may have
 //! changed, the coordinator orders one control plane to update the taint. The coordinator repeats
-//! the order until the update is confirmed, even after the rollout has ended. The delay between
-//! attempts grows after each failure.
+//! the order until the update is confirmed, even after the rollout has ended. Each order says how
+//! long the agent must wait before the update. This delay grows after each failure.
 //!
 //! The taint is only a hint for the scheduler. So the next node's upgrade waits only for the first
 //! answer to the order, and at most for [`PATIENCE_MS`].

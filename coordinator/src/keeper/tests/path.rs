@@ -173,8 +173,8 @@ impl Journey {
     }
 }
 
-/// The number of periodic checks after which a path halts if its next stop has not started. Time
-/// passes during the checks, because the test's clock advances by one second whenever it is read.
+/// Enough periodic checks to exceed the keeper's time limit for starting the next stop. Time passes
+/// during the checks, because the test's clock advances by one second whenever it is read.
 pub(super) const TOO_LONG: usize = 400;
 
 #[test]
@@ -312,7 +312,7 @@ fn aborting_during_the_last_node_upgrade_of_a_stop_cancels_all_later_stops() {
 // Invariant: PATH-3
 /// Despite the crash, every node must be upgraded exactly once at each stop.
 #[test]
-fn multi_stop_upgrade_survives_a_coordinator_crash_at_any_point() {
+fn multi_stop_upgrade_survives_a_coordinator_crash_at_any_store_commit() {
     for commits in 0.. {
         let mut journey = Journey::new();
         journey.coordinator.apply();
