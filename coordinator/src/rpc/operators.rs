@@ -566,9 +566,9 @@ struct Watched {
 }
 
 impl Watched {
-    /// Sends the rollout's state to the client if the state has changed. If the next stop of the
-    /// upgrade path has begun, also sends the state of that stop's rollout. Returns `None` if the
-    /// client will get no more updates.
+    /// Sends the rollout's state to the client if the state has changed. If the rollout is complete
+    /// and the upgrade path has another stop, also sends the state of that stop's rollout. Returns
+    /// `None` if the client will get no more updates.
     async fn tell(
         &mut self,
         keeper: &Arc<Keeper>,
