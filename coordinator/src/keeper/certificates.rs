@@ -198,7 +198,8 @@ impl Keeper {
             return Err(KeeperError::NotNow(format!(
                 "{subject} cannot get a new certificate yet: its certificates were revoked at {revoked}, \
                  and the coordinator's clock shows an earlier time. If the clock is wrong, correct it. \
-                 Otherwise wait until the clock reaches the time of the revocation, or use another name"
+                 Otherwise wait until the clock reaches the time of the revocation, or create a token for \
+                 a different name"
             )));
         }
         let from_s = now_s.max(after_revocation);
@@ -226,8 +227,9 @@ impl Keeper {
         } else {
             return Ok(());
         };
+        let again = if peer.subject.kind == Role::Agent { "enrol" } else { "log in" };
         Err(KeeperError::Denied(format!(
-            "the coordinator refuses this certificate of {}, because it {why}: enrol again with a new \
+            "the coordinator refuses this certificate of {}, because it {why}: {again} again with a new \
              join token",
             peer.subject
         )))

@@ -92,7 +92,8 @@ async fn coordinator_ignores_cluster_facts_that_a_worker_reports() {
 #[tokio::test]
 async fn revoking_an_operator_closes_their_open_watch_stream() {
     let fleet = fleet(0).await;
-    let mut otto = Operator::connect(&log_in(&fleet, &["--operator", "otto"]).await).await.unwrap();
+    let identity = log_in(&fleet, &["--operator", "otto"]).await;
+    let mut otto = Operator::connect(&identity).await.unwrap();
     fleet.cluster.add_unmanaged_pod("debug", "cp1");
     apply(&fleet, policy()).await;
     ends(&fleet, RolloutPhase::Halted).await;
@@ -103,6 +104,7 @@ async fn revoking_an_operator_closes_their_open_watch_stream() {
     assert!(listed.lines().any(|line| line.contains("otto") && line.ends_with("revoked")), "{listed}");
     let ended = async { while matches!(watch.message().await, Ok(Some(_))) {} };
     tokio::time::timeout(Duration::from_secs(5), ended).await.expect("the watch is still open");
+    fleet.cli_as(&identity, &["nodes"]).await.unwrap().stderr.must_contain(&["was revoked: log in again"]);
 }
 
 #[tokio::test]
