@@ -154,7 +154,11 @@ impl Start {
             // ask the coordinator to replace that certificate without a token.
             Some(expired) => self.enroll(line, clock).await.unwrap_or_else(|error| {
                 let error = format!("{error:#}");
-                tracing::warn!(error, "cannot enrol with the join token; the agent tries to replace its expired certificate without a token");
+                tracing::warn!(
+                    error,
+                    "cannot enrol with the join token, so the agent now tries to get \
+                    its expired certificate replaced, which needs no token"
+                );
                 expired
             }),
             None => self.enroll(line, clock).await?,

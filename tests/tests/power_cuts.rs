@@ -2,7 +2,8 @@
 //! backups of its node. The coordinator writes its store.
 //!
 //! A power cut may follow any write. For each such moment, the tests build the possible states of
-//! the disk. They open each state with the code that wrote the data, and check these rules:
+//! the disk. For each state, the code that wrote the data must read it back according to these
+//! rules:
 //! - No acknowledged record is lost.
 //! - No partial record is accepted.
 //! - No partial backup has the name of a complete backup.

@@ -51,8 +51,7 @@ impl Meter {
         self.busy.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The time that the lease has spent so far on child processes, on waits and on the etcd
-    /// snapshot.
+    /// How long child processes, waits and the etcd snapshot have taken so far during this lease.
     pub(crate) fn spent(&self) -> Spent {
         let busy = self.busy();
         let ms = |on| busy.get(&on).map_or(0, Moments::ms);

@@ -230,8 +230,8 @@ impl PodSpec {
     }
 }
 
-/// The properties of a group of similar pods. The forecast of drains counts pods as one group if
-/// all these properties are equal.
+/// The properties of a group of similar pods. In the drain forecast, pods belong to the same group
+/// if all these properties are equal.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Alike {
     namespace: String,

@@ -171,8 +171,8 @@ impl Lines for New<'_> {
     }
 }
 
-/// If the command failed because another process has a lock, returns the line of its output that
-/// says so.
+/// Checks whether the command failed because another process holds a lock. If so, returns the line
+/// in which the command reports the lock.
 fn held<T>(ended: &HostResult<T>) -> Option<String> {
     let Err(HostError::Command { output, .. }) = ended else { return None };
     let lock = |line: &str| {

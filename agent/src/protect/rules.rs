@@ -328,7 +328,7 @@ mod tests {
     /// `/etc/default/kubelet`.
     // Invariant: PROTECT-5
     #[test]
-    fn sealed_paths_are_read_only_for_kubeadm() {
+    fn kubeadm_cannot_write_to_protected_paths_that_are_marked_as_sealed() {
         let rules = read(None, &[("a.conf", "/srv\nlive /srv/spool\n")]).unwrap();
         let layout = Layout { root: "/node".into(), state_dir: "/node/var/lib/liftlock".into() };
         let kubeadm = rules.bounds(Program::Kubeadm, &layout, limits());

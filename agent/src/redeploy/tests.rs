@@ -377,7 +377,7 @@ async fn node_with_an_encryption_key_refuses_to_import_forged_files() {
         fs::write(folder.join(format!("{name}.age")), encrypt(&public, &plain).unwrap()).unwrap();
     }
     assert!(
-        bench.try_import().await.unwrap_err().to_string().contains("not written with the key of this node")
+        bench.try_import().await.unwrap_err().to_string().contains("not created with this node's secret key")
     );
     assert!(!bench.at("root/authorized_keys").exists());
 }

@@ -85,7 +85,11 @@ async fn carry_out(host: Host, order: Order) -> HostResult<Marked> {
         }
     };
     if marked != Marked::default() {
-        tracing::info!(added = ?marked.added, removed = ?marked.removed, "updated the taint that marks a Node as not yet upgraded");
+        tracing::info!(
+            added = ?marked.added,
+            removed = ?marked.removed,
+            "updated the taint that marks a Node as not yet upgraded"
+        );
     }
     Ok(marked)
 }

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::engine::context::Context;
 use crate::host::{HostError, HostResult};
 
-/// The record that a step's command has succeeded.
+/// Proves that a step's command has succeeded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Mark {

@@ -55,9 +55,9 @@ struct CreateArgs {
     /// first connects]
     #[arg(long, value_name = "ROLE", conflicts_with_all = ["operator", "viewer", "all_nodes"])]
     role: Option<NodeRole>,
-    /// With --operator: the operator's rights. The right `rollouts` allows upgrades in place and
-    /// other tasks on nodes, such as verifying a backup. The right `membership` allows adding and
-    /// removing nodes. The right `tokens` allows managing join tokens. [default: all three]
+    /// With --operator: what the operator may do. `rollouts`: upgrade existing nodes and run other
+    /// tasks on them, such as verifying a backup. `membership`: add and remove nodes. `tokens`:
+    /// manage join tokens. [default: all three]
     #[arg(long, value_name = "RIGHT,…", value_delimiter = ',', conflicts_with_all = ["node", "nodes", "nodes_file", "all_nodes", "viewer"])]
     rights: Vec<Right>,
     /// How long the token is valid, such as 30m or 2h; at most 7 days.

@@ -187,7 +187,7 @@ mod tests {
     }
 
     /// Checks that no notification is sent for a rollout that ended long ago. Also checks that none
-    /// is sent when the second stop of a path starts.
+    /// is sent when an upgrade path continues with its second plan.
     #[test]
     fn no_notification_is_sent_for_a_rollout_that_ended_long_ago() {
         let ended = rollout(5, State::Ended { at_ms: 6 });

@@ -1508,7 +1508,7 @@ fn old_facts_do_not_count_as_the_answer_to_a_new_request() {
 // Invariant: HOLD-1
 /// The rollout waits until every control plane has answered the request for new facts.
 #[test]
-fn status_names_a_control_plane_whose_facts_are_still_missing_after_a_minute() {
+fn status_shows_which_control_plane_has_sent_no_facts_for_a_minute() {
     let (coordinator, mut agents) = gated();
     // The test's clock advances by a second whenever it is read, so 60 checks take at least a
     // minute.

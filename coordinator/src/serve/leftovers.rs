@@ -32,7 +32,7 @@ const ROUNDS: usize = 10;
 /// An error in finding or killing the processes that an earlier call of a hook has left running.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LeftoverError {
-    #[error("cannot check whether processes of an earlier call of this hook still run: {0}")]
+    #[error("cannot check whether an earlier call of this hook has left processes running: {0}")]
     Unseen(#[from] FileError),
     #[error(
         "cannot call this hook again: process {pid} from an earlier call still runs, and the coordinator could not \

@@ -170,8 +170,9 @@ pub enum What {
     Blocked {
         /// What the agent does when the drain's time limit is reached.
         on_blocked: OnBlocked,
-        /// The predicted state of the blocked pods' disruption budgets at the time of the drain.
-        /// The API server never evicts a pod that has two budgets.
+        /// The disruption budgets of the blocked pods, as predicted for the time of the drain. A
+        /// pod is also blocked if it has two budgets, because the API server never evicts such a
+        /// pod.
         budgets: Vec<Budget>,
     },
     /// The drain refuses to start.
