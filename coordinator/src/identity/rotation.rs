@@ -15,7 +15,7 @@ use super::files::{self, FileError};
 use crate::clock::Clock;
 
 /// The folder of the next CA. In all functions here, `ca` is the folder of the current CA.
-pub(super) fn next_folder(ca: &Path) -> PathBuf {
+pub fn next_folder(ca: &Path) -> PathBuf {
     ca.join("next")
 }
 

@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use liftlock_proto::secrets::described;
-use liftlock_proto::v1::{self, Check};
+use liftlock_proto::v1::{self, Check, CheckResult};
 
 use super::Keeper;
+use crate::clock::Clock;
 use crate::identity::authority::now_s;
 use crate::identity::files::{self, FileError};
 use crate::identity::rotation;
@@ -51,7 +52,7 @@ impl Keeper {
             let now_s = now_s(self.clock.as_ref());
             checks.push(check_disk(state_dir));
             checks.push(check_server_certificate(&state_dir.join("server/cert.pem"), now_s));
-            let ca = check_ca(&state_dir.join("ca"), rotation.as_ref(), now_s);
+            let ca = check_ca(&state_dir.join("ca"), rotation.as_ref(), self.clock.as_ref());
             checks.push(ca.unwrap_or_else(|error| Check::failed("ca", error.to_string(), "")));
             checks.extend(check_secrecy(config));
             configuration = describe(config);
@@ -134,25 +135,27 @@ fn check_server_certificate(path: &Path, now_s: i64) -> Check {
 
 /// Checks the CA in `folder`. `running` is the CA rotation that was in progress when the
 /// coordinator started, if any.
-fn check_ca(folder: &Path, running: Option<&v1::CaRotation>, now_s: i64) -> Result<Check, FileError> {
-    let restart = "run `systemctl restart liftlock` on the coordinator's machine";
-    Ok(if rotation::is_finished(folder)? {
-        Check::warning(
-            "ca",
-            "`liftlock ca finish` has run, but the coordinator still trusts the old CA",
-            restart,
-        )
-    } else if let Some(running) = running {
-        check_rotation(running)
-    } else if rotation::next_ca(folder)?.is_some() {
-        Check::warning(
-            "ca",
-            "`liftlock ca rotate` has run, but the coordinator does not use the next CA yet",
-            restart,
-        )
+fn check_ca(folder: &Path, running: Option<&v1::CaRotation>, clock: &dyn Clock) -> Result<Check, FileError> {
+    let restart = |finding: &str| {
+        Check::warning("ca", finding, "run `systemctl restart liftlock` on the coordinator's machine")
+    };
+    if rotation::is_finished(folder)? {
+        return Ok(restart("`liftlock ca finish` has run, but the coordinator still trusts the old CA"));
+    }
+    if let Some(running) = running {
+        return Ok(check_rotation(running));
+    }
+    let fix = "replace the CA with `liftlock ca rotate` on the coordinator's machine";
+    let current = check_certificate("ca", "the coordinator's CA", &folder.join("ca.pem"), now_s(clock), fix);
+    if current.result() == CheckResult::Failed || rotation::next_ca(folder)?.is_none() {
+        return Ok(current);
+    }
+    Ok(if rotation::intact_next_ca(folder, clock)?.is_some() {
+        restart("`liftlock ca rotate` has run, but the coordinator does not use the next CA yet")
     } else {
-        let fix = "replace the CA with `liftlock ca rotate` on the coordinator's machine";
-        check_certificate("ca", "the coordinator's CA", &folder.join("ca.pem"), now_s, fix)
+        let next = rotation::next_folder(folder);
+        let fix = format!("remove {}, and run `liftlock ca rotate` again", next.display());
+        Check::failed("ca", "the next CA is damaged, so the coordinator cannot restart", fix)
     })
 }
 
@@ -229,8 +232,6 @@ fn describe(config: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
-    use liftlock_proto::v1::CheckResult;
-
     use super::*;
     use crate::clock::SystemClock;
     use crate::identity::authority::Authority;
@@ -252,10 +253,24 @@ mod tests {
             assert_eq!(check.result(), result, "{}", check.finding);
             assert_eq!(check.fix.contains("`systemctl restart liftlock`"), result != CheckResult::Passed);
         }
-        assert_eq!(check_ca(&folder.path().join("ca"), None, now_s).unwrap().result(), CheckResult::Passed);
-        assert_eq!(
-            check_ca(&folder.path().join("nothing"), None, now_s).unwrap().result(),
-            CheckResult::Failed
-        );
+    }
+
+    #[test]
+    fn checkup_advises_a_restart_after_ca_rotate_only_if_both_cas_are_intact() {
+        for (damaged, result, fix) in [
+            ("unrelated", CheckResult::Warning, "systemctl restart"),
+            ("ca.pem", CheckResult::Failed, ""),
+            ("next/ca.pem", CheckResult::Failed, "remove"),
+        ] {
+            let folder = tempfile::tempdir().unwrap();
+            let check = || check_ca(folder.path(), None, &SystemClock).unwrap();
+            assert_eq!(check().result(), CheckResult::Failed, "there is no CA yet");
+            Authority::open(folder.path(), &SystemClock).unwrap();
+            assert_eq!(check().result(), CheckResult::Passed);
+            rotation::start(folder.path(), &SystemClock).unwrap();
+            files::write(&folder.path().join(damaged), "no certificate").unwrap();
+            assert_eq!(check().result(), result, "{damaged}");
+            assert!(check().fix.contains(fix), "{damaged}: {}", check().fix);
+        }
     }
 }
