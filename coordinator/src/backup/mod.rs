@@ -81,6 +81,13 @@ pub enum BackupError {
         .0.display()
     )]
     Occupied(PathBuf),
+    /// The file system of the state folder is full. The existing store is unchanged.
+    #[error(
+        "there is no space for the restored state in {}, so nothing was changed: free some space on that \
+         file system, then restore the backup again",
+        .0.display()
+    )]
+    NoSpace(PathBuf),
     /// The restore could not create the new store. The existing store is unchanged.
     #[error("the backup cannot be restored, and nothing was changed: {0}")]
     NotRestored(StoreError),

@@ -8,6 +8,7 @@
 //! A restore does not undo a rotation of the CA, because the agents already use the new CA from
 //! that rotation.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use super::settle::{Stopped, settle};
@@ -41,6 +42,29 @@ pub struct Restored {
 /// Restores the state of a stopped coordinator. An existing state is replaced only if `replace` is
 /// true; the old state is then kept in another folder. After an error, the state is unchanged.
 pub fn restore(
+    backup: &Backup,
+    state_dir: &Path,
+    replace: bool,
+    clock: &dyn Clock,
+) -> Result<Restored, BackupError> {
+    exchange_state(backup, state_dir, replace, clock).map_err(|error| explain_full_disk(error, state_dir))
+}
+
+/// The original error of a full disk names the folder of the new store. The failed restore has
+/// removed that folder, so name the state folder instead.
+fn explain_full_disk(error: BackupError, state_dir: &Path) -> BackupError {
+    match &error {
+        BackupError::NotRestored(StoreError::Io { source, .. })
+        | BackupError::File(FileError { source, .. })
+            if matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) =>
+        {
+            BackupError::NoSpace(state_dir.to_owned())
+        }
+        _ => error,
+    }
+}
+
+fn exchange_state(
     backup: &Backup,
     state_dir: &Path,
     replace: bool,
@@ -237,6 +261,19 @@ mod tests {
         // This backup is older than the CA rotation. So the restore cannot know that the current CA
         // replaced the backup's CA, and it reinstalls the old CA.
         assert!(restored(&before, 5_000) == (old, None, true));
+    }
+
+    #[test]
+    fn full_disk_is_reported_with_the_state_folder() {
+        let message = |variant: fn(StoreError) -> BackupError, kind: ErrorKind| {
+            let error = StoreError::Io { path: "/state/new".into(), what: "written", source: kind.into() };
+            explain_full_disk(variant(error), Path::new("/state")).to_string()
+        };
+        let unchanged = "in /state, so nothing was changed";
+        assert!(message(BackupError::NotRestored, ErrorKind::StorageFull).contains(unchanged));
+        assert!(message(BackupError::NotRestored, ErrorKind::PermissionDenied).contains("/state/new"));
+        // This error can occur after the swap, so the message must not say that nothing was changed.
+        assert!(!message(BackupError::Store, ErrorKind::StorageFull).contains(unchanged));
     }
 
     fn swap(one: &Path, other: &Path) {
