@@ -133,8 +133,8 @@ fn reached(rollout: &RolloutView) -> bool {
     goes_on && !rollout.onward.is_empty()
 }
 
-/// Describes the rollout's new phase. For a halt, the reason is included only if all nodes are
-/// upgraded. After a node failure, the line about that node already shows the reason.
+/// Describes the rollout's new phase. The reason for a halt is left out if it only repeats a
+/// node's failure, because the line about that node already shows it.
 fn phase(now: &RolloutView) -> Change {
     let state = format!("the rollout is {}", now.phase.name().replace('-', " "));
     let text = match (now.phase, &now.reason) {
@@ -146,7 +146,7 @@ fn phase(now: &RolloutView) -> Change {
         }
         _ if reached(now) => format!("reached an intermediate version: every node runs {}", now.to_version),
         (RolloutPhase::Raised, _) => format!("upgraded: every node runs {}", now.to_version),
-        (RolloutPhase::Halted, _) if !now.is_raised() => state,
+        (RolloutPhase::Halted, Some(reason)) if repeats_a_failure(reason, now) => state,
         (_, Some(reason)) => format!("{state}: {reason}"),
         (_, None) => state,
     };
@@ -155,6 +155,11 @@ fn phase(now: &RolloutView) -> Change {
         _ => now.ended_at,
     };
     Change::of(now.tone(), text).happened(at)
+}
+
+fn repeats_a_failure(reason: &str, rollout: &RolloutView) -> bool {
+    let failed = rollout.nodes.iter().filter(|node| node.phase == NodePhase::Failed);
+    failed.filter_map(|node| node.failure.as_deref()).any(|failure| reason.ends_with(failure))
 }
 
 fn time(time: &LeaseTime) -> String {

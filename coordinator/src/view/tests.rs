@@ -739,6 +739,14 @@ fn progress_log_lists_each_change_of_the_rollout_once() {
 }
 
 #[test]
+fn progress_log_shows_why_the_rollout_halted_if_no_node_failed() {
+    let reason = "the hook `silence-alerts` failed".to_owned();
+    let pending = node("cp2", v1::Role::ControlPlane, v1::NodePhase::Prepared);
+    let log = texts(None, &v1::Rollout { reason, ..rollout(v1::RolloutPhase::Halted, pending) }.into());
+    assert_eq!(log.last().unwrap(), "the rollout is halted: the hook `silence-alerts` failed");
+}
+
+#[test]
 fn progress_log_shows_the_times_at_which_leases_started_and_ended() {
     let log = changes(None, &halted().into());
     let at = |text: &str| clock(log.iter().find(|change| change.text.starts_with(text)).unwrap().at);
