@@ -3,6 +3,8 @@
 //! it verifies the file on the disk again. If the snapshot cannot be restored, the upgrade stops
 //! before it changes anything.
 
+use std::io::ErrorKind;
+
 use async_trait::async_trait;
 
 use super::api::patiently;
@@ -45,12 +47,10 @@ impl EtcdSnapshot {
                 .await;
         let Rehearsal { contents, with } = match rehearsal {
             Ok(rehearsal) => rehearsal,
-            // A lost lease or a killed command does not mean that the snapshot is faulty, so return
-            // the error unchanged.
-            Err(error @ (HostError::LeaseLost(_) | HostError::CommandKilled { .. })) => {
-                return Err(error.into());
+            Err(error) if suggests_damage(&error) => {
+                return Err(unsafe_to_go_on(cx, &error.to_string()).await);
             }
-            Err(error) => return Err(unsafe_to_go_on(cx, &error.to_string()).await),
+            Err(error) => return Err(error.into()),
         };
         let keys = patiently(cx, || cx.host.etcd.keys(contents.revision)).await?;
         let found = format!("the snapshot {} has revision {}", snapshot::path(folder), contents.revision);
@@ -122,6 +122,18 @@ impl StepRunner for EtcdSnapshot {
     }
 }
 
+/// Whether a failed trial restore suggests that the snapshot is damaged. A lost lease, a killed
+/// command and a full disk say nothing about the snapshot.
+fn suggests_damage(error: &HostError) -> bool {
+    match error {
+        HostError::LeaseLost(_) | HostError::CommandKilled { .. } => false,
+        HostError::File { source, .. } => source.kind() != ErrorKind::StorageFull,
+        // This is the text of ENOSPC in Go, the language of etcdutl and etcdctl.
+        HostError::Command { output, .. } => !output.contains("no space left on device"),
+        _ => true,
+    }
+}
+
 async fn unsafe_to_go_on(cx: &Context, why: &str) -> StepFailure {
     StepFailure::Refused(format!(
         "{why}. Nothing on {0} was changed. The etcd snapshot failed its check, so look for a fault in the node's \
@@ -129,4 +141,20 @@ async fn unsafe_to_go_on(cx: &Context, why: &str) -> StepFailure {
         cx.node,
         etcdctl::command(&cx.host, cx.node.as_str()).await
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_disk_during_a_trial_restore_is_not_blamed_on_the_snapshot() {
+        let failed = |output: &str| HostError::Command {
+            argv: liftlock_proto::argv::etcd_rehearse("etcdutl", "snapshot.db", "rehearsal"),
+            status: "exit status 1".to_owned(),
+            output: output.to_owned(),
+        };
+        assert!(!suggests_damage(&failed("Error: write rehearsal/member/snap/db: no space left on device")));
+        assert!(suggests_damage(&failed("Error: snapshot missing hash but --skip-hash-check=false")));
+    }
 }
