@@ -2,7 +2,6 @@
 
 use std::io::{self, BufRead, IsTerminal, Read, Write};
 use std::os::fd::AsFd as _;
-use std::os::unix::net::UnixListener;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -238,10 +237,8 @@ async fn run(relay: Option<Relay>, args: NodeArgs) -> Result<()> {
 /// systemd as standard input.
 async fn network(listen: Option<Utf8PathBuf>) -> Result<()> {
     let listener = match &listen {
-        Some(path) => UnixListener::bind(path).with_context(|| {
-            format!(
-                "cannot create the socket {path}; if an earlier process has left this file behind, remove it"
-            )
+        Some(path) => half::listen(path).with_context(|| {
+            format!("cannot create the socket {path}; give --listen an unused path in an existing folder")
         })?,
         None => io::stdin().as_fd().try_clone_to_owned()?.into(),
     };

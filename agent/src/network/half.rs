@@ -1,9 +1,12 @@
 //! `liftlock-agent network`: the half of the agent that talks to other machines.
 
 use std::future::{pending, ready};
-use std::io;
 use std::net::SocketAddr;
+use std::os::unix::fs::FileTypeExt as _;
+use std::os::unix::net as blocking;
+use std::{fs, io};
 
+use camino::Utf8Path;
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt};
 use liftlock_proto::address::CoordinatorUrl;
@@ -24,6 +27,20 @@ use super::frames;
 use crate::session::{Line as _, LineError, TlsLine};
 
 type Requests = BoxStream<'static, Request>;
+
+/// Creates a Unix socket at `path`. Replaces a socket that a killed process has left behind.
+///
+/// # Errors
+///
+/// Fails if another process listens at `path`, or if `path` is another kind of file.
+pub fn listen(path: &Utf8Path) -> io::Result<blocking::UnixListener> {
+    let is_socket = fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket());
+    let is_refused = |error: io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
+    if is_socket && blocking::UnixStream::connect(path).is_err_and(is_refused) {
+        fs::remove_file(path)?;
+    }
+    blocking::UnixListener::bind(path)
+}
 
 /// Carries out the requests of the root half. Returns only if the socket fails.
 pub async fn serve(listener: UnixListener) -> io::Result<()> {

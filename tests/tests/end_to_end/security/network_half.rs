@@ -2,12 +2,17 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::os::unix::net::UnixStream;
 
+use camino::Utf8Path;
+use liftlock_tests::fleet::binaries::Binaries;
+use liftlock_tests::fleet::process::{self, Process};
 use liftlock_tests::fleet::{Fleet, METRICS_PORT, Terms};
+use liftlock_tests::scratch;
 use liftlock_tests::standin::cluster::Shape;
 use liftlock_tests::standin::fault::Point;
 
-use crate::{TO, leases_of, raised, see, small_fleet, upgrade_until};
+use crate::{Printed, TO, leases_of, raised, see, small_fleet, upgrade_until};
 
 /// The local and the remote ports of all TCP sockets of a process.
 fn ports(pid: u32) -> BTreeSet<u16> {
@@ -34,6 +39,30 @@ async fn only_the_network_half_connects_to_the_coordinator_or_serves_metrics() {
         let half = fleet.network_half("cp1").unwrap().process().unwrap().id();
         see("the sockets of the network half", || ports(half).is_superset(&exposed)).await;
     }
+}
+
+#[tokio::test]
+async fn network_half_replaces_only_a_socket_that_nobody_listens_on() {
+    let (binaries, folder) = (Binaries::find().unwrap(), scratch::folder().unwrap());
+    let folder = Utf8Path::from_path(folder.path()).unwrap();
+    let (socket, notes) = (folder.join("socket"), folder.join("notes"));
+    let start = async || {
+        let arguments = ["network", "--listen", socket.as_str()];
+        let half = Process::start(binaries, &binaries.agent, &arguments, &[], &folder.join("log")).unwrap();
+        see("the socket", || UnixStream::connect(&socket).is_ok()).await;
+        half
+    };
+    start().await.kill().unwrap();
+    assert!(socket.exists() && UnixStream::connect(&socket).is_err());
+    let _half = start().await;
+
+    fs::write(&notes, "mine").unwrap();
+    for taken in [&socket, &notes] {
+        let refused = process::run(&binaries.agent, &["network", "--listen", taken.as_str()], &[]).await;
+        refused.unwrap().stderr.must_contain(&["cannot create the socket", "unused path"]);
+    }
+    assert_eq!(fs::read_to_string(&notes).unwrap(), "mine");
+    UnixStream::connect(&socket).unwrap();
 }
 
 #[tokio::test]
