@@ -132,7 +132,7 @@ impl StartArgs {
     ) -> Result<Exit, CliError> {
         let mut signing = None;
         if let Some(signer) = self.signing.signer()? {
-            signer.is_among(&planned.signer_keys)?;
+            signer.check(desk, &planned.signer_keys).await?;
             signing = Some((signer, planned.proposal(&self.digests)?));
         }
         let Planned { order, view, .. } = planned;

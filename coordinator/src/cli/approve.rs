@@ -128,8 +128,11 @@ pub(crate) async fn run(desk: &Desk, args: ApproveArgs) -> Result<Exit, CliError
             "With --rollback, you allow nodes to undo this plan and to return to their earlier version.",
         );
     }
-    let Some(signer) = signer.filter(|_| !args.confirm.dry_run) else { return Ok(Exit::Done) };
-    signer.is_among(&signer_keys)?;
+    let Some(signer) = signer else { return Ok(Exit::Done) };
+    signer.check(desk, &signer_keys).await?;
+    if args.confirm.dry_run {
+        return Ok(Exit::Done);
+    }
     let (purpose, what) = if args.rollback {
         (Purpose::RollBack, "the rollback of this plan")
     } else {
@@ -179,11 +182,11 @@ fn read_digests(file: &Path) -> Result<Vec<String>, CliError> {
 }
 
 impl Signer {
-    /// Fails if no connected agent accepts signatures from this signer's key. `accepted` has the
-    /// fingerprints of the keys that the agents accept.
-    pub(super) fn is_among(&self, accepted: &[String]) -> Result<(), CliError> {
+    /// Fails if this signer's key cannot sign, or if no connected agent accepts the key. `accepted`
+    /// has the fingerprints of the keys that the agents accept.
+    pub(super) async fn check(&self, desk: &Desk, accepted: &[String]) -> Result<(), CliError> {
         if accepted.contains(&self.key.fingerprint) {
-            return Ok(());
+            return self.key.check(desk.ssh_agent.as_deref()).await;
         }
         Err(CliError::Refused(format!(
             "no connected agent accepts signatures made with your key {}: add the public key to `keys` \
@@ -211,7 +214,7 @@ impl Signer {
     /// only signed upgrades, and the proposal was reviewed when the upgrade was signed.
     pub(super) async fn approve_rollback(&self, desk: &Desk, client: &mut Client) -> Result<(), CliError> {
         let answer = client.get_proposal(GetProposalRequest {}).await?.into_inner();
-        self.is_among(&answer.signer_keys)?;
+        self.check(desk, &answer.signer_keys).await?;
         let proposal = Proposal::try_from(answer.proposal.unwrap_or_default())?;
         client.approve(self.sign(desk, proposal, Purpose::RollBack).await?).await?;
         Ok(())

@@ -1,6 +1,7 @@
 //! Signs with an operator's SSH key. If the key needs a passphrase or a hardware token, the key
 //! must be loaded into ssh-agent, as with `ssh`.
 
+use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -12,12 +13,13 @@ use tokio::net::UnixStream;
 use crate::cli::error::CliError;
 use crate::identity::files;
 
-/// The message types of the ssh-agent protocol for a signing request and for its response.
+/// Message types of the ssh-agent protocol.
+const LIST_KEYS: u8 = 11;
 const SIGN_REQUEST: u8 = 13;
 const SIGN_RESPONSE: u8 = 14;
 
-/// The maximum size of an answer from ssh-agent, in bytes.
-const LARGEST_ANSWER: u32 = 16 * 1024;
+/// The maximum size of an answer from ssh-agent, in bytes. OpenSSH has the same limit.
+const LARGEST_ANSWER: u32 = 256 * 1024;
 
 /// An operator's key.
 pub(super) struct SigningKey {
@@ -46,27 +48,53 @@ impl SigningKey {
         Ok(Self { file: file.to_owned(), public, private, fingerprint })
     }
 
+    /// Checks that [`Self::sign`] can use the key. Signs nothing, so a hardware token does not ask
+    /// for a touch. `agent` is the socket of ssh-agent.
+    pub(super) async fn check(&self, agent: Option<&Path>) -> Result<(), CliError> {
+        if self.private.is_some() {
+            return Ok(());
+        }
+        self.with_agent(agent, async |socket| {
+            let key = with_length(&self.public.to_bytes().map_err(io::Error::other)?);
+            let keys = exchange(socket, &[LIST_KEYS]).await?;
+            let is_listed = keys.windows(key.len()).any(|listed| listed == key);
+            is_listed.then_some(()).ok_or_else(|| io::Error::other("it does not have the key"))
+        })
+        .await
+    }
+
     /// Signs a text, and returns the signature as `ssh-keygen -Y sign` would print it. `agent` is
     /// the socket of ssh-agent.
     pub(super) async fn sign(&self, text: &str, agent: Option<&Path>) -> Result<String, CliError> {
-        let signature = match (&self.private, agent) {
-            (Some(private), _) => {
-                private.sign(NAMESPACE, HashAlg::Sha512, text.as_bytes()).map_err(io::Error::other)
+        let signature = match &self.private {
+            Some(private) => {
+                private.sign(NAMESPACE, HashAlg::Sha512, text.as_bytes()).map_err(|why| self.failed(why))?
             }
-            (None, Some(socket)) => self.ask_agent(socket, text).await.map_err(|error| {
-                io::Error::other(format!(
-                    "ssh-agent did not sign ({error}); check that it listens on {} (SSH_AUTH_SOCK), and add the private key with `ssh-add`",
-                    socket.display()
-                ))
-            }),
-            (None, None) => Err(io::Error::other(
+            None => self.with_agent(agent, async |socket| self.ask_agent(socket, text).await).await?,
+        };
+        signature.to_pem(LineEnding::LF).map_err(|why| self.failed(why))
+    }
+
+    /// Runs `request` with the socket of ssh-agent, and adds advice to its error.
+    async fn with_agent<T>(
+        &self,
+        agent: Option<&Path>,
+        request: impl AsyncFnOnce(&Path) -> io::Result<T>,
+    ) -> Result<T, CliError> {
+        let socket = agent.ok_or_else(|| {
+            self.failed(
                 "ssh-agent is needed to sign with a .pub file, a passphrase-protected key or a hardware \
                  token, but SSH_AUTH_SOCK is not set; start ssh-agent, and add the private key with \
                  `ssh-add`",
-            )),
-        };
-        let pem = signature.and_then(|signature| signature.to_pem(LineEnding::LF).map_err(io::Error::other));
-        pem.map_err(|why| CliError::Failed(format!("cannot sign with {}: {why}", self.file.display())))
+            )
+        })?;
+        request(socket).await.map_err(|error| {
+            self.failed(format!(
+                "ssh-agent cannot sign ({error}); check that it listens on {} (SSH_AUTH_SOCK), and add the \
+                 private key with `ssh-add`",
+                socket.display()
+            ))
+        })
     }
 
     async fn ask_agent(&self, socket: &Path, text: &str) -> io::Result<SshSig> {
@@ -75,11 +103,7 @@ impl SigningKey {
             SshSig::signed_data(NAMESPACE, HashAlg::Sha512, text.as_bytes()).map_err(io::Error::other)?;
         let no_flags = 0_u32.to_be_bytes().to_vec();
         let request = [vec![SIGN_REQUEST], with_length(&key), with_length(&data), no_flags].concat();
-        let mut stream = UnixStream::connect(socket).await?;
-        stream.write_all(&with_length(&request)).await?;
-        let mut answer = Vec::new();
-        let length = stream.read_u32().await?.min(LARGEST_ANSWER);
-        stream.take(length.into()).read_to_end(&mut answer).await?;
+        let answer = exchange(socket, &request).await?;
         let [SIGN_RESPONSE, _, _, _, _, signature @ ..] = answer.as_slice() else {
             return Err(io::Error::other(
                 "it does not have the key, or the user did not confirm the use of the key",
@@ -89,6 +113,20 @@ impl SigningKey {
         SshSig::new(self.public.key_data().clone(), NAMESPACE, HashAlg::Sha512, signature)
             .map_err(io::Error::other)
     }
+
+    fn failed(&self, why: impl Display) -> CliError {
+        CliError::Failed(format!("cannot sign with {}: {why}", self.file.display()))
+    }
+}
+
+/// Sends one request to ssh-agent, and returns the answer.
+async fn exchange(socket: &Path, request: &[u8]) -> io::Result<Vec<u8>> {
+    let mut stream = UnixStream::connect(socket).await?;
+    stream.write_all(&with_length(request)).await?;
+    let mut answer = Vec::new();
+    let length = stream.read_u32().await?.min(LARGEST_ANSWER);
+    stream.take(length.into()).read_to_end(&mut answer).await?;
+    Ok(answer)
 }
 
 /// Encodes `bytes` as an SSH string: a four-byte length, followed by the bytes.

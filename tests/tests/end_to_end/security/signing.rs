@@ -197,12 +197,16 @@ async fn operator_signs_with_a_key_in_ssh_agent() {
     let identity = fleet.operator_identity();
     let environment = [("SSH_AUTH_SOCK", socket.as_str()), ("LIFTLOCK_IDENTITY", identity.as_str())];
     let apply = [&APPLY[..], &["--sign", public.as_str()]].concat();
-    let refused = process::run(&binaries.liftlock, &apply, &environment).await.unwrap();
-    refused.stderr.must_contain(&["ssh-agent did not sign", "ssh-add"]);
+    let dry_run = [&APPLY[..4], &["--dry-run", "--sign", public.as_str()]].concat();
+    for arguments in [&apply, &dry_run] {
+        let refused = process::run(&binaries.liftlock, arguments, &environment).await.unwrap();
+        refused.stderr.must_contain(&["ssh-agent cannot sign", "ssh-add"]);
+    }
     let added =
         process::run(Utf8Path::new("/usr/bin/ssh-add"), &[fleet.key_of("alice").unwrap()], &environment)
             .await;
     added.unwrap().success().unwrap();
+    process::run(&binaries.liftlock, &dry_run, &environment).await.unwrap().success().unwrap();
     process::run(&binaries.liftlock, &apply, &environment).await.unwrap().success().unwrap();
     ends(&fleet, RolloutPhase::Raised).await;
 }
