@@ -49,7 +49,20 @@ fn node_upgrades_start_only_while_a_maintenance_window_is_open() {
 
 // Invariant: HOLD-4
 #[test]
-fn running_lease_can_finish_after_the_maintenance_window_has_closed() {
+fn lease_continues_after_the_window_has_closed() {
+    let (coordinator, mut agents) = in_windows("2026-11-28T21:00:00Z");
+    assert_eq!(agents[0].grants().len(), 1);
+    coordinator.look_at("2026-11-29T03:30:00Z");
+    assert_eq!(coordinator.node("cp1").phase(), v1::NodePhase::Leased);
+    agents[0].ends(&coordinator, 1, "");
+    assert_eq!(coordinator.node("cp1").phase(), v1::NodePhase::Raised);
+    assert_eq!(agents[1].grants(), []);
+    assert_has(&coordinator.reason(), &["opens Sat 2026-12-05 22:00"]);
+}
+
+// Invariant: HOLD-4
+#[test]
+fn next_node_waits_if_the_window_closes_too_soon() {
     let (coordinator, mut agents) = in_windows("2026-11-28T21:00:00Z");
     assert_eq!(agents[0].grants().len(), 1);
     // Advance to a time at which the window closes in less than 40 min. The keeper has no earlier
