@@ -9,9 +9,8 @@ use x509_parser::pem::Pem;
 use crate::host::{Host, HostError, HostResult};
 use crate::{kubeconfig, places};
 
-/// Returns the hashes of the cluster's CA, from `ca.crt` in the folder `certificates`.
-/// `certificates` is the path as the node sees it. On a simulated node, this function puts the
-/// node's root folder in front of the path.
+/// Reads the cluster's CA from `ca.crt` in the folder `certificates`, and returns the CA's hashes.
+/// On a simulated node, `certificates` is resolved below the node's root folder.
 pub(crate) async fn in_folder(host: &Host, certificates: &Utf8Path) -> HostResult<Vec<String>> {
     let path = host.layout.at(certificates.join("ca.crt").as_str());
     let malformed = |why: String| HostError::Malformed { what: format!("the cluster's CA {path}"), why };

@@ -75,8 +75,8 @@ pub struct Enrolled {
 }
 
 impl Enrolled {
-    /// Whether the newest CA has issued the agent's certificate. The newest CA is the last one in
-    /// the list of trusted CAs, and it signs all new certificates.
+    /// Whether the agent's certificate was issued by the newest CA. That CA is last in the list of
+    /// trusted CAs, and signs all new certificates.
     pub fn is_from_newest_ca(&self) -> bool {
         let own = CertificateDer::from_pem_slice(self.identity.certificate_pem.as_bytes()).ok();
         let newest = CertificateDer::pem_slice_iter(self.identity.ca_pem.as_bytes()).flatten().last();
@@ -197,7 +197,7 @@ impl IdentityStore {
         Ok(enrolled)
     }
 
-    /// Creates a certificate signing request (DER) for a renewal. The request is for a new key.
+    /// Creates a certificate signing request (DER) to renew the certificate with a new key.
     pub fn renewal(&self, enrolled: &Enrolled) -> Result<Vec<u8>, IdentityError> {
         self.finish_renewal(enrolled)?;
         self.request(&self.next_key(RENEWED_KEY)?, &enrolled.node)
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn stored_agent_certificate_is_loaded_with_its_renewal_time() {
+    fn loading_the_agent_certificate_also_returns_when_to_renew_it() {
         let (_, store, _, enrolled) = stored();
         let loaded = store.load().unwrap().unwrap();
         assert_eq!((loaded.identity, loaded.node), (enrolled.identity, "cp1".parse().unwrap()));
@@ -454,7 +454,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn errors_for_a_missing_or_invalid_join_token_give_advice_without_revealing_the_token() {
+    async fn join_token_errors_give_advice_and_do_not_reveal_the_token() {
         let (disk, store, _, enrolled) = stored();
         let path = Utf8Path::new("/etc/liftlock/join-token");
         let missing = store

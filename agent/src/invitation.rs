@@ -59,11 +59,11 @@ pub struct Invitation {
     pub certificates_dir: Option<Utf8PathBuf>,
 }
 
-/// Requests the data with which this machine joins the cluster, such as a bootstrap token.
+/// Requests the data that a new node needs to join the cluster, such as a bootstrap token.
 #[async_trait]
 pub trait Invitations: Send + Sync {
-    /// Asks for the data with which this machine joins the cluster, and waits for the answer. The
-    /// request names the lease under which the machine joins.
+    /// Requests the data that the agent's machine needs to join the cluster, and waits for the
+    /// answer. The request names the machine's lease.
     async fn ask(&self, permit: &Permit, plan: &PlanId) -> HostResult<Invitation>;
 }
 
@@ -159,9 +159,9 @@ impl Invitation {
         Ok(v1::Invitation { encrypted, ..v1::Invitation::default() })
     }
 
-    /// Reads the join credentials from a message that a control plane has sent. `key` is this
-    /// machine's key, which decrypts the message. If `cluster_ca` is not empty, the credentials
-    /// must name a CA whose hash is in `cluster_ca`.
+    /// Reads the join credentials from a control plane's message. The joining machine's `key`
+    /// decrypts the message. `cluster_ca` lists the hashes of the allowed CAs. The credentials must
+    /// name one of these CAs, unless the list is empty.
     pub fn open(message: v1::Invitation, key: Option<&SecretKey>, cluster_ca: &[String]) -> HostResult<Self> {
         let refused = |why: String| HostError::Malformed {
             what: "this machine refuses the credentials that it received for joining the cluster".to_owned(),

@@ -31,7 +31,7 @@ impl Addon {
         host.objects.object(&resource, &name).await
     }
 
-    /// The API resource type and the name of the add-on's workload.
+    /// Returns the add-on's workload as a pair: API resource type and object name.
     pub fn workload(&self) -> (Resource, ObjectName) {
         let resource =
             Resource { group: "/apis/apps/v1".to_owned(), plural: self.plural.to_owned(), namespaced: true };

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn client_certificate_of_a_kubeconfig_is_found_inline_or_in_a_file() {
+    fn kubeconfig_can_embed_its_client_certificate_or_refer_to_a_file() {
         let of = |user: &str| client_certificate(format!("users: [{{name: x, user: {user}}}]").as_bytes());
         let inside = of("{client-certificate-data: cGVt, client-key-data: a2V5}");
         assert_eq!(inside, Some(ClientCertificate::Inside(b"pem".to_vec())));

@@ -69,8 +69,8 @@ impl HookCommands {
 }
 
 impl Hooks {
-    /// The command of a hook, with the real path of its program. On a simulated node, this path
-    /// begins with the node's folder. `None` if the configuration has no hook of this name.
+    /// Returns a hook's command, or `None` if the configuration has no hook of this name. On a
+    /// simulated node, the program's path is prefixed with the node's root folder.
     pub fn argv(&self, name: &str, host: &Host) -> Option<Argv> {
         let mut argv = self.commands.get(name)?.clone();
         if let Some(program) = argv.first_mut() {

@@ -13,9 +13,9 @@ pub const CERTIFICATES: &str = "/etc/kubernetes/pki";
 /// kubeadm's default folder for etcd's data.
 const ETCD_DATA: &str = "/var/lib/etcd";
 
-/// The static pods whose flags reveal kubeadm's certificate folder. Each entry is a pod name, a
-/// flag, and the certificate's file name. kubeadm replaces manifests one at a time. So a control
-/// plane has at least one of these two manifests, even during an upgrade.
+/// The flags that reveal kubeadm's certificate folder. Each entry holds a static pod's name, a
+/// flag, and a certificate's file name. Two pods are listed because one manifest may be missing
+/// while kubeadm replaces it.
 const WITNESSES: [(&str, &str, &str); 2] = [
     ("kube-apiserver", "kubelet-client-certificate", "apiserver-kubelet-client.crt"),
     ("kube-controller-manager", "root-ca-file", "ca.crt"),

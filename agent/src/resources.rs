@@ -16,7 +16,7 @@ use crate::signing::Signing;
 pub struct Resources {
     /// The settings for replacing this node's whole system. `None` if the configuration has none.
     pub redeploy: Option<Arc<Replacement>>,
-    /// The folders with add-ons, and how they are applied.
+    /// The folders that contain add-ons, and the settings for applying these add-ons.
     pub addons: Arc<Addons>,
     /// The commands on this node that a plan may name as hooks.
     pub hooks: Arc<Hooks>,

@@ -20,7 +20,7 @@ pub struct Signing {
     pub cluster_ca: Vec<String>,
 }
 
-/// The settings as they are written in the configuration.
+/// The signing settings as they are written in the agent's configuration file.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 struct Words {

@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn yaml_error_is_one_line_with_path_line_and_column() {
+    fn yaml_error_gives_the_file_and_the_position_on_a_single_line() {
         let error = why(b"kind: KubeletConfiguration\nmaxPods: [250\n");
         assert!(error.starts_with("/var/lib/kubelet/config.yaml: line "), "{error}");
         assert!(error.contains(", column ") && error.lines().count() == 1, "{error}");

@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::identity::files::{self, FileError};
 
-/// The maximum number of bytes that are read from an answer with an error status.
+/// The maximum number of bytes to read from an HTTP error response.
 const MAX_ANSWER: usize = 4096;
 
 /// The minimum length of a secret, in characters. A shorter part of a URL is not treated as a
@@ -159,9 +159,12 @@ pub(crate) async fn refusal(
     Ok(Some((status, text.lines().next().unwrap_or_default().chars().take(SHOWN).collect())))
 }
 
-/// Lists the parts of a request that may be secrets: the URL's path with its query, each long
-/// segment of the path or query, and the bearer token. If the server repeats these parts in its
-/// answer, they must not be shown.
+/// Lists the parts of a request that may be secret:
+/// - the URL's path and query as a whole
+/// - each long segment of the path or query
+/// - the bearer token
+///
+/// Liftlock must hide these parts if the server repeats them in its answer.
 fn secrets(request: &Request<String>) -> Vec<String> {
     let path = request.uri().path_and_query().map(PathAndQuery::as_str).unwrap_or_default();
     let parts = path.split(['/', '?', '&', '=']).filter(|part| part.len() >= SECRET);

@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn shortened_forecast_still_lists_every_drain_that_halts_the_rollout() {
+    fn shortened_forecast_still_lists_a_refused_drain() {
         let finding = |number: usize, what| Finding {
             node: "w1".parse().unwrap(),
             to_version: "v1.31.2".parse().unwrap(),

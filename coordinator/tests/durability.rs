@@ -41,9 +41,9 @@ fn batch(number: u32) -> Batch {
     batch
 }
 
-/// Opens a store and returns a function that commits one number. The child process of the tests
-/// acknowledges each number after its commit. If `kind` is `flush-only`, the store relies only on
-/// sled's `flush` for durability.
+/// Opens a store, and returns a function that commits one number. The tests run this function in a
+/// child process, which acknowledges each commit. If `kind` is `flush-only`, durability depends on
+/// sled's `flush` alone.
 fn open(kind: &str, folder: &Path) -> Box<dyn Fn(u32)> {
     if kind == "flush-only" {
         let db = sled::Config::new().path(folder).flush_every_ms(None).open().unwrap();
@@ -183,8 +183,8 @@ struct Trace {
     acknowledgements: u32,
     /// All files of the store that were written.
     written: BTreeSet<String>,
-    /// For each file of the store, the number of commits that were acknowledged too early: before
-    /// the file was synced. Files with a count of 0 are left out.
+    /// For each file of the store: how many commits were acknowledged before the file was synced.
+    /// Files with a count of 0 are left out.
     unsynced: BTreeMap<String, u32>,
     dirty: BTreeSet<String>,
 }

@@ -9,8 +9,8 @@ use crate::{named, same_fields};
 /// cannot be drained: `pause`, `skip` or `force`.
 pub const ON_BLOCKED: &str = "liftlock.dev/on-blocked";
 
-/// Part of the message with which a drain reports pods that it cannot evict now. `liftlock status`
-/// recognises a blocked drain by this text.
+/// A drain includes this text in its message if it cannot evict some pods yet. `liftlock status`
+/// looks for the text to detect a blocked drain.
 pub const NOT_EVICTED: &str = "these cannot be evicted yet";
 
 named! {

@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn service_that_is_stopped_or_does_not_start_at_boot_is_reported() {
+    fn service_check_reports_a_stopped_or_disabled_service() {
         assert_eq!(of_service("not-found", "inactive", ""), None);
         assert_eq!(of_service("loaded", "active", "enabled"), Some((CheckResult::Passed, String::new())));
         for (active, file, result, fix) in [

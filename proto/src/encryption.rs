@@ -114,8 +114,8 @@ impl SecretKey {
         }
     }
 
-    /// Returns a reader for the plain content of `encrypted`. Fails if the data is encrypted to
-    /// another key. Reading fails if the data was changed or cut off.
+    /// Returns a reader that decrypts `encrypted`. Fails if the data was encrypted for another key.
+    /// The reader fails if the data was changed or truncated.
     pub fn reader<R: Read>(&self, encrypted: R) -> io::Result<StreamReader<BufReader<R>>> {
         let key: &dyn age::Identity = match self {
             Self::Classic(key) => key,
@@ -149,8 +149,8 @@ impl PartialEq for SecretKey {
 
 impl Eq for SecretKey {}
 
-/// Returns a writer that encrypts to each of these keys. The caller must call `finish` on the
-/// writer.
+/// Returns a writer that encrypts data so that each of the `recipients` can decrypt it. The caller
+/// must call `finish` on the writer.
 pub fn writer<W: Write>(recipients: &[Recipient], output: W) -> io::Result<StreamWriter<W>> {
     let keys = recipients.iter().map(|recipient| -> &dyn age::Recipient {
         match recipient {

@@ -21,9 +21,9 @@ use crate::v1::{EnrollRequest, EnrollResponse};
 /// The time limit for opening a connection, including the TLS handshake.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The time between two keep-alive pings on an idle connection. The time limit for the answer to a
-/// ping has the same value. So if the coordinator hangs or loses power, a client notices within 2 ×
-/// `KEEP_ALIVE`, well before a lease expires.
+/// The interval between keep-alive pings on an idle connection, and also the timeout of each ping.
+/// If the coordinator hangs or loses power, a client notices within 2 × `KEEP_ALIVE`, well before a
+/// lease expires.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
 /// Why a connection could not be made.
@@ -65,7 +65,7 @@ pub struct CertificateRequest {
 }
 
 impl CertificateRequest {
-    /// Creates a new key and a request to certify it.
+    /// Creates a new key and a certificate signing request for it.
     pub fn new(subject: &str) -> Result<Self, rcgen::Error> {
         Self::for_key(&new_key()?, subject)
     }
@@ -100,7 +100,8 @@ impl fmt::Debug for Identity {
 }
 
 impl Identity {
-    /// The endpoint for a connection to the coordinator over mutual TLS with this identity.
+    /// Returns an endpoint for connecting to the coordinator. The connection uses this identity for
+    /// mutual TLS.
     pub fn endpoint(&self, coordinator: &CoordinatorUrl) -> Result<Endpoint, tonic::transport::Error> {
         let tls = ClientTlsConfig::new()
             .ca_certificate(Certificate::from_pem(&self.ca_pem))
@@ -161,7 +162,8 @@ pub enum EnrollmentError {
 /// How a client without a valid certificate recognises the coordinator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Trust {
-    /// The client knows the hash of the coordinator's CA from its join token.
+    /// The client recognises the coordinator's CA by this hash. The hash comes from the client's
+    /// join token.
     CaSha256(String),
     /// The client trusts the CA certificates that it has stored. The string contains them in PEM
     /// format.

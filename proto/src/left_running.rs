@@ -5,7 +5,7 @@
 /// recognises such a message by this text.
 pub const LEFT_RUNNING: &str = "still runs, although its lease was revoked";
 
-/// Returns the message that reports that the command in the systemd unit `unit` is still running.
+/// Returns a message saying that the command in the systemd unit `unit` is still running.
 pub fn left_running(unit: &str) -> String {
     format!(
         "{unit} {LEFT_RUNNING}. Liftlock does not change the node again until this command has ended. To \

@@ -59,8 +59,8 @@ pub fn is_version(package_version: &str, wanted: &str) -> bool {
 pub struct PackageSource {
     /// The package manager that installs the packages.
     pub manager: PackageManager,
-    /// The folder on the node with packages and images. `None` if packages come from repositories
-    /// and images from registries.
+    /// The node's local folder that holds packages and images. If `None`, packages come from
+    /// repositories and images from registries.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub directory: Option<String>,
     /// Whether each of the node's repositories offers only one minor version of Kubernetes, as the

@@ -72,8 +72,8 @@ pub struct Policy {
     pub accepted: Vec<String>,
     /// What happens after a node has failed permanently.
     pub on_failure: OnFailure,
-    /// If true, a command from each node's configuration replaces the node's whole system. Liftlock
-    /// then does not install the kubelet and kubectl packages.
+    /// If true, each node's whole operating system is replaced. The node's configuration names the
+    /// command for this. Liftlock then does not install the kubelet and kubectl packages.
     #[serde(skip_serializing_if = "is_default")]
     pub redeploy: bool,
     /// In an upgrade over several minor versions, upgrade workers only at the last stop. A worker

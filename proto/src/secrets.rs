@@ -15,7 +15,7 @@ pub const MASK: &str = "***";
 const SECRETS: [&str; 8] =
     ["password", "passwd", "passphrase", "secret", "token", "credential", "private", "cookie"];
 
-/// A setting's value is a path, not a secret, if the setting's name ends with one of these words.
+/// If a setting's name ends with one of these words, its value is a path and not a secret.
 const PATHS: [&str; 4] = ["file", "path", "dir", "folder"];
 
 /// The names of the JSON fields that are always masked. These fields contain values that an

@@ -70,8 +70,8 @@ pub enum Step {
     /// Saves two things in the node's backup folder: a list of the protected paths, and copies of
     /// the small files under these paths.
     SealProtectedPaths {},
-    /// Switches the node's package repositories to the minor of the target version. This step is
-    /// needed only if each minor version has its own repository.
+    /// Switches the node's package repositories to the target minor version. This step is needed
+    /// only if each minor version has its own repository.
     SwitchRepository {
         /// The target version.
         version: KubernetesVersion,

@@ -31,9 +31,9 @@ impl Strategy {
 }
 
 named! {
-    /// Says what a plan does with a node: for example, the node is upgraded, joins the cluster or
-    /// leaves it. The value is derived from the node's steps. The coordinator passes the value's
-    /// name to its hooks in `LIFTLOCK_PART`.
+    /// What a plan does with a node, such as upgrading it or removing it from the cluster. The
+    /// value is derived from the node's steps. The coordinator's hooks receive it in
+    /// `LIFTLOCK_PART`.
     #[derive(PartialOrd, Ord, Default)]
     pub enum Part {
         /// The node is upgraded in place.

@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn error_for_undecodable_text_names_line_column_and_encoding() {
+    fn decoding_error_gives_the_line_the_column_and_the_encoding() {
         let why = decode(b"a = 1\nb\xff").unwrap_err().to_string();
         assert_eq!(why, "line 2, column 2: this is not UTF-8 text");
     }

@@ -79,7 +79,7 @@ pub struct Canary {
     pub soak_seconds: u32,
 }
 
-/// A group of workers that a label selector picks. Pools are upgraded one after another.
+/// A group of workers, chosen by a label selector. Pools are upgraded one after another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Pool {

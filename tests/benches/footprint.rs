@@ -1,9 +1,9 @@
-//! Measures the memory of an idle agent: after it has connected, after an upgrade and after a
-//! rollback. Run the benchmark with `cargo bench -p liftlock-tests --bench footprint`.
+//! Measures the memory of an idle agent at three points: after connecting, after an upgrade and
+//! after a rollback. Run the benchmark with `cargo bench -p liftlock-tests --bench footprint`.
 //!
-//! The agents are release builds, and run on a simulated cluster with fake programs. The kernel
-//! reports two kinds of memory for each agent: the agent's own memory, such as the heap, and the
-//! pages that the agent has used from its executable.
+//! The agents are release builds. They run on a simulated cluster with fake programs. The kernel
+//! reports two kinds of memory for each agent: its own memory, such as the heap, and the pages
+//! loaded from its executable.
 
 #![expect(
     clippy::disallowed_methods,

@@ -1,5 +1,5 @@
-//! Compares what the command line prints with golden files. `cargo insta review` shows and accepts
-//! changes.
+//! Compares the command line's output with golden files. Use `cargo insta review` to view and
+//! accept changes.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 

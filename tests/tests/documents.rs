@@ -75,7 +75,7 @@ fn deb_and_rpm_packages_have_the_same_files() {
 /// `hooks` checks that a hook cannot read the coordinator's CA.
 // Invariant: HOOK-6, ACCESS-12
 #[test]
-fn separate_users_run_the_coordinator_the_hooks_and_the_network_half() {
+fn coordinator_hooks_and_network_half_each_run_as_a_different_user() {
     let has = |unit: &str, line: &str| {
         let text = fs::read_to_string(top().join("deploy/systemd").join(unit)).unwrap();
         assert!(text.lines().any(|found| found.ends_with(line)), "{unit} lacks {line}");
@@ -103,7 +103,7 @@ fn readme_of_the_cluster_tests_lists_every_scenario() {
 }
 
 #[test]
-fn agent_counts_the_objects_of_each_kind_that_kubernetes_removes() {
+fn agent_counts_objects_for_every_removed_api_kind() {
     let table = liftlock::core::plan::minors::minors();
     let vanishing: BTreeSet<&str> = table
         .removed(0, u16::MAX, liftlock::core::plan::minors::Removed::Kind)

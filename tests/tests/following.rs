@@ -1,5 +1,5 @@
-//! Tests that `liftlock apply` keeps following a rollout when the coordinator restarts, and that
-//! Ctrl-C ends the command.
+//! Tests that `liftlock apply` keeps showing a rollout's progress after the coordinator restarts.
+//! Also tests that Ctrl-C ends the command.
 
 #![expect(clippy::disallowed_methods, reason = "a test reads what a program printed")]
 

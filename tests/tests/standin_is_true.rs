@@ -33,8 +33,8 @@ impl Transcript {
         Self::read_in("real", name)
     }
 
-    /// Reads the transcript `name` from the folder `tests/fixtures/<recording>`.
-    /// `tests/cluster/record` makes such folders with current Kubernetes releases.
+    /// Reads the transcript `name` from the folder `tests/fixtures/<recording>`. The script
+    /// `tests/cluster/record` creates such folders for current Kubernetes releases.
     fn read_in(recording: &str, name: &str) -> Result<Self> {
         let fixtures = Utf8Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures");
         let folder = fixtures.join(recording).join(name);
@@ -148,8 +148,7 @@ fn similar(what: &str, standin: &str, real: &str) {
 fn normalized(text: &str) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for line in text.lines() {
-        // Drop the lines with apt's progress and download sizes, and debconf's messages about its
-        // own set-up.
+        // Drop apt's lines about progress and download sizes. Also drop debconf's set-up messages.
         let dropped = ["Need to get ", "After this operation", "Get:", "(Reading database", "debconf: "];
         if dropped.iter().any(|start| line.starts_with(start)) {
             continue;
@@ -280,8 +279,8 @@ fn decisions(said: &str) -> BTreeSet<&str> {
         .collect()
 }
 
-/// The names of the folders that kubeadm leaves in `/etc/kubernetes/tmp`, without the times in
-/// these names.
+/// The names of the folders that kubeadm leaves in `/etc/kubernetes/tmp`. Timestamps are removed
+/// from the names.
 fn left_in_tmp(paths: impl Iterator<Item = String>) -> BTreeSet<String> {
     let names =
         paths.filter_map(|path| path.split_once("/etc/kubernetes/tmp/").map(|(_, below)| below.to_owned()));
@@ -292,7 +291,8 @@ fn left_in_tmp(paths: impl Iterator<Item = String>) -> BTreeSet<String> {
         .collect()
 }
 
-/// The test compares kubeadm's decisions and the folders that kubeadm leaves behind.
+/// The test checks that the fake and the real kubeadm make the same decisions and leave the same
+/// folders behind.
 #[tokio::test]
 async fn fake_kubeadm_1_36_behaves_like_the_real_one() {
     let real = started(Shape::new(3, 1), [(35, 3), (36, 2)]).await;
@@ -514,7 +514,7 @@ async fn fake_apt_waits_for_locks_and_gives_up_like_the_real_one() {
         similar(transcript, &words(&stdout), &words(&recorded.stdout));
         similar(transcript, &words(&stderr), &words(&recorded.stderr));
     }
-    // apt fails without waiting if its folder of package lists or of downloaded packages is locked.
+    // apt fails immediately if its package list folder or its download folder is locked.
     for (transcript, folder) in
         [("apt/update-locked", "/var/lib/apt/lists"), ("apt/download-locked", "/var/cache/apt/archives")]
     {

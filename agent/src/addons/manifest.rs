@@ -15,7 +15,7 @@ pub struct Manifest {
     pub file: String,
     /// The object's name.
     pub name: ObjectName,
-    /// The object, to which the parser has added Liftlock's label.
+    /// The Kubernetes object, with Liftlock's label added.
     pub object: Value,
 }
 

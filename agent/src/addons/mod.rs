@@ -56,8 +56,7 @@ fn directory<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Utf8PathBuf, 
     clean(&path).map_err(|why| D::Error::custom(format!("the directory {path:?} {why}")))
 }
 
-/// Whether Liftlock keeps objects of this kind in the cluster even if no manifest contains them any
-/// more.
+/// Whether objects of this kind stay in the cluster after they are removed from the manifests.
 pub fn is_left(kind: &str) -> bool {
     LEFT.contains(&kind)
 }

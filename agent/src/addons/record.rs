@@ -45,7 +45,8 @@ fn name() -> ObjectName {
 }
 
 impl Record {
-    /// Reads the record; `None` if nothing was applied yet.
+    /// Reads the record of applied add-ons from the cluster. Returns `None` if no add-on was
+    /// applied yet.
     pub async fn read(objects: &dyn Objects) -> HostResult<Option<Self>> {
         let Some(map) = objects.object(&Resource::config_maps(), &name()).await? else { return Ok(None) };
         let json = map.pointer("/data").and_then(|data| data.get(KEY)).and_then(Value::as_str);

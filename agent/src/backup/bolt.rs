@@ -77,9 +77,9 @@ struct Store {
 }
 
 impl Store {
-    /// Reads one record of etcd's history, which is a change of one key. The argument `key` is the
-    /// revision of the change: `<main, 8 bytes>_<sub, 8 bytes>`. For a deletion, `key` ends with an
-    /// additional `t`.
+    /// Reads one record of etcd's history. Each record describes a change to one etcd key. The
+    /// argument `key` is the revision of the change: `<main, 8 bytes>_<sub, 8 bytes>`. For a
+    /// deletion, `key` ends with an additional `t`.
     fn revision(&mut self, key: &[u8], value: &[u8]) -> Result<(), String> {
         let deleted = match key.get(17..) {
             Some([]) => false,

@@ -34,8 +34,8 @@ pub struct Index {
     pub taken_at_ms: u64,
     /// The Kubernetes version in kubeadm-config; only on control planes.
     pub cluster_version: Option<KubernetesVersion>,
-    /// During earlier upgrades, kubeadm has backed up manifests to folders in /etc/kubernetes/tmp.
-    /// These are the names of those folders.
+    /// The names of the folders in /etc/kubernetes/tmp that hold kubeadm's manifest backups from
+    /// earlier upgrades.
     pub earlier_kubeadm_backups: Vec<String>,
     /// The size and the SHA-256 of the etcd snapshot. The SHA-256 covers everything except the
     /// digest that etcd appends. `None` if the node has no local etcd.

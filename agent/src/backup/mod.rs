@@ -68,9 +68,9 @@ const CLOSED: &str = "closed";
 /// and then applies the add-ons.
 pub const ADDONS: &str = "addons.json";
 
-/// The prefix of the folders that preserve changes to protected files. Before the agent restores a
-/// protected file, it saves the changed version in such a folder. These folders are inside the
-/// backup, and are created after the backup's index is written.
+/// The name prefix of the folders for modified protected files. Before the agent restores a
+/// protected file, it saves the modified copy in such a folder. The folders are inside the backup.
+/// They are created after the backup's index is written.
 pub const FOUND: &str = "found-";
 
 /// A backup folder. It may be incomplete.

@@ -26,7 +26,8 @@ pub struct BackupName {
 }
 
 impl BackupName {
-    /// The name of a backup that starts at `unix_ms`, a time in milliseconds since the Unix epoch.
+    /// Creates the name of a backup. `unix_ms` is the backup's start time in milliseconds since the
+    /// Unix epoch.
     pub fn at(plan: &PlanId, node: &NodeName, unix_ms: u64) -> Self {
         let taken_at =
             i64::try_from(unix_ms / 1000).ok().and_then(|second| Timestamp::from_second(second).ok());

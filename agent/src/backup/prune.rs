@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn backup_that_exceeds_any_limit_is_removed() {
+    fn backup_is_removed_if_it_exceeds_a_retention_limit() {
         let backups = [(300, true), (200, true), (20, true), (2, true)];
         assert_eq!(left(&backups, limits(None, None, None), false), [300, 200, 20, 2]);
         assert_eq!(left(&backups, limits(Some(3), None, None), false), [200, 20, 2]);

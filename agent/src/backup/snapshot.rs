@@ -10,7 +10,7 @@ use super::{Folder, SNAPSHOT};
 use crate::engine::context::Context;
 use crate::host::{Host, HostResult};
 
-/// The name of the file in a backup folder that describes the backup's etcd snapshot.
+/// The name of the metadata file for an etcd snapshot. The file is in the backup folder.
 pub const FACTS: &str = "etcd-snapshot.json";
 
 /// A snapshot that passed its trial restore.

@@ -17,7 +17,7 @@ pub struct MemoryDisk(Arc<Mutex<State>>);
 pub enum AppendFault {
     /// The failing append writes none of its bytes.
     Lost,
-    /// The append that fails writes only a part of its bytes.
+    /// The append fails after it has written only some of its bytes.
     Torn,
     /// The append writes all its bytes, but returns an error.
     Unacknowledged,

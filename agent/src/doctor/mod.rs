@@ -1,5 +1,5 @@
-//! Answers the questions of `liftlock doctor` and `liftlock bundle` about this machine. Changes
-//! nothing.
+//! Checks the agent's machine for `liftlock doctor`, and describes it for `liftlock bundle`.
+//! Changes nothing.
 
 mod checks;
 mod description;

@@ -10,9 +10,9 @@ use super::{Compared, Patch, PatchType, edit, pod};
 /// The first minor whose kubeadm can patch the Deployment of `CoreDNS`.
 const PATCHED: u16 = 32;
 
-/// The agent checks these fields of the `CoreDNS` pod template for an operator's changes. It skips
-/// the check if kubeadm is too old to patch the Deployment. Such a kubeadm writes values that the
-/// agent does not expect.
+/// The fields of the `CoreDNS` pod template that the agent checks for manual edits. The agent skips
+/// this check if kubeadm is too old to patch the Deployment, because such old versions write
+/// unexpected values.
 const FIELDS: [&str; 4] = ["affinity", "nodeSelector", "tolerations", "topologySpreadConstraints"];
 
 /// The values that kubeadm writes into the Deployment of `CoreDNS`

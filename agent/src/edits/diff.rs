@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parsed_kubeadm_diff_lists_the_changed_lines_of_an_edited_manifest() {
+    fn kubeadm_diff_parser_finds_the_edited_lines_of_a_manifest() {
         let found = parse(include_str!("../../../tests/fixtures/v1.36/kubeadm/upgrade-diff-edited/stdout"));
         let [Difference { path, lines, made }] = found.as_slice() else { panic!("{found:?}") };
         assert_eq!(path, "/etc/kubernetes/manifests/kube-scheduler.yaml");

@@ -27,9 +27,8 @@ pub use rewritten::rewritten;
 
 use diff::Difference;
 
-/// The first minor version in which kubeadm's patches also cover the kubelet's configuration. With
-/// an earlier kubeadm, Liftlock makes no patches, so an upgrade overwrites the changes that
-/// operators have made.
+/// The first minor version in which kubeadm can also patch the kubelet's configuration. With an
+/// older kubeadm, Liftlock makes no patches, so an upgrade overwrites the operators' changes.
 pub const FIRST_WITH_PATCHES: u16 = 25;
 
 /// The file to which kubeadm writes the kubelet's configuration.
@@ -192,7 +191,7 @@ impl Edits {
 /// patches after those without the suffix.
 const LATE: &str = "-late";
 
-/// The names of all patches that [`Edits::since`] can make for a file.
+/// The file names of all kubeadm patches that [`Edits::since`] can create for the file at `path`.
 pub fn late_patches(path: &str) -> [String; 3] {
     let target = if path == KUBELET_CONFIGURATION { kubelet::TARGET } else { component(path) };
     [PatchType::Json, PatchType::Merge, PatchType::Strategic]

@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn manifest_has_unknown_changes_if_its_edits_cannot_be_read() {
+    fn manifest_changes_are_reported_as_unknown_if_they_cannot_be_read() {
         let edits = EditFacts { unread: "the API server hangs".to_owned(), files: Vec::new() };
         assert_eq!(reported(SCHEDULER, Some(&edits), &[]).lost, ["unknown changes (the API server hangs)"]);
     }

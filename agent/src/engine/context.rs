@@ -39,7 +39,7 @@ pub trait Reporter: Send + Sync {
 pub enum TimeSpent {
     /// A child process: kubeadm, the package manager or systemctl.
     Child,
-    /// A wait: for a drain, for the node to be Ready, for the API server, or for containers.
+    /// Time spent waiting for a drain, the node's readiness, the API server or containers.
     Wait,
     /// The etcd snapshot.
     Snapshot,
@@ -66,8 +66,8 @@ pub struct Context {
     pub step: &'static str,
     /// The lease under which the step runs.
     pub lease: Arc<Lease>,
-    /// The state that each step of the plan captured on this node before it ran. Only steps that
-    /// have started have an entry.
+    /// Each step of the plan captures this node's state before the step runs. This field holds
+    /// those states, one for each step that has started.
     pub captured: Arc<Captured>,
     /// Receives the step's output, and how long its commands and waits took.
     pub reporter: Arc<dyn Reporter>,
@@ -108,8 +108,10 @@ impl Context {
         Ok(self.running(what).await?.is_some())
     }
 
-    /// Returns the full command line of the command with the short name `what`. An earlier agent
-    /// process started this command. The line is split at every space, even inside an argument.
+    /// Looks for a command that an earlier agent process started, and returns its full command
+    /// line. `what` is the command's short name. The line is split at every space, even inside an
+    /// argument.
+    ///
     /// Returns `None` if there is no such command, or if an agent has already read its result.
     pub async fn running(&self, what: &str) -> HostResult<Option<Argv>> {
         let unit = format!("{}.service", self.unit(what));

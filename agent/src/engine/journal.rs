@@ -44,8 +44,8 @@ pub struct Header {
     pub step_list: u32,
     /// The lease's steps, in order.
     pub steps: Vec<Step>,
-    /// The node's state before each step. Earlier leases of this plan captured these states. A step
-    /// has no entry if it was rolled back.
+    /// The node's state before each step, as captured by earlier leases of this plan. Steps that
+    /// were rolled back have no entry.
     pub inherited: Captured,
     /// The time at which the agent received the lease, in milliseconds since the Unix epoch.
     pub granted_at_ms: u64,
@@ -106,8 +106,8 @@ pub enum JournalError {
         /// The cause: no space, a quota, or a limit on the size of files.
         source: io::Error,
     },
-    /// An operation on the disk failed. A record that does not fit on the disk causes
-    /// [`Self::NoRoom`] instead.
+    /// A disk operation failed. If there is no space for a record, the error is [`Self::NoRoom`]
+    /// instead.
     #[error("cannot {doing} {path}: {source}")]
     Io {
         /// What failed, such as `read the journal`.
@@ -184,7 +184,7 @@ pub struct Journal {
     usable: bool,
 }
 
-/// The content of a journal that was only read, not opened for appending.
+/// The content of a journal that was opened read-only.
 pub(crate) struct Reading {
     pub(crate) header: Header,
     pub(crate) state: State,

@@ -100,7 +100,7 @@ impl Journals {
         Ok(self.entries()?.iter().any(|entry| entry.plan == *plan && entry.token == token))
     }
 
-    /// Whether this node has had a lease for `plan` with the step `kubeadm-join`.
+    /// Whether any of this node's leases for `plan` included the step `kubeadm-join`.
     pub(crate) fn joined_under(&self, plan: &PlanId) -> Result<bool, JournalError> {
         for entry in self.entries()?.iter().filter(|entry| entry.plan == *plan) {
             if self.read(entry)?.header.steps.iter().any(|step| matches!(step, Step::KubeadmJoin { .. })) {
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn ended_lease_does_not_run_again() {
+    fn agent_does_not_repeat_the_work_of_a_lease_that_has_ended() {
         let disk = MemoryDisk::default();
         let mut journal = begin(&disk, 7);
         journal.append(1, &ended()).unwrap();

@@ -46,8 +46,8 @@ pub(crate) struct Gear {
     pub(crate) steps: Arc<StepTable>,
 }
 
-/// Why an engine stopped before the lease ended. The journal stays open, and the same lease can
-/// continue.
+/// The reason why the engine stopped in the middle of a lease. The journal stays open, so the work
+/// can resume under the same lease.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Stopped {
     /// The agent no longer holds the lease.
@@ -103,8 +103,7 @@ pub(crate) struct Engine {
     journal: Box<Journal>,
     gear: Gear,
     meter: Arc<Meter>,
-    /// Two values from the moment when this engine was created: the time on the monotonic clock,
-    /// and the age of the lease.
+    /// The monotonic time and the lease's age, both measured when this engine was created.
     began: (Duration, Duration),
 }
 

@@ -307,8 +307,8 @@ impl State {
         self.purpose
     }
 
-    /// The state that each step captured before it changed the node. This includes the steps of
-    /// earlier leases of the same plan. A step that was undone has no entry.
+    /// The state that each step saved before changing the node. Includes the steps from the plan's
+    /// earlier leases, but not the steps that were undone.
     pub fn captured(&self) -> &Captured {
         &self.captured
     }

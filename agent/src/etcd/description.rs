@@ -35,8 +35,8 @@ pub async fn describe(host: &Host) -> EtcdDescription {
         }
         Err(error) => description.unreachable = error.to_string(),
     }
-    // Find etcd's version, because a tool can restore a snapshot only if the tool is at least as
-    // new as etcd. If etcd is not running, use the image version in etcd's manifest.
+    // Find etcd's version, because the tool for restoring snapshots must be at least as new as
+    // etcd. If etcd is not running, use the image version in its manifest.
     let known = [&description.version, &description.configured_version].into_iter();
     let version = known.map(String::as_str).find(|version| !version.is_empty());
     description.tool = rehearsal::tool(host, version).await.unwrap_or_default();
@@ -53,8 +53,8 @@ async fn required(host: &Host, pod: &str) -> HostResult<StaticPod> {
     })
 }
 
-/// The URLs of an external etcd, which kubeadm does not manage. `None` if etcd is a static pod of
-/// this node, or if the manifests of both etcd and the API server are missing.
+/// The URLs of an external etcd, which kubeadm does not manage. `None` if etcd is a static pod on
+/// this node. Also `None` if the node has neither an etcd manifest nor an API server manifest.
 async fn external(host: &Host) -> HostResult<Option<String>> {
     let (files, layout) = (host.files.as_ref(), &host.layout);
     if StaticPod::read(files, layout, "etcd").await?.is_some() {

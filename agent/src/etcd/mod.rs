@@ -30,8 +30,8 @@ mod manifest;
 
 use manifest::{client_url, host, is_loopback};
 
-/// The time limit for a status request to a member. A member that answers later does not count as
-/// healthy.
+/// The time limit for a status request to an etcd member. A member that exceeds this limit does not
+/// count as healthy.
 const STATUS: Duration = Duration::from_secs(3);
 /// The usual time limit for a request to etcd.
 const REQUEST: Duration = Duration::from_secs(10);
@@ -114,9 +114,9 @@ impl RealEtcd {
     /// Refuses an external etcd. kubeadm does not upgrade it, and Liftlock does not back it up.
     async fn refuse_external(&self) -> HostResult<()> {
         let path = self.layout.manifests().join("kube-apiserver.yaml");
-        // If kubeadm was interrupted while it replaced the API server's manifest, the manifest is
-        // missing. Do not refuse in this case: the next request to the local etcd member shows
-        // whether this node runs etcd.
+        // The API server's manifest may be missing because kubeadm was interrupted while replacing
+        // it. This is not an error: the next request to the local etcd member will show whether
+        // this node runs etcd.
         let Some(manifest) = self.files.read(&path).await? else {
             return Ok(());
         };

@@ -1,5 +1,5 @@
-//! Reads how a kubelet is started: its flags, which several files may set, and its configuration
-//! file.
+//! Reads the flags and the configuration file with which a kubelet is started. The flags can come
+//! from several files.
 
 use std::collections::BTreeMap;
 
@@ -23,8 +23,8 @@ const FLAG_FILES: [&str; 3] =
 /// the agent skips /lib if it has already found the kubelet's drop-in files in /usr/lib.
 const UNIT_FOLDERS: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 
-/// The name of the cluster-wide kubelet configuration. The agent reports this name as the source of
-/// a setting. Other sources are usually files.
+/// The label for settings that come from the cluster-wide kubelet configuration. Other settings are
+/// usually labelled with the path of their file.
 const CLUSTERS: &str = "the ConfigMap kubelet-config";
 
 /// Collects facts about the flags and the configuration of this node's kubelet.
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn kubelet_flags_are_parsed_in_every_notation() {
+    fn kubelet_flags_are_parsed_from_environment_files_and_systemd_units() {
         assert_eq!(
             flags_in("KUBELET_EXTRA_ARGS=\"--v=2 --feature-gates=A=true,B=false\"\n# --old=1\n"),
             [pair("--v", "2"), pair("--feature-gates", "A=true,B=false")]
@@ -276,7 +276,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn randomly_generated_kubelet_flags_are_parsed_in_every_notation(
+        fn random_kubelet_flags_are_parsed_with_any_quoting_and_separator(
             flags in prop::collection::vec(("--[a-z]{1,6}(-[a-z]{1,6})?", "[a-z0-9/][a-zA-Z0-9/=,.:]{0,12}", "[= ]"), 0..6),
             (before, after) in prop::sample::select(vec![("ARGS=\"", "\""), ("ARGS='", "'"), ("ARGS=", ""), ("Environment=\"ARGS=", "\"")]),
             line_end in "\r?\n",

@@ -107,10 +107,9 @@ pub async fn gather(host: &Host, resources: &Resources) -> NodeFacts {
         (Some(_), ..) => (Vec::new(), "the version of kubeadm or of the API server is unknown".to_owned()),
     };
     let edits = match kubeadm_version.parse() {
-        // Finding the operator's edits requires an API server, because the node's files are
-        // compared with the cluster's configuration. So skip this search if the machine has not
-        // joined the cluster. Also skip it if this control plane could not read the cluster's
-        // facts.
+        // To find the operator's edits, the agent compares the node's files with the cluster's
+        // configuration. This needs an API server. So skip the comparison if the machine has not
+        // joined the cluster, or if it is a control plane and could not read the cluster's facts.
         Ok(kubeadm) if !not_joined && (cluster.is_some() || !control_plane) => {
             let manifests = control_plane.then_some(manifests.as_slice());
             edits::facts(Edits::find(host, kubeadm, manifests).await)

@@ -47,9 +47,10 @@ fn guards_pods(webhook: &Value) -> bool {
         && items(&webhook["rules"]).any(is_for_new_pods)
 }
 
-/// Finds the node that runs all ready pods of a webhook. Returns `None` if these pods do not all
-/// run on one node. Also returns `None` if the webhook's selectors exclude the webhook's own pods,
-/// because these pods can then be created again while the webhook is unavailable.
+/// Finds the node that runs all ready pods of a webhook. Returns `None` if there is no such node.
+///
+/// Also returns `None` if the webhook's selectors exclude its own pods. Such pods can be recreated
+/// even while the webhook is down.
 async fn only_node(host: &Host, webhook: &Value) -> HostResult<Option<LoneWebhook>> {
     let service = ["/clientConfig/service/namespace", "/clientConfig/service/name"];
     let [Some(namespace), Some(name)] = service.map(|path| text(webhook, path)) else { return Ok(None) };

@@ -71,7 +71,7 @@ pub enum HostError {
         /// False if a retry cannot help (403, 404, 422).
         transient: bool,
     },
-    /// The time limit of a wait passed before its condition was met.
+    /// The agent timed out while waiting for a condition.
     #[error("waited {limit:?} for {what}; last seen: {seen}")]
     Timeout {
         /// What the agent waited for.

@@ -69,9 +69,9 @@ impl Lease {
         Self { known, ..self }
     }
 
-    /// The description of the files that kubeadm will overwrite. The agent reported this
-    /// description before it got the lease, and the coordinator sent it back with the lease. Empty
-    /// if the coordinator sent no description.
+    /// Describes the files that kubeadm will overwrite. The agent sent this description to the
+    /// coordinator earlier, and got it back with the lease. Empty if the lease came without a
+    /// description.
     pub fn known(&self) -> &[RewrittenFile] {
         &self.known
     }

@@ -356,7 +356,8 @@ pub struct Bounds {
     /// folder. Paths that do not exist are skipped. The command has its own mount namespace, so
     /// other processes can still write to these paths.
     pub read_only: Vec<Utf8PathBuf>,
-    /// Paths that the command may write although they are below a read-only path.
+    /// Exceptions to `read_only`: the command may write to these paths even if they are inside a
+    /// read-only folder.
     pub read_write: Vec<Utf8PathBuf>,
 }
 
@@ -485,7 +486,7 @@ pub trait Kube: Send + Sync {
     /// credentials. On Kubernetes 1.32 and later, a worker's kubelet is not allowed to list Nodes,
     /// so the request fails with 403.
     async fn nodes(&self) -> HostResult<Vec<NodeState>>;
-    /// Watches this node's Node until it satisfies the condition.
+    /// Watches the Node object of this node until it satisfies `condition`.
     async fn wait_for_node(&self, condition: NodeCondition, limit: Duration) -> HostResult<NodeState>;
     /// Cordons this node and sets the annotation [`CORDONED_BY`], which names the plan. One patch
     /// makes both changes, so that a crash cannot leave a cordon without the annotation. Such a
@@ -544,8 +545,8 @@ pub trait Kube: Send + Sync {
     /// The Deployment of the cluster's DNS, which has kubeadm's label `k8s-app: kube-dns`; `None`
     /// if it does not exist. Needs admin.conf.
     async fn cluster_dns(&self) -> HostResult<Option<Replicas>>;
-    /// Waits until this node's own API server answers /readyz with "ok" and reports the version.
-    /// Uses the server's own address, not the load balancer.
+    /// Waits until this node's own API server answers /readyz with "ok" and reports that it runs
+    /// `version`. Connects to the server directly, not through the load balancer.
     async fn wait_for_own_api_server(&self, version: KubernetesVersion, limit: Duration) -> HostResult<()>;
     /// Asks this node's own API server whether it is ready. Sends one request, which does not go
     /// through the load balancer. Needs admin.conf.
@@ -613,8 +614,8 @@ pub struct Marked {
     pub removed: Vec<String>,
 }
 
-/// The annotation on a Node that Liftlock cordoned. Its value is the id of the plan. The node's own
-/// credentials suffice to set it.
+/// Liftlock sets this annotation on a Node when it cordons the Node. The value is the plan's id.
+/// Setting the annotation needs only the node's own credentials.
 pub const CORDONED_BY: &str = "liftlock.dev/cordoned-by";
 
 /// The annotation in which kubeadm stores the socket of the node's container runtime. Since version
@@ -810,8 +811,8 @@ pub trait ContainerRuntime: Send + Sync {
     async fn running(&self) -> HostResult<Vec<RunningContainer>>;
     /// The uids of the pods that have a ready sandbox. Only these pods can have running containers.
     async fn pods_with_sandboxes(&self) -> HostResult<BTreeSet<String>>;
-    /// Stops a running container, and kills it after the grace period. A running kubelet may start
-    /// it again.
+    /// Stops a running container. If the container does not exit within the grace period, it is
+    /// killed. A running kubelet may restart the container.
     async fn stop(&self, permit: &Permit, id: &str, grace: Duration) -> HostResult<()>;
     /// Stops all running containers, and kills those that still run after the grace period. If the
     /// kubelet is running, it starts the containers again.

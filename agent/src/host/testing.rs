@@ -35,7 +35,7 @@ macro_rules! recorded {
 }
 pub(crate) use recorded;
 
-/// The folders of a node, in a temporary folder.
+/// A temporary folder that holds a node's file system.
 pub(crate) struct NodeFolder {
     _folder: TempDir,
     pub(crate) layout: Layout,

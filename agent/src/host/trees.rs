@@ -59,7 +59,7 @@ pub enum Content {
         file: Utf8PathBuf,
         /// The key that decrypts `file`. `None` if `file` is not encrypted.
         key: Option<SecretKey>,
-        /// The offset in `file` at which the range of bytes starts, counted in decrypted bytes.
+        /// The start of the byte range, as an offset into the decrypted content of `file`.
         offset: u64,
         /// The length of the part in bytes.
         length: u64,
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn path_is_within_itself_and_its_ancestors_but_not_within_other_paths() {
+    fn path_counts_as_within_another_only_if_it_is_the_same_path_or_a_descendant() {
         let path = Name::from("pki/etcd/ca.crt");
         for above in ["", "pki", "pki/etcd", "pki/etcd/ca.crt"] {
             assert!(path.is_within(&above.into()), "{above}");

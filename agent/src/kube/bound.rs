@@ -55,8 +55,8 @@ struct Term {
 pub(super) struct Bounds {
     /// The names of the allowed nodes; `None` if all nodes are allowed.
     pub(super) only_on: Option<BTreeSet<String>>,
-    /// True if the pod or volume has rules that select nodes by something other than a list of
-    /// names. The agent does not evaluate those rules.
+    /// True if the pod or volume selects nodes by something other than a list of allowed names. The
+    /// agent does not evaluate such rules.
     pub(super) otherwise: bool,
 }
 

@@ -324,8 +324,8 @@ impl Evictable {
         u32::try_from(at).unwrap_or(u32::MAX)
     }
 
-    /// Adds a pod to the data for the forecast of drains. Ignores a pod that has no node, has
-    /// finished, or is being deleted, because a drain does not move such a pod.
+    /// Adds a pod to the input of the drain forecast. Ignores pods that a drain does not move:
+    /// unscheduled, finished and terminating pods.
     pub(super) fn add_pod(&mut self, pod: PodObject) {
         let PodObject { metadata, spec, status } = pod;
         if spec.node_name.is_empty() || status.is_finished() || metadata.deletion_timestamp.is_some() {

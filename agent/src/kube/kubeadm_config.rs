@@ -91,8 +91,8 @@ mod tests {
     use super::*;
     use crate::host::testing::recorded;
 
-    /// Creates the patch that sets etcd's image tag to `tag`, and applies it to the `ConfigMap`
-    /// `map` as the API server would.
+    /// Returns the `ConfigMap` `map` with etcd's image tag set to `tag`. Creates a patch for this
+    /// change, and applies the patch as the API server would.
     fn patched(map: &Value, tag: Option<&str>) -> Value {
         let patch = pin_etcd(map, tag).unwrap().unwrap();
         assert_eq!(patch["metadata"]["resourceVersion"], map["metadata"]["resourceVersion"]);

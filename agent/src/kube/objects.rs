@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_of_a_node_are_parsed_with_their_controllers() {
+    fn parsed_pods_include_the_kind_of_their_controller() {
         let list: List<Pod> = serde_json::from_str(body(recorded!("api/pods-kube-system"))).unwrap();
         let pods: Vec<PodState> = list.items.into_iter().map(PodState::from).collect();
         let of = |start: &str| pods.iter().find(|pod| pod.name.starts_with(start)).unwrap();

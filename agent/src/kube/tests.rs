@@ -296,7 +296,7 @@ async fn eviction_fails_permanently_if_the_pod_belongs_to_another_node() {
 }
 
 #[tokio::test]
-async fn cordon_and_uncordon_need_one_patch_each() {
+async fn cordoning_and_uncordoning_each_send_one_patch_request() {
     let server =
         Server::start([replay(recorded!("api/cordon-self")), replay(recorded!("api/uncordon-self"))]).await;
     let kube = server.kube();
@@ -339,7 +339,7 @@ fn node(version: &str, ready: &str) -> Value {
 const CONDITION: NodeCondition = NodeCondition { kubelet_version: Some(KubernetesVersion::new(1, 20, 2)) };
 
 #[tokio::test]
-async fn waiting_for_a_node_continues_after_an_interrupted_watch() {
+async fn wait_for_node_keeps_waiting_if_its_watch_is_interrupted() {
     let expired = json!({"kind": "Status", "status": "Failure", "code": 410, "reason": "Expired", "message": "too old resource version"});
     let server = Server::start([
         list(&[node("v1.19.7", "True")]),
@@ -441,7 +441,7 @@ async fn invalid_version_in_kubeadm_config_is_refused() {
 }
 
 #[test]
-fn api_server_address_of_this_node_may_be_ipv4_or_ipv6() {
+fn local_api_server_may_have_an_ipv4_or_ipv6_address() {
     let server = |flags: &str| {
         let manifest = format!("spec: {{containers: [{{name: kube-apiserver, command: [{flags}]}}]}}");
         own_server(&StaticPod::parse("kube-apiserver", manifest.as_bytes()).unwrap())
@@ -497,7 +497,7 @@ async fn waiting_for_kube_proxy_ends_when_all_its_pods_are_updated() {
 
 // Invariant: DRAIN-5
 #[tokio::test]
-async fn waiting_for_an_uncordon_ends_when_the_unschedulable_taint_is_gone() {
+async fn agent_waits_until_the_unschedulable_taint_is_removed() {
     let node = |taints: &[Value]| json!({"metadata": {"name": "w1"}, "spec": {"taints": taints}});
     let [other, cordon] =
         ["a", "node.kubernetes.io/unschedulable"].map(|key| json!({"key": key, "effect": "NoSchedule"}));

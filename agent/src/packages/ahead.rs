@@ -17,8 +17,8 @@ use super::minor::{SplitFile, led_to, minors_of};
 use crate::host::real::scratch::Folder;
 use crate::host::{HostResult, Lines};
 
-/// The path that hides apt's package sources. The agent passes it to apt in place of a sources file
-/// or folder.
+/// The agent passes this path to apt in place of a sources file or folder. apt finds no package
+/// sources there.
 const NOTHING: &str = "/dev/null";
 
 /// The folder with apt's source files and package lists for later minor versions.
@@ -36,8 +36,7 @@ pub(super) struct View {
 }
 
 impl View {
-    /// Changes an apt command so that it uses this view's package sources instead of the node's
-    /// source files.
+    /// Makes an apt command use the package sources in `self` instead of the node's own sources.
     pub(super) fn of(&self, argv: Argv) -> Argv {
         let sources =
             AptSources { list: self.list.as_str(), parts: self.parts.as_str(), lists: self.lists.as_str() };
@@ -51,8 +50,8 @@ impl Ahead {
         Self { machine, folder }
     }
 
-    /// The folder with the apt source files for later Kubernetes minor versions. It has one file
-    /// for each repository that the method `look` has found.
+    /// The folder with the apt source files for later Kubernetes minor versions. The method `look`
+    /// adds one file for each repository that it finds.
     fn offers(&self) -> Folder {
         self.folder.below("offers")
     }

@@ -81,8 +81,8 @@ impl Apt {
         self.hold(permit, lines).await
     }
 
-    /// Restores the holds on packages. Reads the names of the packages from the file at
-    /// [`Self::note`], puts them on hold, and then removes the file.
+    /// Puts packages back on hold. Reads their names from the file [`Self::note`], and removes this
+    /// file afterwards.
     async fn hold(&self, permit: &Permit, lines: &dyn Lines) -> HostResult<()> {
         let held = self.noted().await?;
         if held.is_empty() {

@@ -32,8 +32,8 @@ pub struct PackageSettings {
     /// The package manager for kubeadm, kubelet and kubectl. The default is the package manager
     /// that installed these programs.
     pub manager: Option<PackageManager>,
-    /// The folder on the node with packages and images, as an absolute path. If it is set, nothing
-    /// is downloaded from a network.
+    /// The absolute path of a folder on the node. The folder contains packages and images. If this
+    /// is set, nothing is downloaded from a network.
     #[serde(deserialize_with = "absolute")]
     pub directory: Option<Utf8PathBuf>,
 }

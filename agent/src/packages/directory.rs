@@ -171,8 +171,8 @@ impl Directory {
         self.found(name, Wanted::Release(version)).await
     }
 
-    /// Returns the paths of verified copies of the packages or programs `names`, for the Kubernetes
-    /// release `version`.
+    /// Returns the path of a verified copy of each package or program in `names`. `version` is
+    /// their Kubernetes version.
     pub(super) async fn at_version(
         &self,
         names: &[&str],
@@ -363,7 +363,7 @@ fn architecture() -> (&'static str, &'static str) {
     }
 }
 
-/// The expected file name of a program, for error messages.
+/// The expected file name of a package or program. Error messages show this name.
 fn spelled(format: PackageFormat, name: &str, version: &str) -> String {
     match format {
         PackageFormat::Deb if version.contains('-') => format!("{name}_{version}_ARCHITECTURE.deb"),
@@ -485,7 +485,7 @@ mod tests {
 
     // Invariant: PKG-3
     #[test]
-    fn files_that_other_users_may_write_are_refused() {
+    fn package_files_are_refused_if_non_root_users_can_write_to_them() {
         let (list, file) = (format!("{FOLDER}/{LIST}"), format!("{FOLDER}/{KUBEADM}"));
         for (path, mode) in [(FOLDER, 0o777), (&list, 0o646), (&file, 0o602), ("/srv", 0o757)] {
             let (twin, directory) = with_packages();

@@ -17,8 +17,8 @@ use crate::host::lease::Permit;
 use crate::host::outputs::Origin;
 use crate::host::{Bounds, Commands, HostError, HostResult, Limits, Lines, Silent};
 
-/// The time limit for waiting for a package manager's lock. It is long enough for `apt-daily` to
-/// download all updates of the machine.
+/// How long to wait for a package manager's lock. This is long enough for `apt-daily` to download
+/// all updates.
 const PATIENCE: Duration = Duration::from_mins(15);
 /// How long a query waits for the package manager's lock. The time is short, because the
 /// coordinator waits only one minute for the agent's answer when it makes a plan.
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn waiting_for_a_package_manager_lock_times_out() {
+    async fn agent_gives_up_if_the_package_manager_stays_locked() {
         let why = run(u32::MAX, LISTS).await.0.unwrap_err().to_string();
         assert!(why.contains("2s") && why.contains("/var/lib/apt/lists/lock"), "{why}");
     }

@@ -66,8 +66,8 @@ pub(super) trait Manager: Send + Sync {
     async fn known_ahead(&self) -> HostResult<Vec<KubernetesVersion>> {
         Err(no_directory())
     }
-    /// Updates the package lists, and checks which later Kubernetes minor versions have a
-    /// repository.
+    /// Updates the package lists. Also checks which newer minor versions of Kubernetes have a
+    /// package repository.
     async fn refresh(&self, _: &dyn Lines) -> HostResult<()> {
         Err(no_directory())
     }
@@ -174,8 +174,9 @@ impl Machine {
         }
     }
 
-    /// Returns the restrictions for the package manager during an installation. Protected paths of
-    /// the class `sealed` are read-only, except where packages may install files.
+    /// Returns the restrictions for the package manager during an installation. Paths that must not
+    /// change (class `sealed`) are read-only, except in a few folders where packages install
+    /// configuration files.
     pub(super) async fn bounds(&self) -> HostResult<Bounds> {
         let rules = Rules::load_from(self.files.as_ref(), &self.layout).await?;
         Ok(rules.bounds(Program::PackageManager, &self.layout, INSTALL))

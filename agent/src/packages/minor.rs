@@ -84,7 +84,8 @@ fn minors(content: &str) -> BTreeSet<u16> {
     words(content).filter(|(_, counts)| *counts).filter_map(|(word, _)| Some(in_url(word)?.1)).collect()
 }
 
-/// Replaces the minor `from` with the minor `to` in the repository URLs of a package source file.
+/// Changes the minor version in a package source file's repository URLs. The old version is `from`,
+/// and the new version is `to`.
 fn led(content: &str, from: u16, to: u16) -> String {
     let lead = |(word, counts): (&str, bool)| match in_url(word) {
         Some((digits, minor)) if counts && minor == from => {
@@ -246,7 +247,7 @@ mod tests {
     proptest! {
         // Invariant: PKG-1
         #[test]
-        fn repository_switch_to_another_minor_is_reversible(
+        fn switching_the_repository_to_another_minor_version_is_reversible(
             lines in proptest::collection::vec(
                 prop_oneof!["[ -~é]{0,60}", "(deb |URIs: |baseurl=)https://pkgs.k8s.io/core:/stable:/v1.30/(deb|rpm)/ ?/?[ -~]{0,10}"],
                 0..8,

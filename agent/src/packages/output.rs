@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn package_without_a_valid_checksum_or_name_is_refused() {
+    fn package_is_refused_if_its_checksum_or_name_is_invalid() {
         for text in [
             "",
             "E: Version '1.99.0-*' for 'kubeadm' was not found\n",
@@ -312,7 +312,7 @@ mod tests {
         }
 
         #[test]
-        fn version_is_available_only_if_kubeadm_kubelet_and_kubectl_all_have_it(
+        fn version_is_available_only_if_its_kubeadm_kubelet_and_kubectl_packages_all_exist(
             rows in proptest::collection::vec((0_usize..3, 0_u16..4, 0_u16..4), 0..30)
         ) {
             let row = |(package, minor, patch): &(usize, u16, u16)| {

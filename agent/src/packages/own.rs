@@ -153,8 +153,8 @@ impl Own {
     }
 }
 
-/// Parses the versions in the output of `apt-cache policy`. The result starts with apt's candidate
-/// version. It leaves out versions that are pinned to a negative priority.
+/// Parses the output of `apt-cache policy` and returns the versions, with apt's candidate first.
+/// Leaves out versions that are pinned to a negative priority.
 fn allowed_by_apt(policy: &str) -> Vec<String> {
     let (head, table) = policy.split_once("Version table:").unwrap_or((policy, ""));
     let preferred = head.lines().filter_map(|line| line.trim().strip_prefix("Candidate: "));
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn version_that_apt_prefers_is_first_in_the_list_of_allowed_versions() {
+    fn allowed_versions_start_with_the_version_that_apt_prefers() {
         let versions = allowed_by_apt(recorded!("apt/policy-kubeadm"));
         assert_eq!(versions, ["1.20.2-00", "1.20.2-00", "1.19.7-00"]);
         assert_eq!(allowed_by_apt("x:\n  Installed: 1\n  Candidate: (none)\n  Version table:\n"), [""; 0]);

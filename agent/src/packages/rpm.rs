@@ -21,8 +21,8 @@ use crate::host::{HostError, HostResult, Lines};
 /// The folder for downloaded packages, inside the state folder.
 pub(super) const RPMS: &str = "rpms";
 
-/// The name of a file with one version per line. It lists the available versions of later
-/// Kubernetes minors.
+/// The name of the file that lists the available releases of later Kubernetes minor versions, one
+/// per line.
 const OFFERS: &str = "offers";
 
 /// A package manager that installs rpm packages.
@@ -31,10 +31,11 @@ pub(super) struct Installer {
     pub(super) commands: &'static dyn RpmCommands,
     /// The folder with the package manager's repository files.
     pub(super) repositories: &'static str,
-    /// Whether the package manager uses all of the node's repositories when it downloads a package
-    /// of a later Kubernetes minor. If false, it uses only the repository files that were switched
-    /// to that minor. The value is false for zypper, so that zypper does not download the metadata
-    /// of all other repositories again.
+    /// Whether all of the node's repositories are used to download a package of a later Kubernetes
+    /// minor version. If false, only the repositories that were switched to that version are used.
+    ///
+    /// False for zypper, which would otherwise download the metadata of all other repositories
+    /// again.
     pub(super) looks_at_all: bool,
     /// Refuses a version of the package manager that Liftlock does not support.
     pub(super) admit: fn(version: &str) -> HostResult<()>,

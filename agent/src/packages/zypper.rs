@@ -1,7 +1,7 @@
 //! zypper, the package manager of openSUSE and SUSE Linux Enterprise.
 //!
-//! Liftlock respects zypper's own locks (`zypper addlock`). zypper refuses to download locked
-//! packages, so the upgrade of such a node fails before anything changes.
+//! Liftlock respects zypper's own locks (`zypper addlock`). If a needed package is locked, zypper
+//! refuses to download it. The node's upgrade then fails before anything changes.
 
 use liftlock_proto::argv;
 use liftlock_proto::packages::PackageManager;

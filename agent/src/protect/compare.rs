@@ -60,8 +60,8 @@ impl fmt::Display for Difference {
     }
 }
 
-/// The differences of each changed file or folder. Each key is the path of a file or folder,
-/// relative to the protected path.
+/// Maps each changed file or folder to its differences. The keys are paths relative to the
+/// protected path.
 pub type Differences = BTreeMap<Name, BTreeSet<Difference>>;
 
 /// Compares two states of a protected path that must not change, and returns all differences.
@@ -98,9 +98,9 @@ pub fn sealed(before: &Tree, now: &Tree, skip: impl Fn(&Name) -> bool) -> Differ
     differences
 }
 
-/// Compares a protected path with its earlier state. This function is for paths of the class
-/// `live`, whose content may change. Returns the difference, or `None` if there is no difference or
-/// the path did not exist before.
+/// Compares a protected path with its earlier state. Used for paths that are marked `live`, whose
+/// content may change. Reports only that the path is gone or was replaced, or that its mount, file
+/// type or link target has changed. Returns `None` otherwise, or if the path did not exist before.
 pub fn live(before: &Tree, now: &Tree) -> Option<Difference> {
     let was = before.root.as_ref()?;
     let Some(is) = now.root.as_ref() else {
@@ -146,8 +146,8 @@ fn of_entries(was: &Entry, is: &Entry) -> BTreeSet<Difference> {
     found
 }
 
-/// Finds each group of paths in `tree` that are hard links to the same file. Maps every path in a
-/// group to the group's first path in alphabetical order.
+/// Groups the paths in `tree` that are hard links to the same file. Maps each path to the
+/// alphabetically first path of its group.
 pub fn first_names(tree: &Tree) -> BTreeMap<Name, Name> {
     let mut groups: HashMap<(u64, u64), Vec<Name>> = HashMap::new();
     for (path, entry) in tree.entries() {

@@ -18,16 +18,16 @@ use crate::engine::step::StepFailure;
 use crate::host::trees::{Hash, Kind, Place};
 use crate::host::{HostError, HostResult};
 
-/// The name of the file that holds the copies of protected files of the class `sealed`. This file
-/// is in the backup folder.
+/// The name of a file in the backup folder. It holds copies of the protected files that must not
+/// change (class `sealed`).
 pub const NAME: &str = "protected.pack";
 
 /// The size limit for copying a protected path, in bytes. If the total size of the files under a
 /// path exceeds this limit, the agent does not copy them.
 pub const TREE_LIMIT: u64 = 16 << 20;
 
-/// The largest total size of the copies of protected files, in bytes. The agent reads all copies
-/// into memory when it must restore a file.
+/// The limit on the total size of all copied protected files, in bytes. To restore a file, the
+/// agent reads all copies into memory.
 pub const LIMIT: u64 = 64 << 20;
 
 /// The disk space that must remain free after the protected files are copied, in bytes. etcd uses
@@ -98,7 +98,7 @@ impl Contents {
     }
 }
 
-/// Chooses the protected paths whose files the agent copies.
+/// Chooses which protected paths the agent backs up.
 fn choose(manifest: &mut Manifest) {
     let mut all = 0;
     for tree in manifest.trees.iter_mut().filter(|tree| tree.class.is_compared()) {

@@ -19,7 +19,7 @@ pub struct Pack {
 }
 
 impl Pack {
-    /// Creates an empty `Pack`. The file contents that are added to it are written to `file`.
+    /// Creates an empty `Pack` that writes its contents to `file`.
     pub fn new(file: Box<dyn NewFile>) -> Self {
         Self { file, hasher: blake3::Hasher::new(), length: 0 }
     }

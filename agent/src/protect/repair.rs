@@ -32,9 +32,8 @@ const ROUNDS: usize = 3;
 /// The maximum number of paths that an error message lists. The log has the complete list.
 const NAMED: usize = 20;
 
-/// Restores the protected paths that have changed. If some of them cannot be restored, fails with
-/// an error that lists them. Does nothing if the backup contains no record of the protected paths'
-/// state.
+/// Restores the protected paths that have changed. Does nothing if the backup has no record of
+/// their earlier state. If some paths cannot be restored, returns an error that lists them.
 pub async fn restore(cx: &Context) -> Result<(), StepFailure> {
     let Some(backup) = Backup::find(cx).await? else { return Ok(()) };
     let Some(manifest) = Manifest::of(&cx.host, &backup).await? else { return Ok(()) };

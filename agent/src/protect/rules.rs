@@ -25,8 +25,8 @@ pub const FOLDER: &str = "/etc/liftlock/protect.d";
 /// On the Jelastic platform, this file lists the paths to keep, one on each line.
 pub const REDEPLOY: &str = "/etc/jelastic/redeploy.conf";
 
-/// The folders that stay writable for the package manager, even if paths in them have the
-/// protection class `sealed`.
+/// The folders that the package manager may always write to, even if they contain paths that must
+/// not change (class `sealed`).
 ///
 /// Kubernetes packages install their configuration files in `/etc/default` and `/etc/sysconfig`.
 /// dpkg replaces a configuration file by renaming a new file over it, so dpkg needs write access to
@@ -193,7 +193,8 @@ pub(super) fn below<'a>(above: &Utf8Path, paths: impl Iterator<Item = &'a Utf8Pa
     below.filter(|rest| !rest.as_str().is_empty()).map(|rest| rest.as_str().into()).collect()
 }
 
-/// Whether the package manager may write to this path even if the path has the class `sealed`.
+/// Whether this path is in one of the few folders that the package manager may always write to. It
+/// may write there even if the path is protected against changes (class `sealed`).
 pub fn packages_bring_files(path: &Utf8Path) -> bool {
     OF_PACKAGES.iter().any(|folder| path.starts_with(folder))
 }
@@ -328,7 +329,7 @@ mod tests {
     /// `/etc/default/kubelet`.
     // Invariant: PROTECT-5
     #[test]
-    fn kubeadm_cannot_write_to_protected_paths_that_are_marked_as_sealed() {
+    fn kubeadm_cannot_write_to_protected_paths_that_must_not_change() {
         let rules = read(None, &[("a.conf", "/srv\nlive /srv/spool\n")]).unwrap();
         let layout = Layout { root: "/node".into(), state_dir: "/node/var/lib/liftlock".into() };
         let kubeadm = rules.bounds(Program::Kubeadm, &layout, limits());

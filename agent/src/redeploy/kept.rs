@@ -1,6 +1,6 @@
-//! Checks the paths that must survive the replacement of the node's system, such as a mount with
-//! etcd's data. These paths must exist on the new system before any saved file is restored. If the
-//! mount were missing, etcd would find an empty folder at the mount point and start a new cluster.
+//! Checks the paths that must survive when the node's operating system is replaced. These paths
+//! must exist on the new system before any saved file is restored. One example is the mount that
+//! holds etcd's data. Without that mount, etcd would find an empty folder and start a new cluster.
 
 use camino::Utf8Path;
 

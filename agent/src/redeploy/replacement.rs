@@ -1,5 +1,5 @@
-//! `[redeploy]` in the agent's configuration describes how the whole system of this node is
-//! replaced. These settings cannot be changed over the network.
+//! The `[redeploy]` section of the agent's configuration. It describes how to replace the node's
+//! whole operating system. These settings cannot be changed over the network.
 
 use std::time::Duration;
 
@@ -206,8 +206,8 @@ fn is_part(mount: &Mount, of: &Mount) -> bool {
 mod tests {
     use super::*;
 
-    /// The volume with the saved files survives the replacement of the host's system. If a folder
-    /// of this volume is mounted separately, that folder survives too.
+    /// The saved files are on a volume that survives when the operating system is replaced. A
+    /// folder of this volume also survives if it is mounted separately.
     // Invariant: HOST-1
     #[test]
     fn mount_belongs_to_a_volume_only_if_the_volume_contains_the_mounted_folder() {

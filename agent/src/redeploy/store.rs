@@ -43,8 +43,8 @@ impl Export {
     }
 }
 
-/// Lists the exports of all nodes in the folder `store`, oldest first. An export holds the files
-/// that a node saved for a redeploy.
+/// Lists all exports in the folder `store`, oldest first. An export holds the files that a node
+/// saved before its operating system was replaced.
 pub async fn exports(host: &Host, store: &Utf8Path) -> HostResult<Vec<Export>> {
     let names = host.files.list(store).await?;
     let mut exports: Vec<Export> = names.iter().filter_map(|name| Export::parse(store, name)).collect();

@@ -191,7 +191,7 @@ async fn exported_files_are_deduplicated_and_readable_only_by_the_owner() {
 
 // Invariant: HOST-1
 #[tokio::test]
-async fn restore_renames_an_existing_entry_if_it_has_the_wrong_file_type() {
+async fn existing_file_of_the_wrong_type_is_moved_aside_during_a_restore() {
     let bench = Bench::new();
     bench.put("data/file", "ours");
     fs::create_dir_all(bench.at("data/folder")).unwrap();
@@ -301,7 +301,7 @@ async fn import_ignores_unknown_files_and_incomplete_exports() {
 }
 
 #[tokio::test]
-async fn missing_saved_files_are_an_error_only_on_a_newly_installed_system() {
+async fn import_with_only_files_of_other_nodes_fails_only_on_a_newly_installed_system() {
     let bench = Bench::new();
     bench.export().await;
     let store = bench.replacement.store(&bench.host.layout);
@@ -324,8 +324,8 @@ async fn missing_saved_files_are_an_error_only_on_a_newly_installed_system() {
 }
 
 impl Bench {
-    /// Creates a new encryption key for the node's saved files, and returns it. Stores the key in a
-    /// folder that survives the replacement of the system.
+    /// Creates and returns a new encryption key for the node's saved files. The key is stored in a
+    /// folder that is kept when the operating system is replaced.
     fn new_key(&mut self) -> SecretKey {
         let key = SecretKey::generate();
         self.put("usr/local/export.key", key.text().expose_secret());

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn runtime_socket_in_a_kubelet_configuration_is_found() {
+    fn runtime_socket_is_read_from_the_kubelet_configuration() {
         let text =
             "kind: KubeletConfiguration\ncontainerRuntimeEndpoint: unix:///run/containerd/containerd.sock\n";
         assert_eq!(in_configuration(text).as_deref(), Some("unix:///run/containerd/containerd.sock"));

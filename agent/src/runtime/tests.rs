@@ -1,4 +1,4 @@
-//! Tests the client with a small fake runtime on a Unix socket.
+//! Tests the client against a small fake container runtime that listens on a Unix socket.
 
 use std::sync::Mutex;
 

@@ -251,8 +251,8 @@ async fn refuse_bare_reset(place: &Workplace, journals: &Journals, lease: &Heade
     let host = &place.host;
     if before.iter().any(|step| matches!(step, Step::EtcdQuorumGate { .. }))
         || !host.files.exists(&host.layout.manifests().join("etcd.yaml")).await?
-        // Do not require the quorum check if the machine joined under this plan. The join may have
-        // failed and left an unhealthy etcd member, and the machine must still be able to leave the
+        // Skip the quorum check if the machine joined under this plan. A failed join can leave an
+        // unhealthy etcd member behind, which must not prevent the machine from leaving the
         // cluster.
         || journals.joined_under(&lease.plan)?
     {

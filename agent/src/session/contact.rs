@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failed_attempts_to_connect_do_not_count_as_connections() {
+    fn failed_connection_attempt_does_not_count_as_contact_with_the_coordinator() {
         let contact = Contact::default();
         contact.ends(5);
         assert_eq!(contact.last_ms(6), None);

@@ -41,8 +41,8 @@ use crate::session::unchanged::is_unchanged;
 /// no lease, such as a download.
 pub type LeasedSteps = dyn Fn(&Step, &Resources) -> Option<Box<dyn StepRunner>> + Send + Sync;
 
-/// A function that finds the code for a preparation: a step that needs no lease, such as a
-/// download. It returns `None` for all other steps.
+/// A function that looks up the implementation of a preparation step. Such a step, for example a
+/// download, needs no lease. The function returns `None` for all other steps.
 pub type PreparationTable = dyn Fn(&Step) -> Option<Box<dyn Preparation>> + Send + Sync;
 
 /// Everything that the agent's tasks need: the machine, the settings, and the code of the steps.
@@ -106,9 +106,9 @@ enum Stage {
     Open,
     /// The engine is running the steps of the lease.
     Running(Running),
-    /// The coordinator revoked the lease while no engine was running it. Commands that started
-    /// under the lease, such as kubeadm, may still be running. The agent closes the journal as soon
-    /// as these commands have ended.
+    /// The coordinator revoked the lease while the engine was not running. Commands of that lease,
+    /// such as kubeadm, may still be running. The agent closes the journal as soon as they have
+    /// ended.
     AwaitingCommands(Task<()>),
     /// The lease has ended on this node. The agent keeps reporting the end until the coordinator
     /// confirms the report.
@@ -149,7 +149,7 @@ pub(crate) enum Outcome {
     /// The lease could not start, or its journal could not be written. The string gives the reason,
     /// which is not recorded in any journal.
     Refused(String),
-    /// The agent no longer holds the lease. The journal stays open.
+    /// The agent no longer holds the lease. The journal does not record the lease as ended.
     Lost(String),
 }
 
@@ -262,7 +262,7 @@ impl Duties {
         }
     }
 
-    /// The lease to renew, and how long it is valid after a renewal.
+    /// Returns the request that renews the current lease, and the lease's time to live.
     pub(crate) fn to_renew(&self) -> Option<(v1::RenewLease, Duration)> {
         let (held, running) = self.running()?;
         if running.taken_back {
@@ -585,8 +585,8 @@ impl Held {
     }
 }
 
-/// Records that the work under a lease has succeeded. The agent uses this record later, when it
-/// checks a new lease for a signed plan.
+/// Records that the work under a lease has succeeded. The agent uses this record to check later
+/// leases against a signed plan.
 fn record_success(place: &Workplace, token: FencingToken) {
     if let Err(error) = admission::succeeded(place, token) {
         tracing::warn!(%error, "cannot record that this node has completed the signed plan");
@@ -674,8 +674,8 @@ async fn carry_out(fence: &Mutex<Fence>, journals: &Journals, mut header: Header
     }
 }
 
-/// Creates the result of a lease whose end is not in any journal. `failure` says why the lease
-/// failed. It is `None` if there was nothing to do.
+/// Creates the result of a lease when no journal records its end. `failure` says why the lease
+/// failed, or is `None` if there was nothing to do.
 fn not_run(failure: Option<String>) -> End {
     End { failure, lease_ms: 0, spent: Spent::default(), blocked: false }
 }

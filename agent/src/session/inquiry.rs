@@ -19,9 +19,8 @@ pub(crate) struct Inquiry {
     /// The number of the coordinator's current request for facts, and the task that is collecting
     /// these facts.
     under_way: Option<(u64, Task<NodeFacts>)>,
-    /// A request that arrived while the agent was already collecting facts. The agent must collect
-    /// the facts again for this request, because the running collection started before the request
-    /// arrived.
+    /// A request that arrived while the agent was already collecting facts. Those facts may be
+    /// older than the request, so the agent must collect them again.
     again: Option<FactsRequest>,
 }
 

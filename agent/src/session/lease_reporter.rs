@@ -15,8 +15,8 @@ use crate::engine::transition::Event;
 use crate::host::Clock;
 use crate::session::outbox::Outbox;
 
-/// Queues the step reports and the output of a lease for sending to the coordinator. It also
-/// reports on steps that need no lease, such as downloads. For these steps, `token` is 0.
+/// Queues a lease's step reports and output, to be sent to the coordinator. Also handles steps that
+/// need no lease, such as downloads. For these steps, `token` is 0.
 pub(crate) struct LeaseReporter {
     outbox: Arc<Outbox>,
     clock: Arc<dyn Clock>,
@@ -75,9 +75,9 @@ impl Observer for LeaseReporter {
     }
 }
 
-/// Converts an event of a step to a report for the coordinator. The report has no step name and no
-/// times yet. Returns `None` for the start of an undo. Also returns `None` for the end of the
-/// lease, because another message reports that end.
+/// Converts a step's event to a report for the coordinator. The step's name and the times are added
+/// later. Returns `None` for `UndoStarted`. Also returns `None` for `Ended`, because a separate
+/// message reports the end of a lease.
 fn report(plan: &PlanId, token: FencingToken, attempt: u32, event: &Event) -> Option<StepReport> {
     let (index, state, failure) = match event {
         Event::Started { index, .. } => (index, StepState::Started, ""),

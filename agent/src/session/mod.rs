@@ -125,7 +125,8 @@ impl Agent {
         }
     }
 
-    /// Connects again and again. Returns only if the agent cannot continue.
+    /// Connects to the coordinator, and reconnects whenever the connection is lost. Returns only if
+    /// the agent cannot continue.
     async fn serve(&mut self) -> StartError {
         self.tell_status("connecting");
         loop {

@@ -27,7 +27,7 @@ fn unreadable(what: &'static str) -> impl Fn(&dyn std::fmt::Display) -> Unreadab
     move |why| Unreadable { what, why: why.to_string() }
 }
 
-/// The content of a message, if this agent knows its type.
+/// Returns the content of a message. Fails if the agent does not know the message type.
 pub(crate) fn known(message: CoordinatorMessage) -> Result<Message, Unreadable> {
     message.message.ok_or_else(|| unreadable("a message")(&"the agent does not know this type of message"))
 }

@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn full_outbox_drops_output_lines_but_no_reports() {
+    fn output_lines_are_dropped_but_reports_are_kept_when_the_outbox_is_full() {
         let outbox = Outbox::default();
         outbox.push(line("first"));
         outbox.push(Message::StepReport(StepReport::default()));

@@ -155,7 +155,7 @@ impl Stream {
         hear!(self, Said::Answer(v1::Answer { id: of, outcome: Some(outcome) }) if *of == id => outcome.clone())
     }
 
-    /// Checks that a question is refused for this reason.
+    /// Asks a question, and checks that the agent refuses it with an error that contains `reason`.
     async fn is_refused(&mut self, id: u64, kind: Option<Kind>, reason: &str) {
         let Outcome::Refusal(why) = self.ask(id, kind).await else { panic!("question {id} was answered") };
         assert!(why.contains(reason), "{why}");
@@ -189,7 +189,8 @@ impl Stream {
     }
 }
 
-/// A certificate for cp1. It has been valid for `since` seconds and expires in `ends` seconds.
+/// Creates a certificate for cp1 that became valid `since` seconds ago and expires in `ends`
+/// seconds.
 fn certificate(key: &KeyPair, since: u64, ends: u64) -> String {
     let now = Duration::from_millis(RealClock.unix_ms());
     let mut params = CertificateParams::default();
@@ -481,7 +482,7 @@ async fn agent_keeps_reporting_the_end_of_a_lease_until_the_coordinator_records_
 }
 
 #[tokio::test]
-async fn steps_are_reported_again_after_a_reconnect_or_an_agent_restart() {
+async fn agent_reports_its_steps_again_after_it_reconnects_or_restarts() {
     let (mut bench, mut agent, mut stream) = connected().await;
     stream.tell(long_grant(7)).await;
     let ended_ms = stream.step(v1::StepState::Succeeded).await.at_ms;
@@ -624,7 +625,7 @@ async fn new_lease_does_not_start_while_a_command_of_the_previous_lease_is_runni
 }
 
 #[tokio::test]
-async fn step_report_contains_the_time_of_the_event_and_the_time_of_sending() {
+async fn step_report_says_when_the_event_happened_and_when_the_report_was_sent() {
     let (_bench, agent, mut stream) = connected().await;
     let before = RealClock.unix_ms();
     stream.tell(long_grant(7)).await;
@@ -778,7 +779,7 @@ async fn facts_collected_for_an_old_session_are_not_reused_for_a_new_request() {
 }
 
 #[tokio::test]
-async fn failed_preparation_is_reported_with_its_step() {
+async fn agent_reports_which_preparation_step_failed() {
     let (_bench, agent, mut stream) = connected().await;
     let steps = vec![Step::RefreshPackages {}.into()];
     stream.tell(Told::Prepare(v1::Prepare { approval: None, plan_id: PLAN.to_owned(), steps })).await;
@@ -813,7 +814,7 @@ async fn backups_can_be_listed_but_not_pruned_during_a_lease() {
     stream.is_refused(2, prune(), "holds lease 7").await;
     drop(held);
     assert_eq!(stream.lease_end().await.failure, "");
-    // The node holds the lease until the coordinator has recorded its end.
+    // The node holds the lease until the coordinator has recorded that the lease has ended.
     stream.is_refused(3, prune(), "holds lease 7").await;
     stream.tell(Told::LeaseEndRecorded(v1::LeaseEndRecorded { fencing_token: 7 })).await;
     assert!(matches!(stream.ask(4, prune()).await, Outcome::Reply(_)));

@@ -61,8 +61,8 @@ async fn led_within(cx: &Context, limit: Duration) -> HostResult<()> {
     cx.timed(TimeSpent::Wait, try_join_all(leaders)).await.map(drop)
 }
 
-/// The largest cluster size, in nodes, at which a drain waits for the new kube-proxy pods. This
-/// limit applies if the drain evicts only `kube-system` pods, as is usual on a control plane. Other
+/// A drain waits for the new kube-proxy pods only if the cluster has at most this many nodes. This
+/// limit is for drains that evict only `kube-system` pods, as is usual on a control plane. Other
 /// drains use the higher limit [`FEW_NODES`].
 ///
 /// The wait matters less in `kube-system`: the important pods there have a second replica, and DNS

@@ -46,8 +46,8 @@ pub(super) struct Drain {
 /// What a drain does with a pod.
 #[derive(Debug, PartialEq, Eq)]
 enum Fate {
-    /// The drain does not evict the pod. This applies to a pod of a `DaemonSet`, which would start
-    /// again at once, and to a mirror pod, which only represents a static pod.
+    /// The drain does not evict the pod. This applies to `DaemonSet` pods and mirror pods. A
+    /// `DaemonSet` pod would start again at once, and a mirror pod only represents a static pod.
     Left,
     /// The pod is evicted.
     Evicted,
@@ -238,7 +238,8 @@ async fn unfinished(cx: &Context, mut pods: Vec<PodState>) -> HostResult<Vec<Pod
     Ok(pods)
 }
 
-/// Waits until one of these terminating pods has ended, according to the API or the runtime.
+/// Waits until the API server or the container runtime reports that one of these terminating pods
+/// has ended.
 async fn one_ended(cx: &Context, uids: &BTreeSet<String>, limit: Duration) -> HostResult<()> {
     let names: Vec<String> = uids.iter().cloned().collect();
     let by_the_api = cx.host.kube.wait_for_pods_gone(&names, limit);

@@ -266,7 +266,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn etcd_members_may_be_at_most_one_minor_apart() {
+    fn etcd_members_may_differ_by_at_most_one_minor_version() {
         let versions = |versions: [&str; 3]| {
             let mut members = members(3);
             for (member, version) in members.iter_mut().zip(versions) {

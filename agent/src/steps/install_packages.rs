@@ -139,8 +139,8 @@ impl InstallPackages {
         })
     }
 
-    /// Returns those of this step's packages that were installed before the upgrade. The step only
-    /// upgrades packages, and adds none.
+    /// Returns the packages to upgrade. The step adds no packages, so the list contains only
+    /// packages that were already installed.
     fn present(&self, before: &PackageState) -> Vec<&'static str> {
         self.names.iter().copied().filter(|name| before.installed.contains_key(*name)).collect()
     }

@@ -41,8 +41,8 @@ pub(super) async fn keep(cx: &Context, folder: &Folder) -> HostResult<Vec<Entry>
     Ok(entries)
 }
 
-/// Returns true if the cluster lacks this add-on, for example because another program does the
-/// add-on's work.
+/// Returns true if this add-on is not installed in the cluster, for example because another program
+/// replaces it.
 pub(super) async fn is_absent(cx: &Context, addon: &Addon) -> HostResult<bool> {
     Ok(patiently(cx, || addon.read(&cx.host)).await?.is_none())
 }
@@ -100,9 +100,9 @@ pub(super) async fn put_back(cx: &Context, backup: &Backup) -> Result<(), StepFa
         let before: Value = serde_json::from_slice(&json)?;
         let Some(now) = patiently(cx, || addon.read(&cx.host)).await? else { continue };
         let is_same = now.pointer("/spec/template") == before.pointer("/spec/template");
-        // Skip the add-on unless kubeadm has replaced it. There are two signs of a replacement: the
-        // images have changed, or the rollback has rewritten the add-ons. Without these signs, any
-        // difference from the backup is an operator's change and must be kept.
+        // Restore the add-on only if kubeadm has replaced it. This is the case if its images have
+        // changed, or if the rollback has rewritten the add-ons. Otherwise, any difference from the
+        // backup was made by an operator and must be kept.
         if is_same || (!written_again && images(&now) == images(&before)) {
             continue;
         }

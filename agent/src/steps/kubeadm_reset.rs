@@ -1,8 +1,8 @@
 //! Runs `kubeadm reset` on a drained node, which then leaves the cluster.
 //!
 //! kubeadm first tries to remove the node's etcd member. If that fails, kubeadm prints a warning
-//! and continues (cmd/kubeadm/app/cmd/phases/reset/removeetcdmember.go). The control plane that
-//! later deletes the Node then removes the member.
+//! and continues (cmd/kubeadm/app/cmd/phases/reset/removeetcdmember.go). In that case, a control
+//! plane removes the member later, when it deletes the Node.
 
 use async_trait::async_trait;
 use liftlock_proto::argv;

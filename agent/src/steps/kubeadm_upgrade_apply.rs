@@ -26,9 +26,9 @@ impl KubeadmUpgradeApply {
         Command { unit: "kubeadm-apply", argv }
     }
 
-    /// The command that repeats an interrupted `kubeadm upgrade apply`. It has `--force`, which
-    /// skips the checks that refuse a half-upgraded cluster. This is safe, because the first run
-    /// has already checked the versions.
+    /// The command that retries an interrupted `kubeadm upgrade apply`. It uses `--force`, because
+    /// kubeadm's checks would refuse a half-upgraded cluster. Skipping the checks is safe: the
+    /// first run has already checked the versions.
     fn again(&self) -> Command {
         let argv = argv::kubeadm_upgrade_apply_force(self.version, &self.ignore_preflight_errors);
         Command { unit: "kubeadm-apply-again", argv }

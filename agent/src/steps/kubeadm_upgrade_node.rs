@@ -80,9 +80,10 @@ impl StepRunner for ControlPlane {
         control_plane::upgrade(cx, self.0.version, &self.0.command, pre).await
     }
 
-    /// Rolls back this node. Does not change the cluster-wide `ConfigMap` kubeadm-config. kubeadm
-    /// upgrades its add-ons together with the last control plane. If this node is that control
-    /// plane, the add-ons are rolled back too.
+    /// Rolls back this node. Does not change the cluster-wide `ConfigMap` kubeadm-config.
+    ///
+    /// If this is the last control plane, kubeadm's add-ons are rolled back too, because kubeadm
+    /// upgrades them with that node.
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         let backup = Backup::original(cx).await?;
         self.0.command.settle(cx).await?;

@@ -27,9 +27,9 @@ use crate::host::{HostResult, PodState};
 /// which kubeadm upgrades them.
 const COMPONENTS: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
 
-/// How long the kubelet may need to clean up after the old container has stopped. The agent deletes
-/// the mirror pod only after this time, because an earlier deletion would not speed up the start of
-/// the new pod.
+/// How long the kubelet may need to clean up after the old container stops. The agent waits this
+/// long before it deletes the mirror pod. Deleting it earlier would not make the new pod start
+/// sooner.
 const CLEANED_UP: Duration = Duration::from_secs(2);
 
 /// How often the agent asks the container runtime which containers run. The runtime has no call

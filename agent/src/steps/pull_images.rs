@@ -105,9 +105,10 @@ async fn has_room_to_import(cx: &PrepareContext, archive: &Utf8Path) -> Result<(
     require_space(cx, needs.into(), &format!(" to import {archive}"), "; free some space").await
 }
 
-/// Refuses to pull images if the runtime's disk has no space for them. An image's size is unknown
-/// until the image is pulled. So this function assumes that each image is as large as its largest
-/// version that is already on the node. The function also adds space for the unpacked layers.
+/// Refuses to pull images if the runtime's disk has no space for them.
+///
+/// An image's size is unknown before the pull. The estimate is the size of the largest version of
+/// that image on the node, plus space for the unpacked layers.
 async fn has_room_to_pull(cx: &PrepareContext, images: &[String]) -> Result<(), StepFailure> {
     let ImageStore { folder, sizes } = cx.host.runtime.image_store().await?;
     let of_before = |image: &String| {

@@ -27,7 +27,7 @@ use crate::replaced_system::Record;
 
 pub(super) struct Redeploy {
     pub(super) version: KubernetesVersion,
-    /// The command that replaces the host's operating system, as the plan shows it.
+    /// The command that replaces the host's operating system. The value comes from the plan.
     pub(super) command: Vec<String>,
     pub(super) gate: EtcdQuorumGate,
     /// The settings for replacing the host's operating system, from the agent's configuration.
@@ -43,9 +43,10 @@ const PROGRAMS: [&str; 2] = ["kubeadm", "kubelet"];
 /// succeeded. If the old system still runs after this time, the step fails.
 const LEAVES_WITHIN: Duration = Duration::from_mins(10);
 
-/// `LEASE`, `BOOT` and `ENDED` are keys in the step's [`Mark`]. They describe the command that
-/// replaces the system. `LEASE` names the lease under which the agent started the command, and
-/// `BOOT` identifies the boot in which it did so. `ENDED` says whether the command succeeded.
+/// Keys in the step's [`Mark`]. They describe the command that replaces the operating system:
+/// - `LEASE`: the lease under which the command started.
+/// - `BOOT`: the machine's boot ID when the command started.
+/// - `ENDED`: whether the command succeeded.
 const LEASE: &str = "lease";
 const BOOT: &str = "boot";
 const ENDED: &str = "ended";
@@ -114,8 +115,8 @@ impl StepRunner for Redeploy {
 }
 
 impl Redeploy {
-    /// Reads the settings for replacing the host's operating system from the agent's configuration.
-    /// Fails if the command in these settings differs from the command in the plan.
+    /// Returns the agent's `[redeploy]` settings, which say how to replace the operating system.
+    /// Fails if the configured command differs from the plan's command.
     async fn replacement(&self, cx: &Context) -> Result<Replacement, StepFailure> {
         let refused = |why: String| {
             Err(StepFailure::Refused(format!(
@@ -194,9 +195,8 @@ impl Redeploy {
         Err(self.still_here(cx, "it succeeded ten minutes ago"))
     }
 
-    /// Whether the host's files were completely exported under this lease, and the export is still
-    /// up to date. An export counts as up to date while the kubelet is stopped, because the files
-    /// do not change during that time.
+    /// Whether this lease has a complete and up-to-date export of the host's files. The export is
+    /// up to date only while the kubelet is stopped, because the files do not change then.
     async fn is_exported(&self, cx: &Context, replacement: &Replacement) -> HostResult<bool> {
         let export = Export::of(&replacement.store(&cx.host.layout), &cx.node, cx.lease.token());
         Ok(kubelet::state(cx).await?.active != "active" && export.is_whole(&cx.host).await?)
@@ -222,8 +222,8 @@ impl Redeploy {
         ))
     }
 
-    /// If an earlier agent process started the command that replaces the system, waits until this
-    /// command has ended. Ignores its result.
+    /// An earlier agent process may have started the command that replaces the system. Waits until
+    /// that command has ended, and ignores its result.
     async fn settle(&self, cx: &Context) -> Result<(), StepFailure> {
         if let Some(replacement) = &self.replacement
             && cx.is_running(UNIT).await?

@@ -8,9 +8,9 @@ use crate::engine::context::PrepareContext;
 use crate::engine::step::{Preparation, StepFailure};
 use crate::host::HostError;
 
-/// How long the step waits for another package manager process to finish. During this time, the
-/// step calls `refresh` repeatedly. A single call has a much shorter timeout, because `liftlock
-/// plan` also uses `refresh`. That command waits only a minute.
+/// How long the step waits for another package manager process to finish. The step retries
+/// `refresh` during this time. Each call of `refresh` has a much shorter timeout, because `liftlock
+/// plan` also calls it and can wait only one minute.
 const PATIENCE: Duration = Duration::from_mins(15);
 
 pub(super) struct RefreshPackages;

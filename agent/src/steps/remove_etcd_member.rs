@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn quorum_error_does_not_count_etcd_learners_as_voting_members() {
+    fn etcd_learners_do_not_count_toward_the_quorum() {
         let mut members = members(4);
         members[3].learner = true;
         for dead in &mut members[1..3] {
@@ -123,7 +123,7 @@ mod tests {
 
     // Invariant: ETCD-5
     #[test]
-    fn etcd_member_that_answers_is_never_removed() {
+    fn etcd_member_is_never_removed_while_it_still_responds() {
         let members = members(3);
         let step = RemoveEtcdMember { member: "cp3".parse().unwrap() };
         let refused = step.judge(&members, &members[2]).unwrap_err().to_string();

@@ -53,16 +53,16 @@ pub(super) async fn has_reconnected(cx: &Context) -> HostResult<bool> {
     Ok(time_left(cx).await?.is_zero())
 }
 
-/// Returns the remaining time to wait for a kube-proxy replacement to reconnect to the API server.
-/// The wait begins when etcd or the API server last started on this node. Restarting the agent does
-/// not reset the wait.
+/// Returns how much longer the agent must wait for the Service proxy to reconnect to the API
+/// server. The wait counts from the last start of etcd or the API server on this node. Restarting
+/// the agent does not reset the wait.
 async fn time_left(cx: &Context) -> HostResult<Duration> {
     let running = patiently(cx, || cx.host.runtime.running()).await?;
     let pods = API.map(|component| name_of(cx, component));
     let is_api =
         |container: &&RunningContainer| container.namespace == "kube-system" && pods.contains(&container.pod);
-    // A worker runs neither etcd nor an API server, so `started` is `None` there. `None` counts as
-    // the start time 0, which is never a recent restart.
+    // On a worker, `started` is `None`, because neither etcd nor an API server runs there. `None`
+    // is treated as time 0, so it never looks like a recent restart.
     let started = running.iter().filter(is_api).map(|container| container.created_at_ns).max();
     let started_ms = u64::try_from(started.unwrap_or_default() / 1_000_000).unwrap_or_default();
     // Use the absolute difference between now and the containers' start time, because the clock may

@@ -31,8 +31,9 @@ use crate::host::{HostResult, RunningContainer};
 const API_SERVER: &str = "kube-apiserver";
 const ETCD: &str = "etcd";
 
-/// How long the old API server may take to finish its requests. This period starts when kubeadm
-/// replaces the manifest. It is skipped if etcd has stopped, because all requests would then fail.
+/// How long the old API server may take to finish its requests after kubeadm has replaced the
+/// manifest. If etcd has stopped, the agent skips this wait, because all requests would fail
+/// anyway.
 const GRACE: Duration = Duration::from_secs(3);
 
 /// How long the kubelet may take to notice a new manifest through inotify. The agent waits this
@@ -204,7 +205,7 @@ mod tests {
 
     // Invariant: NODE-3
     #[test]
-    fn agent_may_stop_the_api_server_while_etcd_is_down_for_its_upgrade() {
+    fn agent_may_stop_the_api_server_while_etcd_is_down_for_an_etcd_upgrade() {
         let old = container("kube-apiserver", "kube-apiserver:v1.35.3");
         let etcd = container("etcd", "etcd:3.6.6-0");
         assert_eq!(found(true, None, &[old.clone(), etcd.clone()]), None);

@@ -29,8 +29,8 @@ pub fn with_skipped_revisions(revision: u64, objects: &[(String, Vec<u8>)], on: 
     of_changes(on, &changes)
 }
 
-/// The records of etcd's history, one for each key in `objects`. The records have consecutive
-/// revisions that end at `revision`.
+/// Creates one etcd history record for each key in `objects`. The revisions are consecutive, and
+/// the last record has `revision`.
 fn changes(revision: u64, objects: &[(String, Vec<u8>)]) -> Vec<Element> {
     let first = (revision + 1).saturating_sub(objects.len() as u64);
     (first..).zip(objects).map(|(at, (key, value))| change(at, key, value)).collect()

@@ -45,8 +45,8 @@ pub(super) enum Op {
     /// version.
     ImportImages(KubernetesVersion),
     DaemonReload,
-    /// Replaces the whole system with a new one, which has the newest packages of the repositories,
-    /// and restarts the machine. Keeps only the folder [`redeploy::PERSISTENT`].
+    /// Replaces the whole operating system and restarts the machine. The new system has the newest
+    /// available packages. Only the folder [`redeploy::PERSISTENT`] survives.
     ReplaceSystem,
 }
 
@@ -269,8 +269,8 @@ pub(super) fn finish(world: &mut World, node: &str) {
     }
 }
 
-/// The actions that a command carries out. Returns the command's error message if the command fails
-/// before its first action.
+/// Returns the actions that a command performs, or its error message if it fails before the first
+/// action.
 fn script(world: &mut World, node: &str, argv: &Argv) -> Result<Vec<Op>, String> {
     let argv: Vec<&str> = argv.iter().map(String::as_str).collect();
     match argv.as_slice() {

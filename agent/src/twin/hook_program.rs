@@ -26,8 +26,8 @@ pub fn configuration(names: &[&str]) -> Hooks {
     Hooks { file: "/etc/liftlock/agent.toml".into(), commands: toml::from_str(&text).unwrap_or_default() }
 }
 
-/// What a simulated hook does. `words` are the arguments of `env -i`: first variables, then the
-/// program and its argument.
+/// Returns the operations that a simulated hook performs. `words` are the arguments of `env -i`:
+/// the environment variables, then the program and its argument.
 pub(super) fn script(words: &[&str]) -> Result<Vec<Op>, String> {
     let mut command = words.iter().skip_while(|word| word.contains('='));
     match (command.next(), command.next()) {

@@ -29,7 +29,7 @@ AQH/BAUwAwEB/zAFBgMrZXADQQBAuJZD1QanCAT8i+hdIWre7u6ixj1ktw+3s46W\n\
 QNMGaUumdY0zu7xVu4fNC4O8JEV4atdPJJWR2/54lUWNXj4M\n\
 -----END CERTIFICATE-----\n";
 
-/// The key that decrypts the certificates that kubeadm stores in the cluster.
+/// kubeadm stores encrypted certificates in the cluster. This key decrypts them.
 pub(super) const CERTIFICATE_KEY: &str = "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08";
 
 /// Asks a control plane of the simulated cluster for an invitation, as a coordinator would. An

@@ -28,8 +28,8 @@ const JOB: Duration = Duration::from_secs(15);
 /// How long `kubeadm upgrade` waits for the mirror pod of the node's API server.
 const MIRROR_POD: Duration = Duration::from_mins(1);
 
-/// The actions that a kubeadm command carries out. Returns kubeadm's error message if the command
-/// fails before its first action.
+/// Returns the actions of a kubeadm command. If the command fails before its first action, returns
+/// kubeadm's error message.
 pub(super) fn script(world: &World, node: &str, arguments: &[&str]) -> Result<Vec<Action>, String> {
     let has = |path: &str| world.machine(node).is_some_and(|machine| machine.disk.exists(path.into()));
     let is_member = |node: &str| world.cluster.etcd_members.iter().any(|member| member == node);

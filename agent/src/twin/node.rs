@@ -14,7 +14,7 @@ pub(super) fn refusal(what: &str, endpoint: &str, why: &str, transient: bool) ->
     HostError::Api { what: what.to_owned(), endpoint: endpoint.to_owned(), why: why.to_owned(), transient }
 }
 
-/// The simulated cluster as the agent of one node accesses it.
+/// One agent's view of the simulated cluster.
 #[derive(Clone)]
 pub(super) struct NodeTwin {
     world: Arc<Mutex<World>>,
@@ -55,8 +55,8 @@ impl NodeTwin {
         }
     }
 
-    /// Returns the injected fault, if any, that occurs when the agent tries to make the change
-    /// `what`. If the agent is already dead, always returns `AgentDies`.
+    /// Returns the fault to inject, if any, when the agent attempts a change. `what` describes the
+    /// change. If the agent is already dead, always returns `AgentDies`.
     pub(super) fn strike(&self, what: &str) -> Option<Fault> {
         self.world(|world| {
             if world.machine(&self.name).is_some_and(|machine| machine.agent_is_dead) {

@@ -29,8 +29,8 @@ pub enum Replacing {
     DoesNothing,
 }
 
-/// Returns settings for replacing a host's whole system. With these settings, the host's files are
-/// saved in the folder [`PERSISTENT`].
+/// Returns the settings for replacing a node's operating system. They use [`PERSISTENT`] as the
+/// folder for the saved files.
 pub fn replacement() -> Replacement {
     let time = Duration::from_hours(1);
     Replacement {
@@ -52,7 +52,7 @@ pub(super) fn script(replacing: Replacing) -> Vec<Op> {
     begin.into_iter().chain(end).collect()
 }
 
-/// Replaces the whole system of a node's host. Only the folder [`PERSISTENT`] is kept.
+/// Replaces a node's whole operating system. Only the folder [`PERSISTENT`] is kept.
 pub(super) fn replace(world: &mut World, node: &str) {
     let version = world.offered.last().copied();
     let Some(machine) = world.machine_mut(node) else {

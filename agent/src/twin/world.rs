@@ -409,7 +409,7 @@ impl World {
         }
     }
 
-    /// Registers `at` as a moment at which the simulated clock stops and lets waiting futures run.
+    /// Makes the simulated clock pause at the time `at`, so that waiting futures can run.
     pub fn wake_at(&mut self, at: Duration) {
         self.wakes.insert(at);
     }

@@ -101,8 +101,8 @@ impl Backup {
         Ok(text)
     }
 
-    /// Reads a backup and verifies its checksum. If there are `keys`, the backup must be encrypted
-    /// to one of them.
+    /// Reads a backup and verifies its checksum. If `keys` is not empty, one of the keys must be
+    /// able to decrypt the backup.
     pub fn read(path: &Path, keys: &[SecretKey]) -> Result<Self, BackupError> {
         let missing = || BackupError::Missing(path.to_owned());
         let whole = || files::first_bytes(path, u64::MAX)?.ok_or_else(missing);

@@ -110,13 +110,12 @@ struct Authorities {
 }
 
 impl Authorities {
-    /// Chooses two CAs for the restored state: the active CA and the next CA, which a rotation
-    /// introduces. Normally both come from the backup.
+    /// Chooses the active CA and the next CA for the restored state. A next CA exists only during a
+    /// CA rotation. Normally both come from the backup.
     ///
     /// The folder `present` holds the CAs from before the restore. If the backup also contains the
-    /// active CA of `present`, that CA stays active. The next CA then comes from `present`, or from
-    /// the backup if `present` has none. In this case, the restore keeps the progress that a CA
-    /// rotation has made since the backup.
+    /// active CA of `present`, that CA stays active, so a rotation keeps its progress. The next CA
+    /// then comes from `present`, or from the backup if `present` has none.
     fn choose(backup: &Backup, present: &Path, clock: &dyn Clock) -> Result<Self, FileError> {
         let (in_use, present_next) = (ca_fingerprint(present)?, rotation::intact_next_ca(present, clock)?);
         let used = [in_use.clone(), present_next.as_ref().and_then(KeyAndCertificate::fingerprint)];
@@ -236,7 +235,7 @@ mod tests {
 
     // Invariant: ACCESS-11
     #[test]
-    fn restore_does_not_undo_a_rotation_of_the_ca() {
+    fn restoring_a_backup_does_not_undo_a_ca_rotation() {
         let state = coordinator(7);
         let folder = state.path().join(CA);
         let restored = |backup: &Backup, at_ms| {

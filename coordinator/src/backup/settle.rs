@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn coordinator_restored_from_a_backup_does_not_continue_an_unfinished_rollback() {
+    fn restoring_a_backup_aborts_an_unfinished_rollback() {
         let waits = NodeState::ToRollBack { lease: LEASE, progress: Progress::default() };
         // The backup may say that the node's rollback has failed. Even then, `liftlock retry` must
         // not roll the node back, because the node may have been upgraded since the backup was
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn restore_does_not_change_a_rollout_that_has_ended() {
+    fn restoring_the_coordinator_leaves_a_finished_rollout_unchanged() {
         let raised = NodeState::Raised { lease: LEASE, ended_at_ms: 2, timings: Timings::default() };
         let store = with(raised);
         let before = Saved::load(&store).unwrap().rollouts;

@@ -24,8 +24,8 @@ pub enum Exit {
     Unreachable,
     /// The user's certificate has expired or does not permit this command.
     NotPermitted,
-    /// `liftlock diff` could not make its comparison. It cannot use [`Exit::Error`] for this,
-    /// because for `liftlock diff`, exit code 1 means that there are differences.
+    /// `liftlock diff` failed to make the comparison. [`Exit::Error`] cannot be used here, because
+    /// `liftlock diff` uses exit code 1 to report differences.
     NotCompared,
     /// The user pressed Ctrl-C while a subcommand followed a rollout or a log. The rollout
     /// continues.

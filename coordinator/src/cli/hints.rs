@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn usage_text_asks_for_a_version_or_a_file() {
+    fn usage_line_shows_that_either_a_version_or_a_file_is_required() {
         for verb in ["plan", "apply"] {
             for arguments in [&[verb][..], &[verb, "--help"], &[verb, "v1.31.2", "-f", "upgrade.yaml"]] {
                 let shown = parsed(arguments).unwrap_err();

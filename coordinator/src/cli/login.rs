@@ -39,8 +39,8 @@ pub(crate) async fn run(desk: &Desk, args: LoginArgs) -> Result<Exit, CliError> 
         )
     })?;
     let token: JoinToken = read_token(&args.token_file)?.parse()?;
-    // Make the folder first. The token works only once, so a failure after its use would waste the
-    // token.
+    // Create the folder before using the token. The token works only once, so it would be wasted if
+    // the folder could not be created afterwards.
     files::make_folder(folder)?;
     let key_pem = next_key(&folder.join(NEXT_KEY))?;
     let identity = enroll(coordinator, &token, &args.name, &key_pem).await?;

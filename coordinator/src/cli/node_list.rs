@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn error_about_a_list_of_nodes_names_the_invalid_line() {
+    fn error_names_the_invalid_line_in_a_list_of_nodes() {
         let table = "cp1\nw1   Ready   <none>   3d   v1.30.4\n";
         let error = parse(table.as_bytes()).unwrap_err();
         assert!(error.starts_with("line 2: \"w1   Ready"), "{error}");

@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn overview_without_nodes_shows_how_to_connect_agents() {
+    fn overview_explains_how_to_connect_agents_if_there_are_no_nodes() {
         assert!(shown(Vec::new(), None).contains("`liftlock token create --nodes NAMES`"));
     }
 }

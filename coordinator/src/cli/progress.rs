@@ -1,5 +1,5 @@
-//! Shows a running rollout as lines with timestamps, or as documents for programs. The full-screen
-//! view is in `screen/`.
+//! Shows the progress of a rollout as timestamped lines, or in a machine-readable format. The
+//! full-screen view is in `screen/`.
 
 use jiff::Timestamp;
 use liftlock_proto::v1::RolloutPhase;
@@ -27,8 +27,8 @@ pub(crate) trait Display {
     fn ends_with(&self, rollout: &RolloutView) -> bool {
         rollout.is_at_rest()
     }
-    /// Whether this display prints every state of the rollout, including the last one, to standard
-    /// output as a JSON or YAML document.
+    /// Whether this display prints JSON or YAML documents to standard output. Such a display prints
+    /// every state of the rollout, including the last one.
     fn shows_documents(&self) -> bool {
         false
     }

@@ -134,8 +134,8 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// Returns the first part of an [`etcdctl()`] command line. The command runs in the pod of an
-    /// etcd member. The chosen member can vote and has reported its version.
+    /// Returns the start of an [`etcdctl()`] command line. The command runs in the pod of a voting
+    /// etcd member whose version is known.
     pub(super) fn etcdctl(&self) -> String {
         let member = self.members.iter().find(|member| !member.version.is_empty() && !member.learner);
         etcdctl(member.map_or("CONTROL-PLANE", |member| member.name.as_str()), &self.certificates)
@@ -421,8 +421,8 @@ pub struct ApiServer {
 pub struct RequestedApi {
     /// The group, version and resource: `policy/v1beta1/podsecuritypolicies`
     pub api: String,
-    /// The first Kubernetes minor that no longer serves this API version, according to the API
-    /// server; 0 if the API server names no minor.
+    /// The Kubernetes minor version that removes this API version, as reported by the API server. 0
+    /// if the API server does not say.
     pub removed_in: u16,
 }
 
@@ -454,7 +454,7 @@ pub struct Redeploy {
 /// overwrites.
 pub const UNREADABLE_FILE: &str = "unreadable-file";
 
-/// The name of the gate that is closed if a disk has too little room for an upgrade.
+/// The name of the gate that checks whether the disks have enough free space for an upgrade.
 pub const DISK_SPACE: &str = "disk-space";
 
 /// A problem on a node that must be fixed before any upgrade.

@@ -45,8 +45,8 @@ pub(super) fn cluster_at(minor: u16) -> ClusterReport {
     cluster(3, 2, version(minor))
 }
 
-/// A healthy cluster with the control planes cp1, cp2, … and the workers w1, w2, … at this version.
-/// The nodes' package repositories also offer the next three minors.
+/// A healthy cluster that runs version `present`. It has the control planes cp1, cp2, … and the
+/// workers w1, w2, …. The nodes' package repositories also offer the next three minor versions.
 pub(super) fn cluster(control_planes: u32, workers: u32, present: KubernetesVersion) -> ClusterReport {
     let node = |(text, control_plane): (String, bool)| {
         let agent = AgentReport {

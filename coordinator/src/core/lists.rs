@@ -32,8 +32,8 @@ pub(crate) fn listed_if_any(items: impl IntoIterator<Item = impl Display>) -> Op
 /// these nodes.
 #[derive(Debug)]
 pub(super) struct Joined<T> {
-    /// The nodes that share this message, in order; empty if the message is not about a particular
-    /// node.
+    /// The nodes to which this message applies, in order. Empty if the message is not about a
+    /// particular node.
     pub(super) nodes: Vec<NodeName>,
     /// The text of the message, as worded for the first node in `nodes`.
     pub(super) message: String,

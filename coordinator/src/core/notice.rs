@@ -60,7 +60,7 @@ pub enum State {
     Halted,
     /// An operator must decide how the rollout continues.
     NeedsDecision,
-    /// The rollout has ended, and no other stop follows.
+    /// The rollout has ended, and no further rollout of the same upgrade follows.
     Ended {
         /// The time at which the rollout ended, in milliseconds since the Unix epoch.
         at_ms: u64,
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn delay_between_notification_attempts_grows_to_an_hour() {
+    fn delay_between_notification_attempts_grows_up_to_one_hour() {
         let pauses: Vec<u64> = (1..=9).map(|attempts| pause_ms(attempts) / 1000).collect();
         assert_eq!(pauses, [30, 60, 120, 240, 480, 960, 1920, 3600, 3600]);
         assert_eq!((pause_ms(0), pause_ms(u32::MAX)), (FIRST_PAUSE_MS, LONGEST_PAUSE_MS));

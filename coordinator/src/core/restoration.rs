@@ -35,8 +35,8 @@ pub struct Situation {
     pub workers: Vec<NodeName>,
     /// What the running etcd members report; `None` if no member answers.
     pub running: Option<Running>,
-    /// The kubeadm preflight checks whose errors the etcd restore ignores. This list comes from the
-    /// newest plan.
+    /// Errors of these kubeadm preflight checks are ignored when etcd is restored. The list comes
+    /// from the newest plan.
     pub ignore_preflight_errors: Vec<String>,
 }
 
@@ -78,7 +78,7 @@ pub struct RunningMember {
     pub name: String,
     /// The URLs at which the other members reach this member: `https://10.0.0.1:2380`
     pub peer_urls: Vec<String>,
-    /// Whether the member answers, has a vote and reports no error.
+    /// Whether this etcd member is reachable, is a voting member and reports no error.
     pub healthy: bool,
 }
 
@@ -133,7 +133,7 @@ pub struct Stage {
 pub enum Loss {
     /// Nothing was written after the snapshot.
     Nothing,
-    /// The restore loses this number of revisions, which were written after the snapshot.
+    /// The number of revisions written since the snapshot. A restore loses all of them.
     Revisions(u64),
     /// The running etcd has a lower revision than the snapshot. So the snapshot cannot be an
     /// earlier state of etcd's current data.
@@ -285,8 +285,8 @@ impl Situation {
         let mut start = tell(&initial_cluster.join(","));
         start.push(back("etcd.yaml"));
         stages.push(stage("start etcd", member, start));
-        // Run the health check on the new member. Other members would ignore the new member until
-        // it has started.
+        // Send the health check to the new member itself. A check through another member would skip
+        // the new member until it has started.
         stages.push(wait_for_all(member));
         stages.push(rest(member));
         stages.retain(|stage| !stage.instructions.is_empty());
@@ -342,8 +342,8 @@ fn aside(member: &Member) -> Vec<Instruction> {
     ]
 }
 
-/// The commands that write the list of members into etcd's manifest, as `kubeadm join` does. They
-/// edit the manifest in the folder to which [`stop`] has moved it.
+/// The commands that write the member list into etcd's manifest, as `kubeadm join` does. [`stop`]
+/// has moved the manifest to another folder, so the commands edit it there.
 fn tell(initial_cluster: &str) -> Vec<Instruction> {
     let manifest = format!("{ASIDE}/etcd.yaml");
     let flags = format!(
@@ -377,8 +377,7 @@ fn restart_kubelet() -> Instruction {
     Instruction::Run(argv::systemctl_restart_kubelet())
 }
 
-/// The path to which the snapshot is copied on the other nodes. Only root can read the folder that
-/// contains it.
+/// Where the other nodes keep their copy of the snapshot. Only root can read the parent folder.
 fn brought() -> String {
     format!("{ASIDE}/etcd-snapshot.db")
 }
@@ -457,8 +456,8 @@ mod tests {
         &lines[position(lines, wanted)]
     }
 
-    /// kubeadm ignores the same preflight errors in an etcd restore as in the upgrade. If the
-    /// cluster had no kube-proxy, kubeadm does not install it.
+    /// The commands for an etcd restore make kubeadm ignore the same preflight errors as the
+    /// upgrade did. They also make kubeadm skip kube-proxy if the cluster had none.
     #[test]
     fn kubeadm_gets_the_same_options_during_an_etcd_restore_as_during_the_upgrade() {
         let mut situation = situation(1, &[]);
@@ -486,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn replacing_an_etcd_member_needs_a_quorum_of_the_other_members() {
+    fn etcd_member_can_be_replaced_only_if_the_other_members_have_a_quorum() {
         for (members, healthy, node, expected) in [
             (3, &[1, 2][..], "cp3", true),
             (3, &[1, 2, 3], "cp3", true),

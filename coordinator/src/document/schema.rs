@@ -1,5 +1,5 @@
-//! The JSON schema of `UpgradePlan` documents. The schema is generated from the Rust types into
-//! which a document is parsed. Error messages take the expected values from the schema.
+//! The JSON schema of `UpgradePlan` documents, generated from their Rust types. Error messages use
+//! the schema to say which values are expected.
 
 use schemars::generate::SchemaSettings;
 use schemars::{Schema, SchemaGenerator, json_schema};

@@ -147,7 +147,7 @@ fn document_error_shows_the_line_and_the_expected_values() {
 }
 
 #[test]
-fn invalid_utf8_error_has_line_and_column() {
+fn error_for_invalid_utf8_includes_the_line_and_column() {
     let why = |content: &[u8]| parse_file(content).unwrap_err().to_string();
     assert_eq!(why(b"kind: \xff"), "line 1, column 7: this is not UTF-8 text");
     assert_eq!(

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::subject::{Peer, Subject};
 
-/// A revocation of an agent's or a user's certificates. It covers all of their certificates issued
-/// up to a certain time. To get another certificate, the agent or user needs a new join token.
+/// Revokes all certificates that were issued to one agent or user up to a certain time. To get
+/// another certificate, the agent or user needs a new join token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Revocation {

@@ -84,7 +84,7 @@ mod tests {
     use crate::clock::SystemClock;
 
     #[test]
-    fn ca_rotation_is_completed_after_a_crash_in_the_middle_of_replacing_the_ca() {
+    fn interrupted_ca_rotation_is_completed_after_a_crash() {
         let folder = tempfile::tempdir().unwrap();
         let open = || Authority::open(folder.path(), &SystemClock).unwrap();
         let old = open().fingerprint().to_owned();

@@ -89,9 +89,8 @@ impl Keeper {
 }
 
 impl State {
-    /// Fails if `asked` is part of an agent upgrade and this node's agent must not be upgraded now.
-    /// An agent upgrade consists of two requests: the search for a newer version, and the
-    /// installation of that version.
+    /// Refuses a request to upgrade this node's agent if the upgrade is not allowed now. The same
+    /// applies to a request to search for a newer agent version. Other requests pass.
     pub(super) fn refuse_agent_upgrade(&self, node: &NodeName, asked: &v1::Asked) -> Result<()> {
         let belongs_to_an_upgrade = match &asked.kind {
             Some(Asked::UpgradeAgent(_)) => true,

@@ -65,7 +65,7 @@ impl State {
     }
 }
 
-/// Returns whether the upgrade of a node has not started yet.
+/// Whether the node is still waiting for its upgrade to start.
 fn waits(state: &NodeState) -> bool {
     matches!(state, NodeState::Pending | NodeState::Prepared)
 }

@@ -30,7 +30,7 @@ const LOOK_AGAIN_MS: u32 = 5000;
 /// `liftlock status` says that the rollout is waiting for their answers.
 const LATE_MS: u64 = 60_000;
 
-/// The keeper's last request to the control planes for new facts.
+/// The most recent request for new facts that the coordinator sent to the control planes.
 #[derive(Debug, Default)]
 pub(super) struct Between {
     /// The state of the leases when the keeper last requested facts: the newest fencing token, and
@@ -40,13 +40,14 @@ pub(super) struct Between {
     asked: Asked,
     /// The time at which the keeper requested the facts, in milliseconds on the steady clock.
     asked_at_ms: u64,
-    /// The ID of the last request for facts to each worker. The answer shows whether the worker's
-    /// files have changed. The coordinator asks only workers that could get the next lease.
+    /// For each worker, the ID of the last facts request that it was sent. The answer shows whether
+    /// the worker's files have changed. The coordinator asks only workers that could get the next
+    /// lease.
     workers: BTreeMap<NodeName, u64>,
 }
 
-/// The result of a check that can block the next node's lease. The check uses the answers of the
-/// control planes or of Prometheus.
+/// Whether the next node may get its lease, according to the answers from the control planes or
+/// from Prometheus.
 pub(super) enum Word {
     /// An agent or Prometheus has not answered yet.
     Awaited,

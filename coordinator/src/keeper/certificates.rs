@@ -210,12 +210,11 @@ impl Keeper {
         Ok((certificate_pem, Issued { key_sha256: key.key_sha256.clone(), from_s, signed_by, was_member }))
     }
 
-    /// Fails if the certificate is revoked. For a user, it also fails if the certificate has
-    /// expired. TLS alone is not enough, because it checks the expiry only when a connection
-    /// starts.
+    /// Fails if the certificate is revoked, or if a user's certificate has expired. TLS alone is
+    /// not enough: it checks the expiry only when a connection starts.
     ///
-    /// An agent's certificate may be expired. After a renewal, the agent keeps its connection,
-    /// which still uses the old certificate.
+    /// An agent's expired certificate is accepted, because the agent's open connection still uses
+    /// the old certificate after a renewal.
     ///
     /// This function never waits for the disk.
     pub fn check_peer(&self, peer: &Peer) -> Result<()> {

@@ -19,8 +19,8 @@ const EDITABLE: [&str; 3] = ["spec.windows", "spec.alerts", HOOKS];
 const HOOKS: &str = "spec.hooks";
 
 impl Keeper {
-    /// Applies this document to the current rollout. The document may differ from the rollout only
-    /// in windows, alerts and hooks.
+    /// Edits the current rollout to match `document`. Only the maintenance windows, alerts and
+    /// hooks may change.
     pub fn edit(&self, document: &UpgradePlan, operator: &str) -> Result<()> {
         self.edit_as(document, operator, None)
     }

@@ -62,9 +62,8 @@ impl Keeper {
         let asked = self.lock().ask_for_facts(refresh_packages);
         self.wait_for_facts(&asked, LIMIT).await;
         let silent = self.lock().unanswered(&asked);
-        // If a lease ended while this function waited for the answers, the answers may not reflect
-        // the lease's last steps. The keeper requests new facts at the end of a lease, so wait for
-        // these facts too.
+        // A lease may have ended during the wait, so the answers may be outdated. The keeper
+        // requests new facts whenever a lease ends. Wait for those facts too.
         if silent.is_empty() {
             self.facts_after_leases(LIMIT).await;
         }
@@ -251,7 +250,7 @@ impl State {
     }
 }
 
-/// The report of an agent in the form that the core needs.
+/// Converts the facts that an agent has reported to an [`AgentReport`].
 pub(super) fn agent_report(facts: &v1::NodeFacts, connected: bool) -> AgentReport {
     AgentReport {
         connected,

@@ -90,9 +90,9 @@ fn addons(message: &v1::AddonFacts) -> BTreeMap<String, Addons> {
     message.sets.iter().map(read).collect()
 }
 
-/// Converts a control plane's cluster facts to [`ClusterFindings`]. Only the etcd facts come from
-/// the argument `seeing_etcd`. That argument is the report of a control plane that can reach etcd.
-/// `certificates` is the certificate folder on the control planes.
+/// Builds [`ClusterFindings`] from a control plane's `facts`. The etcd facts come from
+/// `seeing_etcd`, the report of a control plane that can reach etcd. `certificates` is the
+/// certificate folder on the control planes.
 pub(super) fn of_cluster(
     facts: &v1::ClusterFacts,
     seeing_etcd: &v1::ClusterFacts,

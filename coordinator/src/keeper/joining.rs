@@ -22,8 +22,8 @@ use super::sessions::clipped;
 use crate::core::plan::membership::Membership;
 
 impl State {
-    /// Asks a control plane for the credentials with which this node joins the cluster. Refuses
-    /// unless the node holds a lease that includes the step to join.
+    /// Asks a control plane for the credentials that `node` needs to join the cluster. Refuses
+    /// unless `node` holds a lease for joining.
     pub(super) fn ask_to_join(&mut self, node: &NodeName, asked: &v1::AskToJoin, now_ms: u64) {
         let token = FencingToken(asked.fencing_token);
         if let Err(why) = self.forward(node, token, now_ms) {
@@ -86,8 +86,8 @@ impl State {
         hosts.max_by_key(|(_, reported)| reported.at_ms).map(|(name, _)| name.clone())
     }
 
-    /// Forwards a control plane's answer to the machine that has asked for credentials to join the
-    /// cluster. Does so only if the machine still holds the lease under which it asked.
+    /// Forwards a control plane's answer to the machine that requested join credentials. Drops the
+    /// answer if the machine's lease has ended since the request.
     pub(super) fn pass_on(
         &mut self,
         host: &NodeName,

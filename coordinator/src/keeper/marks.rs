@@ -39,8 +39,8 @@ pub(super) struct Marks {
     /// the agent has answered the last one.
     told: Option<Order>,
     last_id: u64,
-    /// The nodes that have the taint, according to the last successful update. `None` if there was
-    /// no update since this coordinator started, or if the last one failed.
+    /// The nodes that have the taint, as confirmed by the last update. `None` if that update
+    /// failed, or if there was no update since the coordinator started.
     confirmed: Option<BTreeSet<NodeName>>,
     /// Agents that may still be carrying out an earlier order to update the taint. An agent enters
     /// this set when it connects or gets such an order. It leaves the set when it answers.
@@ -55,10 +55,10 @@ struct Order {
     id: u64,
     node: NodeName,
     wanted: BTreeSet<NodeName>,
-    /// The time at which the order was sent, in milliseconds of the steady clock.
+    /// When the order was sent, in milliseconds on the monotonic clock.
     at_ms: u64,
-    /// True while the keeper waits for the agent's answer to this order. Meanwhile no node gets its
-    /// first lease. The keeper waits at most [`PATIENCE_MS`].
+    /// True while the keeper waits for the agent to answer this order, for at most [`PATIENCE_MS`].
+    /// No node starts its upgrade during this wait.
     awaited: bool,
 }
 
@@ -69,8 +69,8 @@ impl Marks {
 }
 
 impl Keeper {
-    /// Stops waiting for an agent that takes too long to update the taint. Returns true if the
-    /// keeper has stopped waiting; the next node may then be able to start.
+    /// Stops waiting for an agent if its taint update takes too long. Returns true in that case,
+    /// because the next node's upgrade may now be able to start.
     pub(super) fn give_up_marks(&self, state: &mut State) -> bool {
         let Some(order) = state.marks.as_mut().and_then(|marks| marks.told.as_mut()) else { return false };
         if !order.awaited || self.clock.steady_ms().saturating_sub(order.at_ms) < PATIENCE_MS {
@@ -124,9 +124,8 @@ impl State {
             && told.is_some_and(|order| order.awaited)
     }
 
-    /// Handles a new session of the node's agent. Forgets any unanswered order to that agent to
-    /// update the taint. The agent may still be carrying out the order, or may never have received
-    /// it.
+    /// Forgets any unanswered taint update when the node's agent starts a new session. The agent
+    /// may still be applying that update, or may never have received it.
     pub(super) fn marks_of_a_new_session(&mut self, node: &NodeName) {
         if let Some(marks) = &mut self.marks {
             marks.told.take_if(|order| order.node == *node);

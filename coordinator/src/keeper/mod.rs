@@ -109,14 +109,14 @@ struct State {
     saved: Saved,
     sessions: BTreeMap<NodeName, sessions::Session>,
     last_session: u64,
-    /// The number of the last question to any agent.
+    /// The sequence number of the coordinator's most recent question to an agent.
     last_question: u64,
     facts: BTreeMap<NodeName, facts::Reported>,
     /// The unfiltered facts of nodes that claim to be control planes but are not confirmed yet.
     /// [`State::within_role`] removes this claim from the facts that the keeper uses. The
     /// unfiltered facts stay here until a known control plane confirms the claim.
     unconfirmed: BTreeMap<NodeName, v1::NodeFacts>,
-    /// The latest request for new facts that the keeper made at the end of a lease.
+    /// The keeper requests new facts when a lease ends. This is the latest such request.
     after_leases: facts::Asked,
     /// The keeper's last request for new facts. The keeper needs these facts to check the gates
     /// before each node's upgrade. `None` if the keeper checks the gates only before the rollout.
@@ -153,8 +153,8 @@ struct State {
     last_output: BTreeMap<NodeName, String>,
     /// Nodes whose agents have reported their lease since this coordinator started.
     heard: BTreeSet<NodeName>,
-    /// Leases that agents hold but that are missing in the store, because the store was restored
-    /// from an older copy.
+    /// Leases that agents hold but the store does not contain. This happens if the store was
+    /// restored from an older copy.
     unknown_leases: BTreeMap<NodeName, FencingToken>,
     soak: Option<soak::Soak>,
     /// The most recent check of the cluster. The keeper makes such checks between two stops of an
@@ -274,9 +274,9 @@ impl Keeper {
         self
     }
 
-    /// Enables management of Liftlock's taint. The agents on the control planes set and remove the
-    /// taint. With `true`, a rollout keeps each node tainted until the node is upgraded. With
-    /// `false`, the taint is removed from every node.
+    /// Enables the management of Liftlock's taint, which the agents on the control planes set and
+    /// remove. If `wished` is true, a rollout keeps each node tainted until it is upgraded. If
+    /// false, the taint is removed from every node.
     #[must_use]
     pub fn marking_nodes(self, wished: bool) -> Self {
         self.lock().marks = Some(marks::Marks::new(wished));
@@ -500,11 +500,10 @@ impl State {
                 Decision::Resume { node, lease, purpose } => {
                     self.send_lease(&rollout, &node, lease, purpose);
                 }
-                // A store that was restored from an old copy may lack the newest lease, and the
-                // coordinator cannot detect this by itself. So no node gets a lease until every
-                // agent has reported which lease it holds. If an agent reports a lease that the
-                // store lacks, no other node gets a lease until this agent has reported the end of
-                // its lease.
+                // If the store was restored from an old copy, it may lack the newest lease. The
+                // coordinator cannot detect this alone, so it grants no lease until every agent has
+                // reported its current lease. If a reported lease is missing from the store, all
+                // other nodes wait until the agent reports that this lease has ended.
                 Decision::Grant { node, purpose } => {
                     if due.is_none()
                         && silent.is_none()

@@ -223,7 +223,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// The rights that an operator needs to give orders for the current rollout.
+    /// The rights that an operator needs to control the current rollout.
     pub fn rights_for_rollout(&self) -> BTreeSet<Right> {
         let state = self.lock();
         let Some(rollout) = state.rollout() else { return BTreeSet::new() };
@@ -271,9 +271,10 @@ impl State {
     /// Converts an operator's command to an event. Also returns the kind and the text of the
     /// history entry.
     ///
-    /// There are two special cases. A node may be waiting because its upgrade would discard an
-    /// operator's settings. A retry then accepts the loss of these settings. If a rollback is
-    /// stuck, an abort ends the rollback.
+    /// There are two special cases:
+    /// - If a node is waiting because its upgrade would discard an operator's settings, `retry`
+    ///   accepts that loss.
+    /// - If a rollback is stuck, `abort` ends it.
     fn event_of(&self, order: &Order, at_ms: u64) -> (Event, HistoryKind, String) {
         if *order == Order::Abort && self.rollback_is_stuck(at_ms) {
             let text = "the rollout is aborted, and not every node is rolled back";

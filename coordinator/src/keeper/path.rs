@@ -30,8 +30,9 @@ use crate::store::records::Change;
 /// The pause between two periodic checks of a waiting rollout ([`Keeper::look_again`]).
 pub const LOOK_AGAIN: Duration = Duration::from_secs(5);
 
-/// How long the keeper tries to start the rollout for the next stop, in milliseconds. After this
-/// time, the path halts. The time is long enough for evicted pods to become ready on other nodes.
+/// How long the coordinator keeps trying to start the next rollout of an upgrade path, in
+/// milliseconds. After that, the upgrade halts. Evicted pods need some of this time to become ready
+/// on other nodes.
 const PATIENCE_MS: u64 = 5 * 60 * 1000;
 
 /// Between two stops of an upgrade path, the keeper checks the cluster. This is the state of that
@@ -155,8 +156,8 @@ impl Keeper {
         Ok(self.commit(state, Change { rollouts, history, ..Change::default() })?)
     }
 
-    /// Remembers why the rollout to the next stop cannot start. Halts the path if the keeper has
-    /// tried to start this rollout for at least [`PATIENCE_MS`].
+    /// Remembers why the next stop cannot start. Halts the path if the attempts to start that stop
+    /// have failed for at least [`PATIENCE_MS`].
     fn hold(&self, state: &mut State, reached: &Rollout, next: &Stop, against: String) -> Result<()> {
         let Some(look) = &mut state.look else { return Ok(()) };
         let now_ms = self.clock.steady_ms();
@@ -205,8 +206,8 @@ impl State {
         self.ask(&everybody, false, 0)
     }
 
-    /// Returns a node that has not sent new facts since the path reached its current stop.
-    /// Considers only the nodes that are part of a remaining stop.
+    /// Returns a node that has not sent new facts since the upgrade reached its current stop.
+    /// Ignores nodes that no remaining stop includes.
     fn not_looked_at(&self, path: &PathProgress) -> Option<NodeName> {
         let look = self.look.as_ref()?;
         let fresh =

@@ -92,8 +92,8 @@ impl Keeper {
         self.lock().report().raised_by_hand().map(ToString::to_string).collect()
     }
 
-    /// Returns the operators' manual settings that kubeadm would overwrite. Maps each setting to
-    /// the nodes that have it. Checks every node that `path` upgrades.
+    /// Returns the manual settings that kubeadm would overwrite during the upgrade `path`. Maps
+    /// each setting to the nodes that have it.
     pub fn edits_on(&self, path: &Path) -> BTreeMap<Edit, Vec<NodeName>> {
         path.edits(&self.lock().report())
     }
@@ -194,9 +194,10 @@ impl State {
         newest_first.find(|(_, rollout)| rollout.plan.id == *id).map(|(number, rollout)| (*number, rollout))
     }
 
-    /// Returns a message that tells the operator to plan again after the active rollout. The gates
-    /// would mistake the rollout's unfinished changes for cluster problems. Returns `None` if no
-    /// rollout is active, or if the rollout has finished upgrading to its current stop.
+    /// Returns a message that tells the operator to plan again when the active rollout has ended.
+    /// Until then, the gates would mistake its unfinished changes for cluster problems. Returns
+    /// `None` if no rollout is active, or if the rollout has upgraded every node to its current
+    /// stop.
     pub(super) fn under_way(&self) -> Option<String> {
         let rollout = self.rollout().filter(|rollout| !rollout.is_final() && !rollout.is_raised())?;
         let now = match rollout.phase() {
@@ -287,10 +288,9 @@ impl State {
         }
     }
 
-    /// The time at which the current rollout stops waiting and continues by itself, in milliseconds
-    /// since the Unix epoch. Returns 0 if the rollout does not wait, or if the time is unknown.
-    /// Also returns 0 if `newest` is false, which means that the caller asks about an older
-    /// rollout.
+    /// The time at which the waiting rollout will continue by itself, in milliseconds since the
+    /// Unix epoch. Returns 0 if the rollout is not waiting, if the time is unknown, or if the
+    /// rollout is not the current one (`newest` is false).
     fn held_until_ms(&self, newest: bool, now_ms: u64) -> u64 {
         // Whether the rollout's own state allows the next lease now. This check ignores a `Hold`,
         // such as a closed gate.

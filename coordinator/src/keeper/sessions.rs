@@ -455,7 +455,7 @@ impl Keeper {
 }
 
 impl State {
-    /// Returns a node whose agent holds a lease that is missing in the coordinator's store.
+    /// Returns a node whose agent holds a lease that the coordinator has no record of.
     pub(super) fn holder_of_unknown_lease(&self) -> Option<NodeName> {
         self.unknown_leases.keys().next().cloned()
     }

@@ -384,7 +384,7 @@ fn prepare_all(coordinator: &Coordinator, agents: &[Agent]) {
     }
 }
 
-/// A rollout whose first control plane holds lease 1.
+/// A rollout in which the first control plane holds the lease with fencing token 1.
 fn running() -> (Coordinator, Vec<Agent>) {
     prepared(Coordinator::new())
 }
@@ -752,7 +752,7 @@ fn reconnected_agent_may_resend_its_reports_for_a_finished_lease() {
 }
 
 #[test]
-fn step_report_for_a_finished_lease_is_refused() {
+fn step_progress_is_refused_after_the_lease_has_ended() {
     let (coordinator, mut agents) = running();
     agents[0].ends(&coordinator, 1, "kubeadm failed");
     drop(agents[0].received());
@@ -775,7 +775,7 @@ fn end_of_a_lease_is_stored_only_once_if_it_is_reported_twice() {
 }
 
 #[test]
-fn end_of_a_lease_can_be_reported_after_a_reconnect() {
+fn agent_can_report_the_end_of_its_lease_when_it_reconnects() {
     let (coordinator, mut agents) = running();
     agents.remove(0).leaves(&coordinator);
     let mut back = coordinator.reconnect("cp1", done(1));
@@ -1456,7 +1456,8 @@ fn report_ready(coordinator: &Coordinator, agents: &[Agent], unready: Option<&st
     });
 }
 
-/// A prepared rollout on a coordinator that checks the gates again before each node.
+/// Creates a coordinator with a prepared rollout. The coordinator checks the gates again before it
+/// upgrades each node.
 fn gated() -> (Coordinator, Vec<Agent>) {
     prepared(Coordinator::new().with(Keeper::asking_between_nodes))
 }

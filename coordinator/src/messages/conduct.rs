@@ -1,4 +1,4 @@
-//! Conversion of a rollout's windows, alerts and hooks to and from messages.
+//! Converts a rollout's maintenance windows, alert filter and hooks to and from gRPC messages.
 
 use liftlock_proto::convert::MessageError;
 use liftlock_proto::{same_fields, v1};

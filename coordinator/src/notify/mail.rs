@@ -41,8 +41,8 @@ pub(super) struct Mail {
     /// The user name for the mail server, and the file with the password. The file is read again
     /// for every mail.
     login: Option<(String, PathBuf)>,
-    /// The file with the CAs that may sign the server's certificate. Without this file, the
-    /// coordinator trusts the machine's CAs.
+    /// The file with the CAs that may sign the mail server's certificate. Without this file, the
+    /// coordinator uses the system's trusted CAs.
     ca_file: Option<PathBuf>,
 }
 

@@ -36,9 +36,9 @@ use notice::{Notice, Seen};
 use outbox::Outbox;
 use settings::Destination;
 
-/// The longest time that the notifier waits for a change of the rollout before it checks the
-/// rollout again. It must check even without a change: the rollout may have been blocked for too
-/// long, or a failed notification may be due again.
+/// The notifier waits at most this long for a change before it checks the rollout again. It must
+/// check even an unchanged rollout: the rollout may have been blocked for too long, or a failed
+/// notification may be due for a retry.
 const LOOK_AGAIN: Duration = Duration::from_secs(30);
 
 /// The pause after each check of the rollout. During an upgrade the rollout changes many times a
@@ -61,9 +61,8 @@ struct Post {
 }
 
 impl Notifier {
-    /// Loads the state of each destination from a file in `folder`. If a file cannot be read, this
-    /// function only logs the reason, because a problem with notifications must not prevent the
-    /// start of the coordinator.
+    /// Loads each destination's state from a file in `folder`. A read error is only logged, because
+    /// the coordinator must start even if notifications do not work.
     pub(crate) fn open(to: Vec<Destination>, coordinator: String, folder: &Path) -> Self {
         if !to.is_empty()
             && let Err(error) = files::make_folder(folder)

@@ -177,8 +177,8 @@ impl Lease {
         Self { node: node.to_owned(), bar, steps: Vec::new() }
     }
 
-    /// Adds an event to this lease's bars. The start of a step adds an unfinished bar, and the end
-    /// of the step replaces it with a finished bar.
+    /// Updates this lease's bars in the chart with an event. When a step starts, it gets an
+    /// unfinished bar. When the step ends, a finished bar replaces that bar.
     fn add(&mut self, kind: &str, time: Timestamp, bar: Bar) {
         if kind.starts_with("lease-") {
             self.bar = Bar { from: self.bar.from, to: Some(time), ..bar };

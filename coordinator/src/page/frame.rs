@@ -31,8 +31,8 @@ pub(crate) struct Page {
     pub(crate) title: String,
     /// Whether the page's script updates the content whenever something changes.
     pub(crate) live: bool,
-    /// Whether an upgrade is running. If so, the page's warning about an unreachable coordinator
-    /// adds that the upgrade will continue later.
+    /// Whether an upgrade is running. If so, and if the coordinator becomes unreachable, the page
+    /// says that the upgrade will continue later.
     pub(crate) upgrades: bool,
     /// The content of the page, without its header.
     pub(crate) content: Markup,

@@ -31,8 +31,8 @@ pub(super) async fn read(keeper: &Keeper, node: &NodeName, step: &str) -> Result
         return Err(unexpected(node));
     };
     let mut view = LogsView::new(node, commands, !step.is_empty());
-    // Read more output than the page shows, so that the page can detect when it must cut off the
-    // start of the output.
+    // The page shows only the end of a long output. Read more than the page shows, to detect
+    // whether the output is too long.
     outputs::read(&mut view, 2 * SHOWN, |wanted| output_of(keeper, node, wanted)).await?;
     Ok(view)
 }

@@ -58,13 +58,12 @@ pub(crate) fn retry_link(node: &str) -> Markup {
     }
 }
 
-/// Returns the question that asks for a confirmation, and a description of what `order` will do.
-/// `after` is the rollout as it will be once `order` is carried out.
+/// Returns a confirmation prompt and a description of what `order` will do. `after` is the
+/// rollout's state after the order.
 fn preview(order: &Order, after: v1::Rollout) -> Result<(String, String), KeeperError> {
     let asked = match order {
-        // `liftlock pause` asks for no confirmation, so the command line has no confirmation text
-        // that the page could reuse. For all other orders, the page reuses the texts of the command
-        // line.
+        // The page reuses the CLI's confirmation prompts. Pausing needs its own prompt here,
+        // because `liftlock pause` has none.
         Order::Pause => {
             let effect = format!("No other node is upgraded until you resume the rollout.\n{}", after.reason);
             return Ok(("Pause the rollout?".to_owned(), effect));

@@ -57,8 +57,8 @@ struct Failed {
 }
 
 impl Attempts {
-    /// Starts the upgrade that a document describes. Does not retry a recently refused document
-    /// while the gates give the same results. In that case, returns the previous refusal.
+    /// Starts the upgrade that a document describes. If the document was refused recently and the
+    /// gate results have not changed, returns the same refusal without trying again.
     pub(super) async fn begin(
         &mut self,
         keeper: &Arc<Keeper>,
@@ -87,8 +87,8 @@ impl Attempts {
     }
 }
 
-/// Applies a changed document to the active rollout. The document may change only the rollout's
-/// maintenance windows, its settings for alerts, and the hooks that do not run on nodes.
+/// Updates the active rollout after its `UpgradePlan` document was edited. Only these settings may
+/// change: maintenance windows, alert settings, and hooks that do not run on nodes.
 pub(super) async fn edit(
     keeper: &Arc<Keeper>,
     followed: &Followed,

@@ -28,7 +28,8 @@ mod tests;
 use attempt::Attempts;
 use wanted::Wanted;
 
-/// The pause between two checks of the folder or of the objects.
+/// The pause between two checks for `UpgradePlan` documents, in the watched folder or in the
+/// cluster.
 const LOOK: Duration = Duration::from_secs(2);
 
 /// Watches a folder for an `UpgradePlan` document, and starts the upgrade that the document

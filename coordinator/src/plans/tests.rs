@@ -34,8 +34,8 @@ fn upgrade_plan_files_are_found_in_a_git_checkout_or_a_mounted_config_map() {
     fs::create_dir(checkout.path().join("folder.yaml")).unwrap();
     assert_eq!(documents(checkout.path()).unwrap(), [found("plan.yaml", PLAN)]);
 
-    // The kubelet mounts a ConfigMap like this: each file is a link that leads through the link
-    // `..data`, and an update replaces only `..data`.
+    // Imitate a ConfigMap that the kubelet has mounted. Each file is a symbolic link into `..data`,
+    // which is itself a symbolic link. An update replaces only `..data`.
     let mounted = tempfile::tempdir().unwrap();
     write(&mounted.path().join("..2026_01_01/plan.yaml"), PLAN);
     write(&mounted.path().join("..2026_01_02/plan.yaml"), "newer");
@@ -72,7 +72,7 @@ fn unsafe_files_in_the_plans_folder_are_refused() {
 }
 
 #[test]
-fn folder_of_plans_must_contain_exactly_one_document() {
+fn plans_folder_must_contain_exactly_one_upgradeplan_document() {
     let only_one = |found: &[Found]| only_one(Path::new("/srv/plans"), found);
     assert_fails(only_one(&[]), &["/srv/plans contains no UpgradePlan document"]);
     let two = [found("a.yaml", PLAN), found("b.yaml", PLAN)];

@@ -86,9 +86,9 @@ impl Operators {
         operator(&self.keeper, request, rights)
     }
 
-    /// Returns whether this request should make the nodes refresh their package lists. This is the
-    /// case only if the caller has the right to start work on nodes. Fails if the caller does not
-    /// even have read access.
+    /// Returns whether the nodes should refresh their package lists for this request. They do so
+    /// only if the caller is allowed to start work on nodes. Fails if the caller has no read
+    /// access.
     fn refreshes_packages<T>(&self, request: &Request<T>) -> Result<bool, Status> {
         let rights = caller(&self.keeper, request, READERS)?.rights();
         Ok(rights.contains(&Right::Rollouts) || rights.contains(&Right::Membership))
@@ -556,7 +556,7 @@ fn starts_work(asked: &Kind) -> bool {
     }
 }
 
-/// A client that watches a rollout, and the last state of the rollout that was sent to this client.
+/// The state of one client's watch on a rollout. It includes the last update sent to the client.
 struct Watched {
     /// The id of the plan whose rollout the client watches. `None` until the newest rollout is
     /// known. In an upgrade over several minor versions, the id changes whenever the next stop

@@ -237,7 +237,7 @@ pub(super) struct Guest {
     connections: Connections,
     number: u64,
     connection: Arc<Connection>,
-    /// The time at which the connection is closed if its client has not authenticated by then.
+    /// The client must authenticate by this time. Otherwise the connection is closed.
     deadline: Pin<Box<Sleep>>,
 }
 

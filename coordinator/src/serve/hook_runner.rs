@@ -55,8 +55,8 @@ const LAST_WORDS: Duration = Duration::from_secs(1);
 pub(super) struct Hooks {
     pub(super) targets: HookTargets,
     pub(super) urls: HookUrls,
-    /// The socket of the service that runs the commands as another user. `None` if this process
-    /// starts the commands itself.
+    /// The socket of a service that runs hook commands as another user. `None` if the coordinator
+    /// runs them itself.
     pub(super) socket: Option<PathBuf>,
 }
 

@@ -29,7 +29,7 @@ const PATIENCE: Timespec = Timespec { tv_sec: 5, tv_nsec: 0 };
 /// Once is not enough, because new processes may start while others are killed.
 const ROUNDS: usize = 10;
 
-/// An error in finding or killing the processes that an earlier call of a hook has left running.
+/// The coordinator could not find or kill the leftover processes of an earlier hook call.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LeftoverError {
     #[error("cannot check whether an earlier call of this hook has left processes running: {0}")]

@@ -172,8 +172,8 @@ pub async fn run(options: ServeOptions) -> Result<(), ServeError> {
     Coordinator::open(options).await?.serve(stop).await
 }
 
-/// A coordinator that has opened its port and its store and has read its certificates, but does not
-/// answer requests yet.
+/// A coordinator that does not answer requests yet. Its port and store are open, and its
+/// certificates are loaded.
 pub struct Coordinator {
     settings: Settings,
     listener: TcpListener,

@@ -18,10 +18,11 @@ impl<'de> Deserialize<'de> for Names {
     }
 }
 
-/// Parses a DNS name or an IP address at which agents can reach this machine.
+/// Parses a DNS name or an IP address at which agents can reach the coordinator.
 ///
 /// # Errors
-/// If the text is not such a name or address. The error says what to write instead.
+///
+/// Fails if `text` is not such a name or address. The error says what to write instead.
 pub(crate) fn own_name(text: &str) -> Result<String, String> {
     let name = bare(text).to_lowercase();
     if let Ok(address) = name.parse::<IpAddr>() {

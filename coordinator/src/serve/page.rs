@@ -46,7 +46,7 @@ const RETRY: Duration = Duration::from_secs(10);
 pub(super) struct PageSettings {
     /// The address and port for browsers.
     pub(super) listen: SocketAddr,
-    /// The URL to use in links to the web page. `None` if the links use the coordinator's host
+    /// The base URL for links to the web page. If `None`, the links use the coordinator's host
     /// name.
     pub(super) url: Option<String>,
     /// The page's own certificate. `None` if the page uses the certificate of the coordinator.
@@ -83,7 +83,7 @@ pub(super) struct Page {
     opened: Option<OpenedPage>,
 }
 
-/// The web page's server after it has opened its port, and before it answers requests.
+/// A web server that has opened its port but does not answer requests yet.
 struct OpenedPage {
     listener: TcpListener,
     address: Address,

@@ -196,8 +196,8 @@ impl Settings {
             names.extend(host_name());
         }
         let state_dir = state_dir(options.state_dir.or(file.state_dir));
-        // If the command line has `--catalogue`, ignore the checksum from the configuration file.
-        // That checksum belongs to the catalogue that the file names.
+        // `--catalogue` overrides the catalogue in the configuration file. The checksum in that
+        // file belongs to the overridden catalogue, so ignore it too.
         let (catalogue, sha256) = match options.catalogue {
             Some(catalogue) => (Some(catalogue), options.catalogue_sha256),
             None => (file.catalogue, options.catalogue_sha256.or(file.catalogue_sha256)),

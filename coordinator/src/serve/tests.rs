@@ -195,8 +195,8 @@ async fn plan_for_5000_nodes_can_be_made_and_applied() {
     assert_eq!(applied.nodes.len(), NODES);
     let told = client.get(v1::GetRequest::default()).await.unwrap().into_inner();
     assert_eq!(told.nodes.len(), NODES);
-    // Agents have a lower message size limit than operators. A control plane's facts, plus 256 KiB
-    // for node labels, must take less than half of that lower limit.
+    // The message size limit is lower for agents than for operators. A control plane's facts must
+    // use less than half of the agents' limit, even with an extra 256 KiB for node labels.
     let report = facts(0, &cluster()).encoded_len() + 256 * 1024;
     assert!(report < agents::MAX_MESSAGE / 2);
 

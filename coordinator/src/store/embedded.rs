@@ -230,9 +230,9 @@ fn compare(folder: &Path, db: &sled::Db, witness: &Witness) -> Result<u64, Store
     }
 }
 
-/// Prepares the folder for the first start of the store: removes the files of an interrupted first
-/// start, and creates the file [`UNFINISHED`]. Returns false, and changes nothing, if the store was
-/// opened successfully before.
+/// Prepares the folder for a new store. Removes any files left by an interrupted attempt, and
+/// creates the file [`UNFINISHED`]. If the store was opened successfully before, changes nothing
+/// and returns false.
 fn begin_anew(folder: &Path) -> io::Result<bool> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder)? {
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn second_process_gets_an_error_while_the_store_is_open() {
+    fn store_cannot_be_opened_while_it_is_already_open() {
         let folder = tempfile::tempdir().unwrap();
         let _first = SledStore::open(folder.path()).unwrap();
         assert!(matches!(open_error(folder.path()), StoreError::Locked { .. }));
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn interrupted_start_of_the_coordinator_loses_no_records() {
+    fn coordinator_loses_no_records_if_it_crashes_during_startup() {
         let folder = filled(30);
         for start in 1..=2_u32 {
             let (name, bytes) = written_at_start(folder.path());

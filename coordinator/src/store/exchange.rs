@@ -11,9 +11,9 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use super::StoreError;
 use super::embedded::{LOCK, lock, sync};
 
-/// Replaces the existing store with a new store, which is built in a second folder. The existing
-/// store stays locked until this value is dropped, so no coordinator can open it. Dropping this
-/// value also removes the new folder, unless [`Exchange::finish`] has succeeded.
+/// Replaces the existing store with a new store, which is built in a second folder. An `Exchange`
+/// locks the existing store, so no coordinator can open that store. Dropping the `Exchange`
+/// releases the lock. It also removes the second folder, unless [`Exchange::finish`] has succeeded.
 pub struct Exchange {
     present: PathBuf,
     other: PathBuf,

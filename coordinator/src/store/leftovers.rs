@@ -24,7 +24,8 @@ const UNFINISHED: &str = ".generating";
 const LENGTH: usize = 8;
 const CHECKSUM: usize = 4;
 
-/// Removes incomplete files that an interrupted start left in sled's folder.
+/// Removes incomplete files from sled's folder. Such files remain if the coordinator is interrupted
+/// during startup.
 #[expect(clippy::disallowed_methods, reason = "the store reads its own files")]
 pub(super) fn remove_unfinished(folder: &Path) -> io::Result<()> {
     for entry in fs::read_dir(folder)? {

@@ -33,19 +33,18 @@ const MARK: char = '\0';
 /// many of these writes must still be copied to their real keys.
 pub(super) const TO_TAKE_UP: &[u8] = b"\xffto-take-up";
 
-/// The prefix of the temporary keys under which a large batch is stored first. The first byte of
-/// the prefix is not valid UTF-8, so no record's key starts with this prefix.
+/// The prefix of the temporary keys that hold a large batch. Its first byte is not valid UTF-8, so
+/// no record's key starts with this prefix.
 const ASIDE: &[u8] = b"\xffset-aside/";
 
 /// A key in sled and its new value.
 pub(super) type Write = (Vec<u8>, Vec<u8>);
 
-/// Splits the records of a batch into pieces, and returns one write for each piece. If a record now
-/// needs fewer pieces than before, the result also has one write for each surplus piece. That write
-/// sets the piece to an empty value.
+/// Splits the records of a batch into pieces, and returns one write for each piece. If a record has
+/// shrunk, additional writes set its surplus pieces to an empty value.
 ///
-/// `left_over` finds the surplus pieces. It takes a record's key and a piece number, and returns
-/// the keys of the non-empty pieces with that number or a higher one.
+/// `left_over(key, n)` finds the surplus pieces of a record. It returns the keys of the non-empty
+/// pieces with the number `n` or higher.
 pub(super) fn of<E>(
     batch: &Batch,
     left_over: impl Fn(&str, usize) -> Result<Vec<Vec<u8>>, E>,

@@ -20,7 +20,7 @@ use crate::core::history::HistoryKind;
 
 pub(super) const GRANTED_KEY: &str = "granted";
 
-/// The limits for the old records that the store keeps.
+/// Limits on how many old records the store keeps.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Kept {
     /// The maximum number of nodes in all stored rollouts together. Above this limit, the oldest
@@ -134,9 +134,8 @@ mod tests {
         }
     }
 
-    /// Adds one rollout to the store for each number in `rollouts`. The number says how many nodes
-    /// the rollout has. Each rollout has one lease with three history records: `LeaseGranted`,
-    /// `StepStarted` and `LeaseEnded`.
+    /// Adds rollouts to the store. `rollouts` lists the node count of each one. Each rollout has
+    /// one lease with three history records: `LeaseGranted`, `StepStarted` and `LeaseEnded`.
     fn filled(store: &Arc<MemoryStore>, rollouts: &[u32]) -> Saved {
         let mut saved = Saved::load(store).unwrap();
         for (number, nodes) in (1..).zip(rollouts) {

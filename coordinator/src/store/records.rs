@@ -62,8 +62,8 @@ pub struct Saved {
     pub fence: FencingToken,
     /// The rollouts by number, counted from 1. The oldest are removed when there are too many.
     pub rollouts: BTreeMap<u64, Rollout>,
-    /// The history by sequence number, counted from 1. The oldest records are removed when there
-    /// are too many.
+    /// The history records, keyed by sequence number. The numbers start at 1. The oldest records
+    /// are removed when there are too many.
     pub history: BTreeMap<u64, HistoryRecord>,
     /// For each lease, the sequence numbers of its history records. The coordinator uses this index
     /// to look up a node's last lease whenever an agent connects.
@@ -94,8 +94,8 @@ pub struct Saved {
     pub approved: Option<Approved>,
 }
 
-/// A document that the coordinator has handled. It comes from the folder that `liftlock serve
-/// --plans` watches. The document either started a rollout or needed no upgrade.
+/// A handled document from the folder that `liftlock serve --plans` watches. The coordinator has
+/// either started a rollout for it, or found that no upgrade was needed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ActedOn {
@@ -193,8 +193,8 @@ struct NodeRecord {
     /// The reason why the rollout has skipped the node; `None` if the node was not skipped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     quarantined: Option<String>,
-    /// Describes the files that kubeadm will overwrite on this node. The description dates from the
-    /// start of the rollout.
+    /// Describes the files that kubeadm will overwrite on this node, as they were when the rollout
+    /// started.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     files: RewrittenFiles,
 }
@@ -333,8 +333,8 @@ pub struct Change {
     /// An `UpgradePlan` document to mark as handled in this commit. A handled document starts no
     /// further rollout.
     pub acted_on: Option<ActedOn>,
-    /// An `UpgradePlan` object that the commit marks as handled, so that the object starts no
-    /// further rollout. The `String` is the object's uid.
+    /// The uid and the record of an `UpgradePlan` object to mark as handled in this commit. A
+    /// handled object starts no further rollout.
     pub object: Option<(String, ActedOnObject)>,
 }
 
@@ -495,7 +495,7 @@ fn put_rollout(
     Ok(())
 }
 
-/// The state of a node and, if the rollout has skipped the node, the reason.
+/// Returns a node's state. If the rollout has skipped the node, also returns why.
 fn node(rollout: &Rollout, index: usize) -> Option<(&NodeState, Option<&String>)> {
     let name = &rollout.plan.nodes.get(index)?.name;
     Some((rollout.nodes.get(index)?, rollout.quarantined.get(name)))
@@ -653,8 +653,8 @@ impl Entries {
     }
 }
 
-/// Returns the key prefix under which the planned nodes of a later stop are stored. `position`
-/// identifies the stop: 0 is the stop that follows the current one.
+/// Returns the key prefix for the planned nodes of a later stop. `position` is 0 for the next stop,
+/// 1 for the stop after that, and so on.
 fn onward_key(head: &str, position: usize) -> String {
     format!("{head}/onward/{position:02}")
 }
@@ -749,7 +749,7 @@ pub(super) mod tests {
         }
     }
 
-    /// A change that contains only a new state of rollout 1.
+    /// Returns a change that only sets the state of rollout 1.
     fn only(rollout: &Rollout) -> Change {
         Change { rollouts: [(1, rollout.clone())].into(), ..Change::default() }
     }

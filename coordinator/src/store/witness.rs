@@ -29,8 +29,8 @@ impl Witness {
         Ok(Self { file: open_data(path)? })
     }
 
-    /// Reads the newest commit count from the witness file. Returns `None` if the file has no
-    /// count.
+    /// Reads the latest number of commits from the witness file. Returns `None` if the file is
+    /// empty.
     pub(super) fn read(&self) -> io::Result<Option<u64>> {
         if self.file.metadata()?.len() == 0 {
             return Ok(None);
@@ -41,7 +41,7 @@ impl Witness {
         last.map(Some).ok_or_else(damaged)
     }
 
-    /// Stores the number of commits and makes it durable.
+    /// Writes the number of commits and syncs it to disk.
     pub(super) fn write(&self, number: u64) -> io::Result<()> {
         let [even, odd] = SLOTS;
         self.file.write_all_at(&sealed(number), if number.is_multiple_of(2) { even } else { odd })?;

@@ -55,8 +55,7 @@ pub fn changes(before: Option<&RolloutView>, now: &RolloutView) -> Vec<Change> {
         changes.extend(lease(earlier, node));
         changes.extend(outcome(earlier, node));
     }
-    // Report the end of a stop only once, although the phase changes again when the next stop
-    // starts.
+    // The phase changes twice between two stops. Report the end of the earlier stop only once.
     if before.is_none_or(|before| before.phase != now.phase && !(reached(before) && reached(now))) {
         changes.push(phase(now));
     } else if let Some(waits) = now.waits()

@@ -32,7 +32,7 @@ pub struct ForecastView {
     pub left_out: u32,
     /// How many pods have scheduling rules that the forecast ignores, such as pod affinities.
     pub bound_otherwise: u32,
-    /// How long earlier leases took in this cluster, by role.
+    /// The durations of earlier leases in this cluster, grouped by node role.
     pub leases: Vec<RoleDurationView>,
     /// The expected duration of the whole path, in seconds, including soak times. The duration of
     /// each lease is estimated from similar earlier leases: those with the same node role and the

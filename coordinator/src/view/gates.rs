@@ -26,9 +26,8 @@ pub struct GateView {
     pub name: String,
     /// The condition that the gate checks.
     pub about: String,
-    /// Says when an operator can override this gate with `--accept`: `always`, `never` or
-    /// `unknown`. The value `unknown` means that the gate can be overridden only if its check could
-    /// not determine a result.
+    /// Says when an operator can accept this gate with `--accept`: `always`, `never` or `unknown`.
+    /// With `unknown`, the gate can be accepted only if its check was inconclusive.
     pub consent: &'static str,
     /// Whether the gate is checked again before the upgrade of each node.
     pub between_nodes: bool,

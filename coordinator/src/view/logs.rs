@@ -25,7 +25,7 @@ pub struct LogsView {
 /// One command that a step ran.
 #[derive(Debug, Serialize)]
 pub struct CommandView {
-    /// The id with which the command's output is requested from the agent.
+    /// The id used to request this command's output from the agent.
     #[serde(skip)]
     pub name: String,
     /// The plan that contains the step.
@@ -56,9 +56,9 @@ pub struct CommandView {
 }
 
 impl LogsView {
-    /// Creates the view, and selects the commands whose output is shown. By default, only the
-    /// newest command is selected. If the user asked for one step (`of_step`), all commands of that
-    /// step in the newest plan are selected, and commands of older plans are left out.
+    /// Creates the view. By default, it shows only the output of the newest command. If the user
+    /// asked for one step (`of_step`), it shows the output of all of that step's commands. It then
+    /// lists only commands from the newest plan.
     pub fn new(node: &NodeName, message: v1::Commands, of_step: bool) -> Self {
         let mut commands: Vec<CommandView> = message.commands.into_iter().map(Into::into).collect();
         if of_step && let Some(plan) = commands.last().map(|newest| newest.plan.clone()) {

@@ -91,8 +91,8 @@ impl RolloutView {
         if node.failure.is_some() || !is_rolled_back {
             return node.failure.clone();
         }
-        // Ignore the lease that rolled the node back. Only the lease before that one shows whether
-        // the node's upgrade failed.
+        // To find out whether the node's upgrade failed, skip the lease of the rollback and look at
+        // the previous lease.
         let rollback = node.fencing_token.filter(|_| node.phase != NodePhase::ToRollBack);
         let last_end = events.iter().rfind(|event| {
             event.node.as_ref() == Some(&node.name)

@@ -34,7 +34,7 @@ pub struct NodeView {
     pub last_seen: Option<Timestamp>,
     /// Whether the cluster has a Node object with this name.
     pub in_cluster: bool,
-    /// Whether the Node is Ready. Null if no control plane has reported it.
+    /// Whether the Node is Ready. Null if no control plane has reported the Node's state.
     pub ready: Option<bool>,
     /// Whether the Node is cordoned. Null if no control plane has reported it.
     pub unschedulable: Option<bool>,

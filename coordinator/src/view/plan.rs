@@ -39,7 +39,7 @@ pub struct PlanAnswerView {
     /// The maintenance windows, alerts and hooks from the `UpgradePlan` document.
     #[serde(skip)]
     pub conduct: Conduct,
-    /// The effect of the drains; null if there is no plan.
+    /// How the drains will probably affect workloads; null if there is no plan.
     pub forecast: Option<ForecastView>,
     /// The changes that applying the add-ons would make. There is one entry for each stop that has
     /// add-ons.
@@ -116,7 +116,7 @@ pub struct PolicyView {
     pub accepted: Vec<String>,
     /// What to do when a node has failed after all attempts.
     pub on_failure: OnFailure,
-    /// Whether the whole system of each host is replaced.
+    /// Whether the upgrade replaces each node's whole operating system.
     pub redeploy: bool,
     /// Whether workers are upgraded only at the last stop of a path. Even if this is true, a worker
     /// is upgraded earlier if its kubelet would otherwise become too old.
@@ -190,7 +190,8 @@ pub enum Reversal {
     Nothing,
     /// To undo the step, the agent restores what it saved before the step.
     Automatic,
-    /// The agent runs `kubeadm upgrade apply --force` with the earlier version.
+    /// To undo the step, the agent runs `kubeadm upgrade apply --force` with the previous
+    /// Kubernetes version.
     KubeadmForce,
     /// The step cannot be undone, because it installs another minor version of etcd or replaces the
     /// node's operating system.
@@ -576,9 +577,9 @@ impl PlanView {
         match (&self.way_back, &self.point_of_no_return) {
             (way_back, Some(end)) => {
                 let line = format!("Point of no return: {} on {}.", end.step, end.node);
-                // Usually no node can be rolled back after the point of no return. But with
-                // `Cause::ApiMinor`, single nodes can be rolled back until the whole cluster is
-                // upgraded.
+                // Usually no node can be rolled back after the point of no return.
+                // `Cause::ApiMinor` is an exception: individual nodes can still be rolled back, as
+                // long as some node is not upgraded yet.
                 let until = match way_back {
                     PointOfNoReturn::At { cause: Cause::ApiMinor, .. } => {
                         " After the last node is upgraded, nothing can be rolled back."

@@ -50,7 +50,8 @@ impl TryFrom<v1::Rollout> for Preview {
 }
 
 impl Preview {
-    /// Describes what `order` will do. The error says why the coordinator refuses `order`.
+    /// Describes what `order` will do. If the coordinator would refuse `order`, returns the reason
+    /// as an error.
     pub(crate) fn text(&self, order: &Order, paint: Paint) -> Result<String, String> {
         match order {
             Order::Resume(_) | Order::Retry(_) => Ok(self.continuation(paint)),
@@ -107,8 +108,8 @@ impl Preview {
         format!("{}\n{}{until}\n", paint.paint(Tone::Strong, &heading), numbered(&next))
     }
 
-    /// Returns a text about the point of no return. The text says how far the upgrade can go and
-    /// still be rolled back, or that a rollback is no longer possible.
+    /// Describes how far the upgrade can go before a rollback becomes impossible. If the upgrade is
+    /// already past this point, the text says so.
     fn way_back(&self, paint: Paint) -> String {
         let stays = self
             .begun()
@@ -312,9 +313,10 @@ mod tests {
         assert!(blocked.starts_with("Rolls back 1 node, ") && blocked.contains("halts until"), "{blocked}");
     }
 
-    /// The preview of `resume` shows the next nodes and the point of no return.
+    /// The preview of `resume` shows which nodes are next, and the point after which no rollback is
+    /// possible.
     #[test]
-    fn resume_preview_shows_the_next_nodes() {
+    fn preview_of_the_resume_command_shows_the_next_nodes() {
         use NodePhase::{Failed, Prepared, Raised};
         let begins = preview(RolloutPhase::Running, [Prepared; 3]).continuation(Paint::OFF);
         assert!(begins.contains("\n   3  w2, worker\nPoint of no return: "), "{begins}");

@@ -20,7 +20,7 @@ pub struct RestorationView {
     pub snapshot: Option<SnapshotView>,
     /// A sentence that says which data the restore loses.
     pub loss: Option<String>,
-    /// The number of lost revisions; null if it is unknown.
+    /// The number of etcd revisions that the restore loses; null if unknown.
     pub lost_revisions: Option<u64>,
     /// The stages of the restore, in order. Each stage must be finished before the next one starts.
     pub stages: Vec<StageView>,

@@ -155,7 +155,7 @@ pub struct LeaseTime {
     pub lease_s: Option<f64>,
     /// How long commands such as kubeadm ran during the lease, in seconds.
     pub child_s: Option<f64>,
-    /// The part of the lease during which steps waited for Kubernetes, in seconds.
+    /// How long the steps waited for Kubernetes during the lease, in seconds.
     pub wait_s: Option<f64>,
     /// The time that the snapshot of etcd took, in seconds.
     pub snapshot_s: Option<f64>,

@@ -31,7 +31,7 @@ pub struct Standstill {
     /// Whether the rollout is stuck, which means that an operator must act. If this is false, the
     /// rollout is only waiting.
     pub stuck: bool,
-    /// The time since which the rollout has made no progress, if it is known.
+    /// When the rollout stopped making progress, if known.
     pub since: Option<Timestamp>,
     /// The node that blocks the rollout; `None` if no node blocks it.
     pub node: Option<String>,
@@ -127,8 +127,8 @@ impl RolloutView {
         }
         let mut nodes = self.nodes.iter();
         match self.phase {
-            // Connected nodes are all prepared at the same time. So only a disconnected node can be
-            // next.
+            // Connected nodes never wait for their turn, because they are all prepared at once. So
+            // look for a disconnected node.
             RolloutPhase::Preparing => nodes.find(|node| node.phase == NodePhase::Pending && !node.connected),
             RolloutPhase::Running => nodes.find(|node| {
                 matches!(node.phase, NodePhase::Pending | NodePhase::Prepared | NodePhase::ToRetry)
@@ -247,8 +247,8 @@ mod tests {
         v1::RolloutNode { connected: false, absent_since_ms: minutes_ago(minutes), ..node }
     }
 
-    /// Builds a rollout with this node, and returns the line in which `liftlock status` says why
-    /// the rollout makes no progress. The result is empty if the rollout makes progress.
+    /// Builds a rollout with `node`. Returns the line of `liftlock status` that explains why the
+    /// rollout makes no progress. Returns an empty string if it makes progress.
     fn line(phase: v1::RolloutPhase, reason: &str, node: v1::RolloutNode) -> String {
         let rollout = v1::Rollout {
             phase: phase.into(),
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn status_names_the_coordinators_full_disk_as_the_cause_of_a_halt() {
+    fn status_shows_that_the_rollout_halted_because_the_coordinator_disk_is_full() {
         let why = "the store /var/lib/liftlock/store cannot be written: No space left on device; make room";
         let halted = v1::Rollout {
             phase: v1::RolloutPhase::Halted.into(),

@@ -579,7 +579,7 @@ fn details_of_a_node_show_its_steps_and_its_failure() {
 }
 
 #[test]
-fn details_of_a_node_say_why_it_failed_even_after_its_rollback() {
+fn node_details_still_show_the_cause_of_a_failure_after_a_rollback() {
     let failure = |phase: v1::NodePhase, fencing_token, end: &str| {
         let events = vec![
             event(90, 8, end, "cp2 failed: drain: a pod is blocked"),

@@ -73,8 +73,8 @@ pub enum Work {
     UndoUnfinished,
     /// A rollback that the plan's policy requires after a failure.
     RollBackOnFailure,
-    /// Roll back because an operator has ordered it. Such a rollback needs an additional signature.
-    /// This prevents the coordinator from starting the rollback on its own.
+    /// A rollback that an operator has ordered. It needs an additional signature, so that the
+    /// coordinator cannot start it on its own.
     RollBackOnOrder,
 }
 
@@ -157,9 +157,9 @@ impl From<v1::Signers> for Signers {
     }
 }
 
-/// Reads the node's [`Share`] from an approval, and verifies the signatures. Returns the share with
-/// the signatures that cover it. The caller must still [check](Signers::check) that the signing
-/// keys are trusted.
+/// Reads the node's part of a signed plan (its [`Share`]) from `approval`, and verifies the
+/// signatures. Returns that part and the signatures that cover it. The caller must still
+/// [check](Signers::check) that the signing keys are trusted.
 pub fn open(approval: &v1::Approval) -> Result<(Share, Vec<Signed>), String> {
     let share = serde_json::from_slice(&approval.share).map_err(|error| error.to_string())?;
     let root = tree::root_from(&approval.share, &approval.proof);

@@ -125,7 +125,7 @@ pub struct AptSources<'a> {
     pub list: &'a str,
     /// A folder like /etc/apt/sources.list.d, or /dev/null if apt must read only `list`.
     pub parts: &'a str,
-    /// A folder like /var/lib/apt/lists, for the package lists of these sources.
+    /// The folder for the package lists of these sources. It takes the place of /var/lib/apt/lists.
     pub lists: &'a str,
 }
 
@@ -158,8 +158,8 @@ pub fn apt_update_from(file: &str) -> Argv {
     argv
 }
 
-/// `apt-get install` of package files, which may be older than the installed packages. The command
-/// does not download or install any other package.
+/// The `apt-get install` command for package files. The files may be older than the installed
+/// packages. No other package is downloaded or installed.
 pub fn apt_install_files(files: &[impl AsRef<str>]) -> Argv {
     let mut argv = argv(&["apt-get", "install", "--allow-downgrades"]);
     argv.extend(apt_options());

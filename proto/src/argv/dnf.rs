@@ -25,7 +25,7 @@ impl PackageCommands for Dnf {
     }
 
     fn fetch(&self, packages: &[&str], version: KubernetesVersion, folder: &str) -> Argv {
-        // dnf 5 has no --downloaddir. Both versions have the setting `destdir`.
+        // dnf 5 has no `--downloaddir`. The setting `destdir` works in both dnf 4 and dnf 5.
         let download = argv(&["--downloadonly", &format!("--setopt=destdir={folder}")]);
         [dnf("install"), download, with_version(packages, "-", &version.bare())].concat()
     }

@@ -72,8 +72,9 @@ pub fn kubeadm_upgrade_node(ignored: &[String]) -> Argv {
     [argv(&["kubeadm", "upgrade", "node"]), ignore_preflight_errors(ignored)].concat()
 }
 
-/// `kubeadm upgrade node phase control-plane`: replaces static pods that differ from
-/// kubeadm-config. It changes neither the kubelet's configuration nor add-ons.
+/// `kubeadm upgrade node phase control-plane`: replaces the static pods whose manifests do not
+/// match the settings in kubeadm-config. The kubelet's configuration and the add-ons stay
+/// unchanged.
 pub fn kubeadm_upgrade_static_pods() -> Argv {
     argv(&["kubeadm", "upgrade", "node", "phase", "control-plane"])
 }

@@ -25,8 +25,8 @@ const LIMITS: [f64; 9] = [1.0, 5.0, 15.0, 60.0, 180.0, 600.0, 1800.0, 3600.0, 10
 pub struct Metrics(Registry);
 
 impl Metrics {
-    /// Adds a metric whose value is always 1, and whose label contains the program's version. The
-    /// metric's name is `name` followed by `_info`.
+    /// Adds the metric `<name>_info`. Its value is always 1, and its label contains the program's
+    /// version.
     pub fn version(&mut self, name: &str, version: &str) {
         let labels: Labels = vec![("version", version.to_owned())];
         self.0.register(name, "The version of the program", Info::new(labels));

@@ -1,5 +1,5 @@
-//! The fake programs of a stand-in node, such as kubeadm. This binary contains all of them, and the
-//! name by which it is called selects one.
+//! One binary for all fake programs on a stand-in node, such as the fake kubeadm. The name under
+//! which the binary is invoked decides which program runs.
 
 fn main() -> std::process::ExitCode {
     liftlock_tests::standin::programs::main()

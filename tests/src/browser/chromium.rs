@@ -28,7 +28,7 @@ pub const ENTER: char = '\u{e007}';
 /// How long the browser may take to show something.
 const LIMIT: Duration = Duration::from_mins(1);
 
-/// The maximum number of Tab presses with which a test may reach an element.
+/// How many times a test may press Tab to reach an element.
 const TABS: usize = 100;
 
 /// The options that stop Chromium from contacting any server except the one that serves the page.

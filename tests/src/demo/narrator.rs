@@ -1,4 +1,5 @@
-//! Prints the demo's texts on standard output, or on standard error if standard output is for JSON.
+//! Prints the demo's messages to standard output. If the demo outputs JSON, the messages go to
+//! standard error instead.
 
 use std::cell::Cell;
 use std::io::{IsTerminal as _, Write as _};

@@ -10,8 +10,8 @@ use camino::{Utf8Path, Utf8PathBuf};
 /// The environment variable that names a folder of prebuilt programs, such as those of a release.
 const FOLDER_VARIABLE: &str = "LIFTLOCK_BIN_DIR";
 
-/// The name of the program that the package liftlock-playground installs. The fake programs of the
-/// stand-in nodes are built into this program.
+/// The name of the binary in the package liftlock-playground. This binary contains the fake
+/// programs that run on simulated nodes.
 pub const PLAYGROUND: &str = "liftlock-playground";
 
 const PACKAGE_VARIABLES: [&str; 2] = ["CARGO_PKG_", "CARGO_MANIFEST_"];

@@ -41,7 +41,7 @@ pub const STORE: &str = "/mnt/persistent/liftlock";
 /// replacement.
 pub const EXPORT_KEY: &str = "/mnt/persistent/export.key";
 
-/// How long the start of a fleet may take on a machine that is busy with other tests.
+/// The time limit for starting a fleet. It allows for a machine that is busy with other tests.
 const START_LIMIT: Duration = Duration::from_mins(1);
 
 /// The agent's systemd unit. The agents get the environment variables that this unit sets.
@@ -97,7 +97,8 @@ pub struct Terms {
     pub redeploy: bool,
     /// Each agent's configuration has the hook `note`, which runs the program [`NOTE`].
     pub hooks: bool,
-    /// Each node gets its packages and images from the folder [`OFFLINE`], not from a network.
+    /// Whether each node gets its packages and images from the folder [`OFFLINE`] instead of the
+    /// network.
     pub offline: bool,
     /// The coordinator watches the folder [`Fleet::plans`], and applies the document in it.
     pub follow_plans: bool,
@@ -429,8 +430,8 @@ impl Fleet {
         self.run_agent(node, &["run", "--config", tree.at("/etc/liftlock/agent.toml").as_str()])
     }
 
-    /// Kills a node's agent with SIGKILL. The commands that the agent has started continue, because
-    /// they are units of systemd.
+    /// Kills a node's agent with SIGKILL. Its commands keep running, because they are separate
+    /// systemd units.
     pub fn kill_agent(&mut self, node: &str) -> Result<()> {
         self.agents.remove(node).with_context(|| format!("no agent runs on {node}"))?.kill()
     }
@@ -531,7 +532,7 @@ impl Fleet {
         process::run_on_terminal(&self.binaries.liftlock, arguments, &environment, typed).await
     }
 
-    /// Starts `liftlock` as the local operator on a terminal, and does not wait for its end.
+    /// Starts `liftlock` on a terminal, as the local operator. Does not wait for it to exit.
     pub fn start_cli_on_terminal(&self, arguments: &[&str]) -> Result<OnTerminal> {
         let (identity, home) = (self.operator_identity(), self.folder().join("home"));
         OnTerminal::start(&self.binaries.liftlock, arguments, &environment(&identity, &home))

@@ -22,8 +22,8 @@ pub struct NetworkHalf {
 }
 
 impl NetworkHalf {
-    /// Starts the network half of the program `agent`. Returns `None` if `agent` is from an earlier
-    /// release that has no network half.
+    /// Starts the agent's network half. `agent` is the path of the agent's binary. Returns `None`
+    /// if this binary is too old to have a network half.
     pub(super) fn start(
         binaries: &'static Binaries,
         agent: &'static Utf8Path,

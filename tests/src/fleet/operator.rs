@@ -1,5 +1,5 @@
-//! A client of the coordinator's gRPC service for operators. It gives tests the messages of this
-//! service, instead of the texts that `liftlock` prints.
+//! A client for the coordinator's gRPC operator service. Tests use it to get gRPC messages instead
+//! of the text that `liftlock` prints.
 
 use std::fs;
 use std::time::Duration;

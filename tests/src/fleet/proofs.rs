@@ -1,5 +1,5 @@
-//! Checks the result of an upgrade, on the nodes themselves and in the coordinator's history. Most
-//! checks return a sentence that says what they have found.
+//! Checks the result of an upgrade by inspecting the nodes and the coordinator's history. Most
+//! checks return their finding as a sentence.
 
 use std::collections::BTreeMap;
 use std::fs;

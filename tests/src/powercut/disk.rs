@@ -119,9 +119,11 @@ impl Mixture {
 const BLOCK: usize = 512;
 
 impl Recording {
-    /// Returns the distinct states that a power cut can leave. Simulates a cut before and after
-    /// each system call. Each cut is combined with every fixed [`Mixture`] and with random
-    /// mixtures. The argument `mixtures` is the number of random mixtures. If there are more than
+    /// Returns the distinct disk states that a power cut can leave. Simulates a cut before and
+    /// after each system call.
+    ///
+    /// A [`Mixture`] selects the unsynced data that survives a cut. Each cut is tried with all
+    /// fixed selections, and `mixtures` says how many random ones are added. If there are more than
     /// `limit` states, returns an evenly spread sample.
     pub fn states(&self, mixtures: u64, limit: usize) -> Vec<State> {
         let mut states: Vec<State> = Vec::new();
@@ -161,7 +163,7 @@ impl Recording {
         State { calls, mixture, acknowledged: acknowledged.collect(), entries }
     }
 
-    /// The bytes of each file after the power cut, by the file's number.
+    /// The content of each file after the power cut. The key is the file's number.
     fn contents(&self, made: &[Call], mixture: Mixture, dice: &mut Dice) -> BTreeMap<u64, Vec<u8>> {
         let mut synced_at: BTreeMap<u64, usize> = BTreeMap::new();
         for (at, call) in made.iter().enumerate() {

@@ -277,8 +277,8 @@ fn descriptor_link(thread: Pid, descriptor: u64) -> PathBuf {
 
 struct OpenFile {
     link: PathBuf,
-    /// The number that identifies the file in the recording. `None` if this is the file in which
-    /// the traced process reports its durable writes (see [`acknowledgements`]).
+    /// The file's number in the trace. `None` for the [`acknowledgements`] file, where the traced
+    /// process reports its durable writes.
     file: Option<u64>,
 }
 

@@ -53,8 +53,8 @@ struct NodeLaws {
     journal: Option<JournalSeen>,
     /// The time at which each lease of the agent expires, as far as the agent knows.
     held_until: BTreeMap<u64, Duration>,
-    /// The last plan for which the node was backed up. Later leases of this plan reuse the backup.
-    /// So they may change the node during their backup step without violating `Law::BackupFirst`.
+    /// The last plan for which the node was backed up. Later leases of this plan reuse the backup,
+    /// so a change during their backup step does not violate `Law::BackupFirst`.
     backed_up: Option<String>,
     /// True while the node imports the data that was saved before its system was replaced.
     imports: bool,
@@ -84,7 +84,7 @@ const EXPORTS: &str = "/mnt/persistent/liftlock/";
 /// The entry that the simulated cluster writes to its log of changes when a node's whole system is
 /// replaced.
 const REPLACES_SYSTEM: &str = "child: replace the system";
-/// The time from the replacement of a node's system until the new system runs.
+/// How long a node takes to boot after its operating system is replaced.
 const STARTS_ANEW: Duration = Duration::from_secs(20);
 
 impl Laws {
@@ -194,7 +194,7 @@ impl Laws {
         state.ledger.begin(nodes);
     }
 
-    /// Records and checks the changes that one commit to the store makes to the newest rollout.
+    /// Records and checks how one store commit changes the newest rollout.
     pub(super) fn written(&self, written: Written) {
         let mut state = self.lock();
         let now = state.now;
@@ -337,9 +337,9 @@ impl State {
         self.tell(|| format!("fault: {misfortune:?}"));
     }
 
-    /// Triggers a planned fault that kills a node's agent or stops its machine, if such a fault is
-    /// due. The callback `now` decides whether a fault is due. Each fault is triggered only once.
-    /// Returns whether a fault was triggered.
+    /// Kills a node's agent or stops its machine if a planned fault is due. The callback `now`
+    /// decides whether a fault is due. Each fault occurs only once. Returns whether a fault
+    /// occurred.
     fn end_at(&mut self, node: &str, mut now: impl FnMut(&Moment) -> bool) -> bool {
         let position = self
             .misfortunes
@@ -354,8 +354,8 @@ impl State {
         true
     }
 
-    /// Counts a change on a node. Returns the fault that is planned to occur before this change, if
-    /// there is one. `child` is true if a child process of the agent makes the change.
+    /// Counts a change on a node. If a fault is planned just before this change, returns that
+    /// fault. `child` is true if a child process of the agent makes the change.
     fn fault(&mut self, node: &str, child: bool) -> Option<Fault> {
         let laws = self.node(node);
         laws.changes += 1;
@@ -482,8 +482,8 @@ fn membership_is_broken(members: &[String], runs: impl Fn(&str) -> bool) -> Opti
     (running <= members.len() / 2).then(|| format!("only {running} of etcd's members {members:?} run"))
 }
 
-/// Returns whether `change` removes the whole folder of a backup or an export, and not only
-/// something inside that folder. `start` is the prefix of the folder's path: [`BACKUPS`] or
+/// Returns whether `change` removes a whole backup folder or export folder. Removing something
+/// inside the folder does not count. `start` is the prefix of the folder's path: [`BACKUPS`] or
 /// [`EXPORTS`].
 fn removes(change: &str, start: &str) -> bool {
     let path = change.strip_prefix("remove all of ");

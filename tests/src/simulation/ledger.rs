@@ -27,7 +27,7 @@ pub(super) struct Bounds {
     windows: bool,
     /// Whether hooks are called.
     hooks: bool,
-    /// The periods during which firing Prometheus alerts block upgrades.
+    /// The periods in which Prometheus alerts fire and block upgrades.
     alarms: Vec<Alarm>,
     /// Whether the rollout replaces nodes instead of upgrading them. If so, workers may get leases
     /// before control planes.
@@ -73,8 +73,8 @@ pub(super) struct Ledger {
     hooked: BTreeSet<String>,
     /// The hooks that have succeeded in any rollout.
     ever_hooked: BTreeSet<String>,
-    /// The roles for which the coordinator knows how long an upgrade takes, because it has already
-    /// upgraded a node with that role. `c` stands for control plane and `w` for worker.
+    /// The roles of the nodes that the coordinator has already upgraded: `c` for control plane, `w`
+    /// for worker. For these roles, the coordinator knows how long an upgrade takes.
     known: BTreeSet<char>,
 }
 

@@ -1,5 +1,5 @@
-//! Simulates the coordinator's hook calls and its queries to Prometheus. The module `keeper` does
-//! not make these calls; in the real coordinator, other modules make them.
+//! Simulates the coordinator's hook calls and Prometheus queries. The real coordinator makes these
+//! calls outside the `keeper` module.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -89,8 +89,7 @@ impl Process {
         Self { started, tasks: vec![Task::new(Box::pin(main))], _stop: stop }
     }
 
-    /// Polls the first task in the list that has been woken. The task at index 0 is the agent
-    /// itself.
+    /// Polls the first woken task in the list. The task at index 0 is the agent itself.
     pub(super) fn poll(&mut self) -> Polled {
         for (index, task) in self.tasks.iter_mut().enumerate() {
             if !task.woken.0.swap(false, Ordering::Relaxed) {

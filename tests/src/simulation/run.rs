@@ -111,8 +111,8 @@ struct Simulation<'a> {
     events: u64,
     /// The state of each node at the start.
     pictures: BTreeMap<String, Picture>,
-    /// For each stop of a path except the first: the state of the nodes when the upgrade to that
-    /// stop starts. The key is the number of the stop's rollout.
+    /// The state of the nodes at the start of each stop's rollout, except for the first stop. The
+    /// key is the rollout's number.
     at_stops: BTreeMap<u64, AtStop>,
     seen_commits: u64,
 }
@@ -404,9 +404,9 @@ impl<'a> Simulation<'a> {
         self.laws.tell(|| format!("{name}: {what:?} has ended, and starts again after {away:?}"));
     }
 
-    /// Returns the static pod manifest that was most recently written or moved on the node `name`,
-    /// if a power cut can still undo this change. Returns `None` if all changes to manifests are
-    /// durable.
+    /// Returns the most recently written or moved static pod manifest on the node `name`, if a
+    /// power cut can still undo that change. Returns `None` if all changes to manifests would
+    /// already survive a power cut.
     fn manifest_in_flight(&self, name: &str) -> Option<String> {
         let world = self.twin.world();
         let unsynced = world.machine(name)?.unsynced.iter();

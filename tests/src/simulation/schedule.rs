@@ -129,7 +129,7 @@ pub enum Outage {
     Disk(String),
     /// The agent of the named node is suspended: it gets SIGSTOP, and SIGCONT later.
     Agent(String),
-    /// The network of the named node delivers no messages in the given direction.
+    /// The network holds back this node's messages in the given direction.
     Network(String, Way),
     /// The Kubernetes API does not answer.
     Api,
@@ -138,7 +138,7 @@ pub enum Outage {
 /// The moment at which a fault stops an agent or its machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Moment {
-    /// The fault occurs before the nth change on the node, counted from 1.
+    /// The fault occurs before the nth change to the node. The first change is number 1.
     Change(u64),
     /// The fault occurs while the agent appends its nth journal record, counted from 1.
     Append(u64, Arrives),
@@ -176,8 +176,8 @@ pub enum End {
     Power,
     /// The machine loses power shortly after a static pod manifest was moved. The manifest is lost.
     PowerAndManifest,
-    /// The machine loses power, and a static pod manifest that was moved shortly before the power
-    /// cut is left empty.
+    /// The machine loses power shortly after a static pod manifest was moved. The manifest is left
+    /// empty.
     PowerEmptiesManifest,
 }
 
@@ -294,8 +294,8 @@ impl Schedule {
             _ => OnFailure::Halt,
         };
         // Decide whether workers are upgraded in parallel. Use a separate random sequence, so that
-        // this decision does not shift the main sequence. Recorded seeds with a single worker thus
-        // keep their schedules.
+        // the main sequence does not shift. This way, recorded seeds for one-worker clusters still
+        // produce the same schedules.
         let side_by_side = workers > 1 && Dice::apart(seed, 5).percent(60);
         let mut schedule = Self {
             seed,

@@ -14,8 +14,8 @@ pub struct Violation {
 /// The invariants. The comment on each variant describes a violation of that invariant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Law {
-    /// Nodes hold leases at the same time, although they must not be upgraded in parallel. Parallel
-    /// upgrades are allowed only for workers of the same pool and zone, up to the pool's limit.
+    /// Several nodes hold leases at once when this is not allowed. Only workers of the same pool
+    /// and zone may do so, up to the pool's limit.
     OneLease,
     /// A worker gets a lease although its pool has too many unavailable workers.
     Budget,
@@ -27,7 +27,7 @@ pub enum Law {
     /// A worker gets a lease during a planned pause between pools, before an operator has resumed
     /// the rollout.
     PauseKept,
-    /// A node gets a lease although the failures exceed the failure budget.
+    /// Violated if a node gets a lease while the failure budget is exceeded.
     FailuresBorne,
     /// The rollout skipped a node because the node's drain was blocked. Another node then got a
     /// lease before the skipped node was rolled back.
@@ -54,14 +54,14 @@ pub enum Law {
     /// A new lease reuses a fencing token, or has a lower token than a lease that has already
     /// started.
     TokensRise,
-    /// The coordinator sends a lease that it has never stored.
+    /// Violated if the coordinator sends a lease that it has never stored.
     LeaseDurable,
-    /// A node is changed under an old lease after any node was changed under a newer lease.
-    /// Exception: the two leases belong to workers that may be upgraded in parallel.
+    /// A node is changed under a stale lease: a newer lease has already changed some node. Workers
+    /// that may be upgraded in parallel are exempt.
     StaleLease,
     /// A node is changed under an expired lease.
     LapsedLease,
-    /// A node is changed before the journal entry for that change is on disk.
+    /// Violated if a node is changed before the journal entry for that change is on disk.
     IntentFirst,
     /// A node is changed before its backup exists.
     BackupFirst,
@@ -71,11 +71,11 @@ pub enum Law {
     ManifestsBack,
     /// Liftlock uncordons a node that an operator had cordoned.
     Cordons,
-    /// A rollout waits for an operator's decision, although no fault makes one necessary.
+    /// A rollout waits for an operator's decision, although no fault justifies this.
     AsksNobody,
     /// A rollout never ends.
     Ends,
-    /// A node's final state is not what the rollout reports about the node.
+    /// The rollout reports a final state for a node, but the node is in a different state.
     EndIsTrue,
     /// Liftlock's code panics.
     NoPanic,

@@ -394,7 +394,7 @@ impl State {
         let Some(connection) = self.connections.get(&number) else { return };
         let node = connection.node.clone();
         // Deliver errors even while the network is cut off. An error stands for a lost connection,
-        // and a real agent needs no message to notice that loss.
+        // which a real agent notices by itself.
         if told.is_ok()
             && let Some(until) = self.cut_off_until(&node, Way::Down)
         {
@@ -486,8 +486,8 @@ impl Issuer for NodeLine {
     }
 }
 
-/// Records what a message from the coordinator tells the agent about its lease. Called at the
-/// moment when the agent reads the message.
+/// Called when the agent reads a message from the coordinator. If the message grants or renews a
+/// lease, records this in `laws`.
 fn note_read(laws: &Laws, node: &str, renewals: &Renewals, heard: &Result<CoordinatorMessage, Status>) {
     let Ok(CoordinatorMessage { message: Some(told) }) = heard else { return };
     match told {

@@ -17,9 +17,9 @@ use super::schedule::Schedule;
 
 /// The version that every node runs at first.
 pub(super) const FROM: KubernetesVersion = KubernetesVersion::new(1, 30, 4);
-/// The target of a rollout over one minor version.
+/// The target version of an upgrade to the next minor version.
 pub(super) const TO: KubernetesVersion = KubernetesVersion::new(1, 31, 2);
-/// A release of the next minor version after [`TO`].
+/// A release that is one minor version newer than [`TO`].
 const BEYOND: KubernetesVersion = KubernetesVersion::new(1, 32, 1);
 
 /// The machine that replaces a node. At first, this machine has not joined the cluster.
@@ -131,9 +131,9 @@ pub(super) fn ends_inside(unix_ms: u64) -> bool {
 }
 
 impl Wanted {
-    /// Chooses a kind of rollout at random, and returns its schedule. The argument `raise` is the
-    /// schedule of a plain upgrade. Most seeds return it unchanged. The other seeds adapt it to the
-    /// chosen kind, and may also change the simulated cluster.
+    /// Chooses a kind of rollout at random, and returns its schedule. For most seeds, the result is
+    /// `raise`, the schedule of a plain upgrade. For the other seeds, the function adapts `raise`
+    /// to the chosen kind, and may also change the simulated cluster.
     pub(super) fn draw(raise: Schedule) -> Schedule {
         let dice = &mut Dice::apart(raise.seed, 7);
         match dice.within(0..100) {

@@ -403,8 +403,8 @@ impl Cluster {
         }
     }
 
-    /// Returns a flag that a test can set. While the flag is true, the node's kubelet does not
-    /// report its version after a start.
+    /// Returns a flag that a test can set. While the flag is true, a newly started kubelet on this
+    /// node does not report its version.
     pub fn hold_report(&self, node: &str) -> Result<Arc<AtomicBool>> {
         let state = self.lock();
         let kubelet =

@@ -54,11 +54,10 @@ pub struct Kubelet {
     noticed: Option<Noticed>,
     /// The minor version that the kubelet had when it started the current static pods.
     minor: Option<u16>,
-    /// The time at which this kubelet will stop the containers of the previous kubelet. This field
-    /// is set only after the kubelet's minor version has changed.
+    /// The time at which this kubelet will stop the containers of the previous kubelet. It is set
+    /// only after the kubelet's minor version has changed.
     ///
-    /// The `u32` is the kubelet's start count from when this time was chosen. If the kubelet
-    /// restarts, a new time is chosen.
+    /// The `u32` counts the kubelet's starts. Each restart sets a new time.
     looks_at: Option<(u32, Instant)>,
 }
 
@@ -174,8 +173,8 @@ impl Kubelet {
     pub fn sync(&mut self, api: bool) -> Result<()> {
         let now = Instant::now();
         if self.systemd.kubelet().running.is_none() && !self.has_joined() {
-            // The node is not in the cluster, for example after `kubeadm reset`. That command also
-            // removes the node's containers.
+            // The node is not in the cluster, for example after `kubeadm reset`. Remove its
+            // containers, as `kubeadm reset` does.
             self.static_pods.clear();
             self.api_pods.clear();
             self.lose();
@@ -247,8 +246,8 @@ impl Kubelet {
         known
     }
 
-    /// Stores the list of pods that the kubelet itself reports. The list contains the static pods
-    /// that should run, each with the uid that the kubelet computes from the pod's manifest.
+    /// Stores the kubelet's own pod list: the static pods that should run. The kubelet computes
+    /// each pod's uid from its manifest.
     fn say_what_is_wanted(&self, wanted: &BTreeMap<&'static str, String>) {
         let service = self.systemd.kubelet();
         let Some(own) = service.running.as_deref().and_then(version_of_package) else { return };

@@ -47,7 +47,7 @@ pub const REPLACE: &str = "/usr/local/sbin/replace-system";
 /// The folder whose content survives the replacement of a node's operating system.
 pub const PERSISTENT: &str = "/mnt/persistent";
 
-/// The environment variable that names the root of the node on which a stand-in program acts.
+/// The environment variable that gives a stand-in program the root folder of its node.
 pub const ROOT_VARIABLE: &str = "LIFTLOCK_ROOT";
 
 /// A node's name, addresses and role. The stand-in programs read these values from a file next to
@@ -137,8 +137,7 @@ impl NodeTree {
         self.dir.join("faults")
     }
 
-    /// The file with the process ID of the node's liftlock-agent. Stand-in programs read it to end
-    /// the agent.
+    /// The PID file of the node's liftlock-agent. Stand-in programs use it to kill the agent.
     pub fn agent_pid(&self) -> Utf8PathBuf {
         self.dir.join("agent.pid")
     }

@@ -145,8 +145,8 @@ pub fn write_list(path: &Utf8Path, packages: &[(String, String)]) -> Result<()> 
     write_whole(path, &lines.join("\n"))
 }
 
-/// The name of a file in a repository's folder. If this file exists, the repository has no SHA-512
-/// checksums, like some old repositories.
+/// The name of a marker file. If a repository's folder contains this file, the repository has no
+/// SHA-512 checksums. Some old repositories lack them too.
 pub const WITHOUT_SHA512: &str = "without-sha512";
 
 /// The file name of a package, such as `kubeadm_1.31.2-1.1_amd64.deb`.

@@ -105,7 +105,8 @@ impl UnitState {
     }
 }
 
-/// The answer to a request: a unit's state if one was asked for, or an error message.
+/// The answer to a request, or an error message. The answer is `Some` only if the request asked for
+/// a unit's state.
 pub type Told = Result<Option<UnitState>, String>;
 
 /// A node's systemd. Clones are cheap, and the units end when the last clone is dropped.

@@ -117,7 +117,7 @@ async fn node_cannot_enrol_with_an_invalid_join_token() {
 }
 
 #[tokio::test]
-async fn second_agent_of_a_node_refuses_to_start() {
+async fn only_one_agent_can_run_on_a_node() {
     let fleet = Fleet::start(&Shape::new(1, 0)).await.unwrap();
     let config = tree(&fleet, "cp1").at("/etc/liftlock/agent.toml");
     let second = fleet.agent_program(&["run", "--config", config.as_str()]).await.unwrap();
@@ -367,7 +367,7 @@ async fn drain_does_not_delete_unmanaged_pods_by_default() {
 }
 
 #[tokio::test]
-async fn error_names_the_coordinator_that_does_not_answer() {
+async fn error_for_an_unreachable_coordinator_includes_its_url() {
     let mut fleet = Fleet::without_agents(&Shape::new(1, 0)).await.unwrap();
     fleet.kill_coordinator().unwrap();
     fails(&fleet, 5, &["nodes"]).await.must_contain(&[&fleet.url()]);

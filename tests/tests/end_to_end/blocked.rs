@@ -78,8 +78,8 @@ async fn pod_with_two_disruption_budgets_blocks_the_drain_of_its_node() {
     raised(&fleet, TO).await;
 }
 
-/// Both the plan's setting for w1 and w1's annotation say what to do if its drain is blocked. The
-/// plan's setting takes precedence.
+/// The plan has an `onBlocked` setting specifically for w1. This setting takes precedence over w1's
+/// annotation.
 #[tokio::test]
 async fn plan_setting_for_blocked_drains_overrides_the_node_annotation() {
     let fleet = protected_on_w1().await;

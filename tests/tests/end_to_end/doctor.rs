@@ -56,7 +56,7 @@ async fn doctor_finds_no_problem_in_a_healthy_installation() {
 }
 
 #[tokio::test]
-async fn doctor_names_each_problem_with_its_fix() {
+async fn doctor_reports_each_problem_and_how_to_fix_it() {
     let mut fleet = Fleet::without_agents(&Shape::new(1, 2)).await.unwrap();
     let nodes = ["cp1", "w1"].map(str::to_owned);
     for node in &nodes {

@@ -12,7 +12,7 @@ use crate::{
     small_fleet, two_stops, until_reason,
 };
 
-/// The IDs of the plans that are made from a document, one for each stop.
+/// Plans the upgrade that `document` describes. Returns one plan ID for each stop.
 async fn plans_of(fleet: &Fleet, document: &str) -> Vec<String> {
     let answer = run_with(fleet, &["plan", "-f", "-", "-o", "json"], document).await;
     let answer: Value = serde_json::from_str(&answer).unwrap();
@@ -57,7 +57,7 @@ async fn liftlock_diff_compares_a_document_with_the_running_upgrade_or_the_clust
 
 // Invariant: PLAN-1
 #[tokio::test]
-async fn document_printed_by_liftlock_get_produces_the_same_plans_as_the_original_document() {
+async fn exported_document_produces_the_same_plans_as_the_original() {
     let fleet = Fleet::start(&two_stops(1, 2)).await.unwrap();
     // While the maintenance window is closed, the rollout prepares the nodes but upgrades none of
     // them.

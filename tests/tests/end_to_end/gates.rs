@@ -18,7 +18,7 @@ use crate::{
 
 // Invariant: NODE-6
 #[tokio::test]
-async fn upgrade_keeps_edits_of_manifests_and_kubelet_configuration() {
+async fn manual_edits_to_manifests_and_kubelet_configuration_survive_an_upgrade() {
     let fleet = small_fleet().await;
     let manifest = tree(&fleet, "cp1").manifest("kube-scheduler");
     let edited = fs::read_to_string(&manifest)
@@ -165,7 +165,7 @@ async fn obsolete_kubeadm_feature_gate_does_not_break_the_upgrade() {
 
 // Invariant: NODE-7
 #[tokio::test]
-async fn target_version_that_a_node_cannot_run_is_refused_before_any_change() {
+async fn upgrade_is_refused_if_a_node_cannot_run_the_target_version() {
     let fleet = small_fleet().await;
     let refused_by = async |rule: &str, words: &[&str]| {
         let refused = fails(&fleet, 3, &PLAN).await;

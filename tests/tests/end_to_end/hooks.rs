@@ -110,7 +110,7 @@ async fn hook_interrupted_by_a_coordinator_crash_is_called_again() {
 }
 
 // Invariant: HOOK-3
-/// After it has stopped the leftover process, the coordinator calls the hook again.
+/// The coordinator stops the leftover process, and then calls the hook again.
 #[tokio::test]
 async fn restarted_coordinator_stops_a_leftover_hook_process() {
     let mut fleet = small_fleet().await;
@@ -165,7 +165,7 @@ async fn failed_hook_blocks_the_rollout_until_the_hook_is_removed() {
 
 // Invariant: HOOK-1
 #[tokio::test]
-async fn hook_on_a_node_continues_after_the_agent_was_killed() {
+async fn running_node_hook_survives_an_agent_restart() {
     let mut fleet = fleet_with_hooks().await;
     let text =
         with_hooks("    beforeNode: [{name: note, on: node}]\n    afterNode: [{name: note, on: node}]\n");

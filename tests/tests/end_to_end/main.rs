@@ -242,7 +242,7 @@ fn node<'a>(rollout: &'a Rollout, name: &str) -> &'a RolloutNode {
     rollout.nodes.iter().find(|node| node.name == name).unwrap()
 }
 
-/// Whether a node has a lease and is now at this step.
+/// Whether the node `name` holds a lease and is at `step`.
 fn is_at(rollout: &Rollout, name: &str, step: &str) -> bool {
     let node = node(rollout, name);
     node.phase() == NodePhase::Leased && node.step == step

@@ -41,7 +41,7 @@ async fn status_and_history_commands_can_show_a_single_node() {
 }
 
 #[tokio::test]
-async fn running_liftlock_without_a_client_certificate_prints_the_setup_commands() {
+async fn liftlock_prints_setup_commands_if_the_user_has_no_client_certificate() {
     let mut fleet = Fleet::without_agents(&Shape::new(1, 0)).await.unwrap();
     let steps = ["liftlock init", "liftlock token create --nodes NAMES", "liftlock apply"];
     let nobody = fleet.cli_as(&fleet.folder().join("nobody"), &[]).await.unwrap();

@@ -1,5 +1,5 @@
-//! Tests package sources: repositories that each offer one minor version, and folders of packages
-//! for nodes without a network.
+//! Tests two kinds of package sources: a separate repository for each minor version, and a folder
+//! of packages for offline nodes.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -89,7 +89,7 @@ async fn rollback_restores_the_package_repositories() {
 
 // Invariant: PKG-6
 #[tokio::test]
-async fn full_disk_halts_the_rollout_before_any_lease() {
+async fn full_disk_halts_the_rollout_before_any_node_gets_a_lease() {
     let fleet = small_fleet().await;
     let w1 = fleet.cluster.machine("w1").unwrap();
     let words = "Failed to fetch kubelet: Error writing to file - write (28: No space left on device)";

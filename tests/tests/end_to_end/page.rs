@@ -73,7 +73,7 @@ async fn web_page_lets_only_operators_pause_an_upgrade() {
 }
 
 #[tokio::test]
-async fn upgrade_report_shows_the_failure_and_the_steps_of_a_node() {
+async fn html_report_includes_the_steps_and_the_error_of_a_failed_node() {
     let fleet = small_fleet().await;
     fails(&fleet, 3, &["page"]).await.must_contain(&["page-listen", "systemctl restart liftlock"]);
     fails_at_the_drain_of(&fleet, "w1").await;

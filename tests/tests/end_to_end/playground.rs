@@ -56,9 +56,9 @@ async fn demo_prints_working_commands_and_cleans_up_on_sigterm() {
 
     let fails = text.lines().find(|line| line.starts_with("  touch ")).unwrap_or_else(|| panic!("{text}"));
     shell(&format!("{fails}\n{}", fails.replace("touch", "rm"))).await;
-    // Kill the coordinator first, and then an agent. The demo restarts agents only after the
-    // coordinator answers again, so the agent's restart shows that the coordinator is back. `count`
-    // is the expected number of processes: each of the six agents has two.
+    // Kill the coordinator first, and then an agent. The demo restarts an agent only after the
+    // coordinator answers again. So a restarted agent proves that the coordinator is back. `count`
+    // is the expected number of processes: each of the six agents has two processes.
     for (program, count) in [("liftlock", 1), ("liftlock-agent", 12)] {
         let runs = |process: &Utf8PathBuf| {
             std::fs::read_to_string(process.join("comm")).is_ok_and(|name| name.trim() == program)

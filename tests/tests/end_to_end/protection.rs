@@ -15,8 +15,7 @@ const CNI: &str = "/etc/cni/net.d/10-flannel.conflist";
 const DATA: &str = "/etc/default/shop/orders";
 const RULES: &str = "/etc/liftlock/protect.d/shop.conf";
 
-/// Starts an upgrade, and pauses it in the middle of w1's lease, while the kubelet is being
-/// installed on w1.
+/// Starts an upgrade, and pauses it while the kubelet is being installed on the node w1.
 async fn in_the_middle(fleet: &Fleet) -> Fault {
     let tree = tree(fleet, "w1");
     for (path, content) in [

@@ -1,5 +1,5 @@
-//! Tests upgrades that replace the whole system of each host. In these tests, the replacement
-//! command deletes all files of the stand-in node except those in `/mnt/persistent`.
+//! Tests upgrades that replace the operating system of each node. Here the replacement command
+//! deletes all files of the stand-in node, except those in `/mnt/persistent`.
 
 use std::fs;
 
@@ -22,7 +22,7 @@ async fn fleet(shape: &Shape) -> Fleet {
     Fleet::start_on(shape, Terms { redeploy: true, ..Terms::default() }).await.unwrap()
 }
 
-/// A policy that replaces the whole system of every host. The policy accepts the outages that are
+/// A policy that replaces the operating system of every host. It accepts outages, because they are
 /// unavoidable with only one control plane and one worker.
 fn replacing() -> Policy {
     Policy { redeploy: true, ..policy_for_one_worker() }

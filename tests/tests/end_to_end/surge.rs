@@ -81,7 +81,7 @@ async fn n1_returns(fleet: &Fleet) {
 }
 
 #[tokio::test]
-async fn surge_reuses_a_removed_worker_as_the_replacement_for_the_next_worker() {
+async fn surge_strategy_reuses_a_removed_machine_to_replace_the_next_worker() {
     let fleet = fleet(2, 1).await;
     let wanted = ["v1.31.2", "--accept", "api-outage", "--strategy", "surge", "--drain-timeout", "1m"];
     run(&fleet, &[&["plan"], &wanted[..]].concat()).await.must_contain(&[
@@ -211,7 +211,7 @@ async fn blue_green_upgrade_can_be_rolled_back_until_the_old_nodes_leave() {
 
 // Invariant: REPLACE-2
 #[tokio::test]
-async fn new_machines_replace_control_planes_without_losing_quorum() {
+async fn etcd_keeps_its_quorum_while_control_planes_are_replaced_with_new_machines() {
     let mut fleet = Fleet::start(&Shape { machines: 2, ..Shape::new(3, 2) }).await.unwrap();
     let wanted = ["v1.31.2", "--control-planes", "n2,cp1,n1", "--drain-timeout", "1m"];
     run(&fleet, &[&["plan"], &wanted[..]].concat()).await.must_contain(&[

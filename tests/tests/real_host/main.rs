@@ -478,7 +478,7 @@ async fn list_of_images_comes_from_the_downloaded_kubeadm() {
 }
 
 #[tokio::test]
-async fn kubeadm_from_a_package_with_a_wrong_checksum_is_not_run() {
+async fn kubeadm_is_not_run_if_its_package_has_a_wrong_checksum() {
     let place = Place::new(1, 0).await;
     let (host, tree) = (place.host("cp1"), place.tree("cp1"));
     host.packages.refresh(&Said::default()).await.unwrap();

@@ -243,7 +243,7 @@ async fn changed_owner_of_a_protected_file_is_restored() {
 
 /// The backup has no copy of the file, but the other hard link still has the old content.
 #[tokio::test]
-async fn protected_file_is_restored_from_its_other_hard_link() {
+async fn protected_file_is_restored_from_a_hard_link_that_still_has_the_old_content() {
     let node = Sealed::new(|tree| {
         seal_shop(tree);
         put(&tree.at("/etc/default/shop/large"), &vec![1; 17 << 20], 0o600);

@@ -34,7 +34,7 @@ struct Bench {
 struct Behaviour {
     /// How many times a fake step fails halfway, between its first and its second change.
     fail: AtomicU32,
-    /// The number of runs in which the child process of a fake step is killed halfway.
+    /// How many times a fake step's child process is killed halfway through the step.
     killed: AtomicU32,
     /// The number of runs in which a fake step reports success, although it has made only the first
     /// of its two changes.
@@ -45,7 +45,7 @@ struct Behaviour {
     outlast: AtomicU32,
     /// How many more times the `check` method of a fake step will fail.
     blind: AtomicU32,
-    /// The number of runs in which a fake step fails with `StepFailure::Refused`.
+    /// How many more times a fake step will fail with `StepFailure::Refused`.
     refuse: AtomicU32,
     /// How many attempts to undo a fake step will fail.
     cling: AtomicU32,
@@ -171,7 +171,7 @@ fn header(token: u64) -> Header {
     Header::new(node, plan, "0123456789ab".to_owned(), FencingToken(token), Purpose::Raise, steps)
 }
 
-/// A lease that rolls back the changes of the earlier test lease, which has the fencing token 7.
+/// Returns the header of a lease that rolls back the earlier test lease (fencing token 7).
 fn rollback() -> Header {
     Header { purpose: Purpose::RollBack, ..header(8) }
 }
@@ -309,7 +309,7 @@ fn step_keeps_its_saved_rollback_data_across_agent_crashes() {
 }
 
 #[test]
-fn lease_fails_if_crashes_interrupt_one_step_too_often() {
+fn lease_fails_if_the_agent_crashes_too_often_during_one_step() {
     let bench = Bench::new(Behaviour { die: all(u32::MAX), ..Behaviour::default() });
     for _ in 0..MAX_CUT_OFF {
         assert_eq!(bench.run(header(7)).done().map(|_| ()), None, "it did not die");
@@ -330,7 +330,7 @@ fn step_is_retried_as_often_as_its_policy_allows() {
 
 /// If the step's command is killed a second time, the engine pauses before the next attempt.
 #[test]
-fn killed_command_is_retried_immediately_once_and_then_after_a_pause() {
+fn first_retry_of_a_killed_command_is_immediate_but_the_second_is_delayed() {
     for (killed, pauses) in [(1, 0), (2, 1)] {
         let bench = Bench::new(Behaviour { killed: all(killed), attempts: all(3), ..Behaviour::default() });
         let end = bench.ended(header(7));

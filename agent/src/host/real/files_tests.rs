@@ -218,7 +218,7 @@ async fn disk_space_can_be_measured_for_a_missing_path() {
 }
 
 #[tokio::test]
-async fn folder_is_created_with_its_parents_and_mode() {
+async fn creating_a_folder_also_creates_its_parents_with_the_same_mode() {
     let place = NodeFolder::new();
     let path = place.at("a/b/c");
     place.files.create_dir(&permit(), &path, 0o700).await.unwrap();

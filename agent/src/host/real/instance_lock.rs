@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn lock_holder_is_found_in_proc_locks() {
+    fn pid_of_the_lock_holder_is_parsed_from_the_proc_locks_file() {
         let locks = "1: POSIX  ADVISORY  WRITE 7 08:01:42 0 EOF\n2: FLOCK  ADVISORY  WRITE 1234 08:01:42 0 EOF\n2: -> \
                      FLOCK  ADVISORY  WRITE 99 08:01:43 0 EOF\n";
         assert_eq!(held_by(locks, "08:01:42"), Some(1234));

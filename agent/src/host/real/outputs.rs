@@ -69,8 +69,8 @@ impl Outputs {
         Ok(self.records()?.into_iter().filter(|record| record.end.is_none()).collect())
     }
 
-    /// Stores the output of a command whose unit no longer exists, and records that its result is
-    /// unknown.
+    /// Records a command's result as unknown, because its systemd unit no longer exists. Also
+    /// stores the command's output.
     pub(super) fn lost(&self, record: Record, log: &Utf8Path) -> HostResult<()> {
         let how = "unknown result: the machine was restarted, or the unit was removed";
         if log.exists() {
@@ -166,7 +166,7 @@ fn write_end(folder: &Utf8Path, record: Record, how: &str, well: bool) -> HostRe
     replace(&record.path(folder), &as_json(&record), 0o600)
 }
 
-/// The stored output of one command, while the agent writes it.
+/// Stores the output of one command while the command runs.
 pub(super) struct Kept {
     folder: Utf8PathBuf,
     record: Record,

@@ -45,7 +45,7 @@ mod tests {
 
     #[test]
     fn ansi_escape_sequences_are_removed_completely() {
-        // The input is a coloured line as kubeadm's system check prints it.
+        // The input is a coloured line from the output of kubeadm's system check.
         assert_eq!(
             line(b"\x1b[0;37mCGROUPS_BLKIO\x1b[0m: \x1b[0;32menabled\x1b[0m\n"),
             "CGROUPS_BLKIO: enabled"

@@ -13,7 +13,7 @@ use super::plain;
 use super::units::signal_name;
 use crate::host::{HostError, HostResult, Layout};
 
-/// The error of a failed command contains this many lines from the end of the command's output.
+/// How many of a failed command's last output lines are included in the error.
 pub(super) const LAST_LINES: usize = 10;
 
 #[derive(Debug, Clone)]
@@ -46,7 +46,7 @@ impl Programs {
         &self.environment
     }
 
-    /// Finds the program that the first word of a command names.
+    /// Finds the program named by the command's first word.
     pub(super) fn find(&self, argv: &Argv) -> HostResult<Utf8PathBuf> {
         let name = argv.first().map(String::as_str).unwrap_or_default();
         let found = if name.starts_with('/') {

@@ -93,8 +93,8 @@ pub(super) fn survey(top: &Utf8Path, survey: &Survey) -> HostResult<Tree> {
 
 struct Walk<'a> {
     survey: &'a Survey,
-    /// If a file changed at this time or later, the folder scan reads it again, even if the file's
-    /// metadata are the same as in the previous scan.
+    /// The scan reads a file again if the file changed at or after this time. It does so even if
+    /// the file's metadata match the previous scan.
     settled: Moment,
     queue: Mutex<Queue>,
     changed: Condvar,

@@ -27,7 +27,7 @@ pub(super) const SOURCE: OFlags =
 pub(super) const NEW: OFlags =
     OFlags::WRONLY.union(OFlags::CREATE).union(OFlags::EXCL).union(OFlags::CLOEXEC);
 
-/// A file or folder, given by its open parent folder and its name in that folder.
+/// A file or folder, identified by a handle to its parent folder and by its name.
 #[derive(Clone, Copy)]
 pub(super) struct Spot<'a> {
     /// The open parent folder, which contains the entry `name`.

@@ -393,12 +393,12 @@ async fn restore_during_swaps(swaps: u64) {
 
 // Invariant: PROTECT-3
 #[tokio::test]
-async fn restore_does_not_follow_a_symlink_that_replaces_its_temporary_file() {
+async fn restoring_a_file_is_safe_if_the_temporary_file_is_swapped_for_a_symlink() {
     restore_during_swaps(20_000).await;
 }
 
 #[tokio::test]
 #[ignore = "takes minutes"]
-async fn restoring_files_is_safe_during_ten_million_link_attacks() {
+async fn restoring_files_withstands_ten_million_symlink_and_hard_link_attacks() {
     restore_during_swaps(10_000_000).await;
 }

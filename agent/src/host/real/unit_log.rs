@@ -130,9 +130,8 @@ impl UnitLog {
         Ok(self.file.metadata().map_err(failed("cannot stat", &self.path))?.len())
     }
 
-    /// Passes every complete line to `lines`, and returns whether the log has grown. Reads only up
-    /// to the current end of the log. Otherwise this call would never return while a command prints
-    /// without end.
+    /// Passes every complete line to `lines`, and returns whether the log has grown. Stops at the
+    /// current end of the log, so that the call returns even if a command never stops printing.
     pub(super) fn read(&mut self, lines: &dyn Lines) -> HostResult<bool> {
         if let Some(Err(error)) = self.kept.as_mut().map(Kept::read) {
             tracing::warn!(log = %self.path, %error, "cannot store new output of a command; `liftlock logs` may show only a part of it");
@@ -254,7 +253,7 @@ mod tests {
 
     // Invariant: CRASH-9
     #[tokio::test]
-    async fn reading_a_log_ends_even_if_the_command_never_stops_printing() {
+    async fn log_reader_returns_even_if_the_command_prints_forever() {
         let (file, mut log, _) = log(b"y\n");
         let echo = Echo(Mutex::new(file.reopen().unwrap()), 0.into());
         std::io::Seek::seek(&mut *echo.0.lock().unwrap(), SeekFrom::End(0)).unwrap();
@@ -289,7 +288,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn log_is_followed_even_without_inotify() {
+    async fn new_log_lines_are_read_even_without_inotify() {
         let (mut file, mut log, lines) = log(b"");
         log.events = None;
         for line in ["one", "two"] {

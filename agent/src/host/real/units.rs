@@ -170,11 +170,11 @@ impl Units {
         })
     }
 
-    /// Makes systemd forget the unit that upgraded the agent's package. Does nothing if the unit's
-    /// command is still running.
+    /// Removes the systemd unit that upgraded the agent's package, unless the unit is still
+    /// running.
     ///
-    /// Normally the agent removes a unit after it has read the unit's result. It could not remove
-    /// this one, because the upgrade restarted the agent.
+    /// The agent normally removes a unit after reading its result. This unit was left behind,
+    /// because the upgrade restarted the agent.
     pub(super) async fn forget_ended(&self, name: &str) -> HostResult<()> {
         let unit = format!("{name}.service");
         let shown = self.show(&unit).await?;

@@ -75,9 +75,8 @@ fn plan(leased: &mut Leased, manifests: &str) {
     leased.steps.push(Step::ApplyAddons { version: TO, digest });
 }
 
-/// Prepares the add-ons for a test. Writes the manifests of the new add-ons to the node, and puts
-/// the objects of the earlier add-ons into the cluster. Between the two sets, one object is added,
-/// one is changed, and one is removed.
+/// Prepares an update of the add-ons: puts the old objects into the cluster, and writes the new
+/// manifests to the node. The new manifests add one object, change one and remove one.
 pub(super) fn lay(leased: &mut Leased) {
     put(leased, DNS, None, ours("apps/v1", "Deployment", "dns", &json!({"replicas": 2, "image": "dns:1"})));
     put(leased, OLD, None, ours("v1", "ConfigMap", "old", &json!({"a": 1})));
@@ -145,7 +144,7 @@ fn only_objects_that_liftlock_applied_are_deleted() {
 /// The setting `take-over` allows Liftlock to overwrite the fields of another field manager.
 // Invariant: ADDON-3
 #[test]
-fn addon_overwrites_another_managers_fields_only_if_allowed() {
+fn addon_overwrites_fields_of_another_field_manager_only_if_allowed() {
     let mut leased = ready();
     let theirs =
         json!({"kind": "Deployment", "metadata": {"name": "dns"}, "spec": {"replicas": 2, "image": "dns:1"}});

@@ -58,7 +58,7 @@ fn daemon_set_pods_and_mirror_pods_are_not_evicted() {
 }
 
 #[test]
-fn drain_fails_with_a_list_of_the_pods_that_it_may_not_evict() {
+fn drain_fails_and_names_the_pods_that_must_not_be_evicted() {
     let mut leased = worker(&[
         ("app", |_| {}),
         ("bare", |pod| pod.controller = None),

@@ -1,5 +1,5 @@
-//! Runs complete leases with the real engine and its journal. A test repeats its lease once for
-//! each change that the lease makes. Each run injects a fault right before that change.
+//! Runs complete leases with the real engine and its journal. Each test runs its lease many times:
+//! it injects a fault before the lease's first change, then before the second change, and so on.
 
 use std::sync::Arc;
 

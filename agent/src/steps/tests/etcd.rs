@@ -14,7 +14,7 @@ use crate::twin::Twin;
 /// An etcd release that the simulated kubeadm does not install by default.
 const RELEASE: EtcdRelease = EtcdRelease::new(3, 5, 32);
 
-/// A control plane with a lease that upgrades only etcd.
+/// Creates a lease that upgrades only etcd on the control plane `node`.
 fn leased(control_planes: usize, node: &'static str) -> Leased {
     let role = Role::ControlPlane;
     let mut leased = Leased::new(&Twin::new(shape(control_planes, 1)), node, role);

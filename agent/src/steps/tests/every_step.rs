@@ -12,8 +12,8 @@ use crate::host::HostError;
 use crate::host::lease::Lease;
 use crate::twin::{Fault, Meanwhile, Picture};
 
-/// The faults that a lease must survive. The second value of each pair is the state of the agent's
-/// commands when the agent restarts: still running, or ended.
+/// The faults that a lease must survive. The second value of each pair says whether the agent's
+/// commands are still running when the agent restarts.
 pub(super) const FAULTS: [(Fault, Meanwhile); 4] = [
     (Fault::Fails, Meanwhile::StillRunning),
     (Fault::AgentDies, Meanwhile::StillRunning),
@@ -102,7 +102,7 @@ fn completed_steps_do_not_run_again() {
 
 // Invariant: CRASH-4
 #[test]
-fn undo_of_every_step_can_run_twice() {
+fn every_step_can_safely_be_undone_twice() {
     for (kind, leased) in one_of_each() {
         let before = leased.picture();
         let mut leased = leased.fork();
@@ -122,9 +122,11 @@ fn undo_of_every_step_can_run_twice() {
     }
 }
 
-/// Interrupts the steps at every possible point, one point per run. A point is the moment before a
-/// change to the node. Every fault in `faults` is tried at every point. After each run, the
-/// callback `then` receives the interrupted node, the step's index and a description of the fault.
+/// Runs the steps repeatedly and injects one fault per run. Each fault in `faults` is tried before
+/// each change to the node.
+///
+/// After each run, calls `then` with the interrupted node, the step's index and a description of
+/// the fault.
 pub(super) fn struck_everywhere(
     leased: &Leased,
     faults: &[(Fault, Meanwhile)],
@@ -290,7 +292,7 @@ pub(super) fn run_without_lease(kind: &str, leased: &Leased) {
 
 // Invariant: LEASE-4
 #[test]
-fn no_step_changes_anything_without_its_lease() {
+fn steps_change_nothing_without_a_lease() {
     for (kind, leased) in &one_of_each() {
         run_without_lease(kind, leased);
     }

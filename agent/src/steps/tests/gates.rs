@@ -1,4 +1,5 @@
-//! Tests that a lease stops before it changes anything if a required condition is not met.
+//! Tests that an upgrade checks its preconditions. If one is not met, the upgrade stops before it
+//! changes anything.
 
 use std::time::Duration;
 

@@ -405,8 +405,8 @@ impl Leased {
     pub(super) fn restart(&self, meanwhile: Meanwhile) {
         self.twin.restart(self.node, meanwhile);
         let Some(replacement) = self.twin.world().redeploy.clone() else { return };
-        // On a real node, a systemd unit restores the saved files (the import) before the agent
-        // starts. That unit restarts until it succeeds, and this loop imitates it.
+        // On a real node, a systemd unit restores the saved files before the agent starts. The unit
+        // restarts until it succeeds. This loop imitates that unit.
         loop {
             let (host, node) = (self.twin.host(self.node), self.node.parse().unwrap());
             match self.twin.drive(import(&host, &node, &replacement.store, None)) {

@@ -125,7 +125,7 @@ fn each_step_of_a_node_replacement_can_run_twice() {
 // Invariant: REPLACE-6
 /// The test injects faults before each change that the lease makes.
 #[test]
-fn adding_or_removing_a_node_continues_after_a_fault_at_any_point() {
+fn interrupted_join_or_removal_of_a_node_can_always_be_continued() {
     for (kind, leased) in one_of_each() {
         assert!(continue_after_faults(kind, &leased) > 0, "{kind}");
     }

@@ -62,8 +62,8 @@ fn refused(leased: &Leased, step: &Step) -> String {
     leased.prepare(step).unwrap_err().to_string()
 }
 
-/// Writes a manifest for etcd with `--data-dir={named}`. Also creates an etcd database in `folder`.
-/// `bytes` is the size of this database.
+/// Writes an etcd manifest with `--data-dir={named}`. Also creates an etcd database of size `bytes`
+/// in `folder`.
 fn etcd_at(leased: &Leased, named: &str, folder: &str, bytes: usize) {
     leased.meddle(|machine| {
         machine.disk.remove_tree("/var/lib/etcd".into());
@@ -99,7 +99,7 @@ fn disk_space_estimate_includes_etcd_data_wherever_it_is_stored() {
 }
 
 #[test]
-fn no_backup_space_is_needed_for_an_external_etcd_even_if_it_runs_on_the_node() {
+fn external_etcd_needs_no_backup_space_even_if_it_runs_on_the_node() {
     let leased = control_plane();
     leased.twin.world().run_etcd_elsewhere();
     leased.meddle(|machine| machine.disk.put("/var/lib/etcd/member/snap/db", vec![0; 8 << 20], 0o600));
@@ -110,8 +110,8 @@ fn no_backup_space_is_needed_for_an_external_etcd_even_if_it_runs_on_the_node() 
     says(&why, &["96 MiB for /etc/kubernetes/tmp"]);
 }
 
-/// Only a control plane must keep its backups on the file system of the static pod manifests. A
-/// worker has no such manifests, so it may keep its backups on any file system.
+/// On a control plane, the backups and the static pod manifests must be on the same file system. A
+/// worker has no such manifests, so its backups may be on any file system.
 #[test]
 fn backups_must_be_on_the_same_file_system_as_the_static_pod_manifests() {
     let leased = control_plane();

@@ -137,7 +137,7 @@ fn missing_manifest_is_restored_only_from_a_backup_of_the_same_plan() {
 /// afterwards. So the agent must wait for the pod's restart before it runs kubeadm. Otherwise
 /// kubeadm could lose its API server.
 #[test]
-fn agent_waits_until_a_static_pod_has_restarted_after_its_manifest_was_restored() {
+fn agent_restores_a_missing_manifest_and_waits_for_the_static_pod_to_restart() {
     let mut leased = first();
     leased.carry_until("kubeadm-upgrade-apply");
     for component in ["etcd", "kube-apiserver", "kube-scheduler"] {

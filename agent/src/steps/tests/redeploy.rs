@@ -45,7 +45,7 @@ fn worker() -> Leased {
     kinds().remove(0).1
 }
 
-/// Changes the agent's settings for replacing the host's system.
+/// Changes how the agent is configured to replace the operating system.
 fn configure(leased: &Leased, change: impl FnOnce(&mut Replacement)) {
     let mut replacement = leased.twin.world().redeploy.as_deref().cloned().unwrap();
     change(&mut replacement);

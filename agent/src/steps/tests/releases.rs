@@ -64,7 +64,8 @@ fn upgrading_the_kubelet_to_a_patch_release_does_not_restart_static_pods() {
     assert_eq!(before, after);
 }
 
-/// The rollback must succeed although it runs the older kubeadm, which cannot downgrade `CoreDNS`.
+/// The rollback runs the older kubeadm, which cannot downgrade `CoreDNS`. The rollback must still
+/// succeed.
 #[test]
 fn rollback_succeeds_after_coredns_was_upgraded() {
     for (from, to, skips) in [(30, 31, false), (35, 36, true)] {
@@ -128,7 +129,7 @@ fn upgrade_does_not_add_kube_proxy_to_a_cluster_without_it() {
 }
 
 #[test]
-fn upgrade_of_a_cluster_without_kube_proxy_can_be_retried_or_rolled_back_after_an_agent_crash() {
+fn agent_crash_does_not_prevent_retry_or_rollback_in_a_cluster_without_kube_proxy() {
     let twin = cluster(minor(32), minor(33));
     assert!(twin.world().cluster.stored.remove("/apis/apps/v1/namespaces/kube-system/daemonsets/kube-proxy"));
     let mut leased = leased(&twin, "cp1", Role::FirstControlPlane, minor(33));
@@ -185,7 +186,7 @@ fn node_without_a_cri_socket_annotation_is_upgraded() {
 }
 
 #[test]
-fn worker_can_be_upgraded_again_after_a_rollback_from_1_34() {
+fn worker_can_be_upgraded_to_1_34_again_after_a_rollback_to_1_33() {
     let twin = cluster(minor(33), minor(34));
     leased(&twin, "cp1", Role::FirstControlPlane, minor(34)).carry_all();
     let mut worker = leased(&twin, "w1", Role::Worker, minor(34));

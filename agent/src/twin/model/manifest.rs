@@ -31,7 +31,7 @@ const WRITTEN: &str = "# written by kubeadm ";
 pub struct Node {
     /// The Node's name.
     pub name: String,
-    /// The host name or IP address that the node's URLs contain.
+    /// The node's host name or IP address, as it appears in URLs.
     pub address: String,
 }
 
@@ -147,7 +147,7 @@ pub fn cluster_configuration(release: Release, etcd: &str) -> String {
     )
 }
 
-/// The images that kubeadm uses with a configuration, in the order in which it lists them.
+/// The images that kubeadm uses with this configuration, in kubeadm's order.
 pub fn images(release: Release, configuration: &str) -> Vec<String> {
     let registry = setting(configuration, "imageRepository").unwrap_or(release.registry());
     let with_tag = |image: String| match (image.rsplit_once("/etcd:"), setting(configuration, "imageTag")) {

@@ -1,5 +1,5 @@
-//! Simulates `kubeadm join` and `kubeadm reset`. The simulation follows the recordings of real runs
-//! in `tests/fixtures/real/membership`.
+//! Simulates `kubeadm join` and `kubeadm reset`. The simulation is based on real runs, which are
+//! recorded in `tests/fixtures/real/membership`.
 
 use camino::Utf8PathBuf;
 

@@ -143,8 +143,8 @@ impl Release {
         self.0.minor >= 22
     }
 
-    /// Whether the API server serves `PodDisruptionBudgets` in this version of the API group
-    /// `policy`. Kubernetes 1.21 added v1, and 1.25 removed v1beta1.
+    /// Whether the API server serves `PodDisruptionBudgets` under `policy/<version>`. Kubernetes
+    /// 1.21 added v1, and 1.25 removed v1beta1.
     pub fn has_budgets(self, version: &str) -> bool {
         match version {
             "v1" => self.0.minor >= 21,

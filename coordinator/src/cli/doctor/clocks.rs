@@ -19,8 +19,7 @@ pub(super) struct Exchange {
 }
 
 impl Exchange {
-    /// Records the current time as the time at which a question was sent. Call this just before you
-    /// send the question.
+    /// Records when a question is sent. Call this just before sending the question.
     pub(super) fn begin() -> Self {
         let now_ms = SystemClock.unix_ms();
         Self { asked_ms: now_ms, answered_ms: now_ms }

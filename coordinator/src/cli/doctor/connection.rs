@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn doctor_finds_the_broken_part_of_the_connection() {
+    async fn doctor_finds_out_why_it_cannot_connect_to_the_coordinator() {
         let folder = tempfile::tempdir().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let open = listener.local_addr().unwrap();

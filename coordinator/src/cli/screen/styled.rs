@@ -8,8 +8,8 @@ use crate::cli::output::for_terminal;
 /// The start of every escape sequence in [`SEQUENCES`](crate::view::paint::SEQUENCES).
 const START: &str = "\u{1b}[";
 
-/// Splits a text into styled lines that keep its colours. If `columns` is set, longer lines are
-/// wrapped at words. Control characters from other machines are escaped.
+/// Splits coloured terminal text into styled lines. If `columns` is set, wraps longer lines between
+/// words. Escapes control characters, because the text may come from another machine.
 pub(super) fn lines(text: &str, columns: Option<usize>) -> Vec<Line<'static>> {
     let text = for_terminal(text, columns);
     let mut style = Style::new();

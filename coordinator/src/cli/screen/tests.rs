@@ -1,4 +1,4 @@
-//! Tests of the whole view, drawn on a terminal in memory.
+//! Tests the full-screen view by drawing it on an in-memory terminal.
 
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use jiff::{SignedDuration, Timestamp};
@@ -91,7 +91,7 @@ fn output(model: &mut Model, text: &str, is_first: bool) {
 }
 
 #[test]
-fn view_of_a_running_upgrade_fits_completely_on_a_screen_of_80_columns() {
+fn running_upgrade_is_shown_completely_on_an_80_column_screen() {
     let nodes = vec![node("cp1", NodePhase::Raised), at("cp2", "kubeadm-upgrade-node")];
     let message = rollout(RolloutPhase::Running, nodes);
     let expected_end_ms = NOON + 45 * MINUTE;

@@ -163,12 +163,11 @@ impl Approved {
         self.tree().root()
     }
 
-    /// Returns the index of `plan` among the plans that operators are asked to sign (the proposal).
-    /// `rollout` is the number of the rollout that runs `plan`.
+    /// Returns the index of `plan` in the proposal. A proposal is the list of plans that operators
+    /// are asked to sign. `rollout` is the number of the plan's rollout.
     ///
-    /// Returns `None` if the proposal has no plan for this rollout, or if that plan differs from
-    /// `plan`. The plans differ, for example, if a node has left the cluster since the proposal was
-    /// made.
+    /// Returns `None` if the proposal has a different plan for this rollout, or none at all. The
+    /// plans differ, for example, if a node has left the cluster since the proposal was made.
     pub fn stop_of(&self, rollout: u64, plan: &Plan) -> Option<usize> {
         let stop = usize::try_from(rollout.checked_sub(self.first_rollout)?).ok()?;
         (self.proposal.plans.get(stop)?.hash == plan.hash).then_some(stop)

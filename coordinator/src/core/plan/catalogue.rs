@@ -74,7 +74,7 @@ pub struct CatalogueError {
     pub line: usize,
     /// The column at which the mistake starts, in characters, counted from 1.
     pub column: usize,
-    /// What is wrong at this place, and what is allowed.
+    /// Describes the mistake, and says what is allowed instead.
     pub why: String,
 }
 

@@ -19,7 +19,7 @@ use crate::core::plan::minors::minors;
 pub struct EtcdMinor {
     /// The first release of this etcd minor, such as 3.6.0.
     pub first: EtcdRelease,
-    /// The Kubernetes minor whose kubeadm installs this minor of etcd.
+    /// The Kubernetes minor version in which kubeadm installs this etcd minor version.
     comes_with: u16,
     /// The oldest release from which a member can be upgraded to this minor version of etcd.
     pub wants: EtcdRelease,
@@ -92,9 +92,9 @@ impl EtcdMinor {
     }
 }
 
-/// Finds the etcd members that are too old to upgrade. The new etcd minor version is the one that
-/// comes with Kubernetes `target`. Returns that version and these members. Returns `None` if no
-/// member is too old, or if the operator has pinned etcd to an older minor version.
+/// Returns the etcd minor version that comes with Kubernetes `target`, and the members that are too
+/// old for a direct upgrade to it. Returns `None` if no member is too old, or if the operator has
+/// pinned etcd to an older minor version.
 pub fn too_early(
     cluster: &ControlPlaneReport,
     target: KubernetesVersion,
@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn intermediate_etcd_release_is_new_enough_for_the_upgrade_to_the_next_etcd_minor() {
+    fn each_intermediate_etcd_release_can_be_upgraded_to_the_next_minor_version() {
         for minor in &MINORS {
             assert!(minor.before >= minor.wants && minor.before < minor.first, "{minor:?}");
             assert!(minor.before.is_of_the_minor_of(minor.wants), "{minor:?}");
@@ -182,8 +182,8 @@ mod tests {
         }
     }
 
-    /// `MINORS` and minors.toml must agree on which Kubernetes minor is the first to install each
-    /// etcd minor. minors.toml may end at an earlier Kubernetes minor than `MINORS`.
+    /// `MINORS` and minors.toml must agree on the first Kubernetes version that installs each etcd
+    /// minor version. minors.toml may lack the newest Kubernetes versions in `MINORS`.
     #[test]
     fn etcd_versions_in_the_code_are_consistent_with_the_file_minors_toml() {
         for minor in &MINORS {

@@ -56,7 +56,7 @@ pub struct Room {
     /// CPU, minus the requests of the pods that stay on the node during a drain.
     pub cpu_m: u64,
     /// The memory that is available for evicted pods, in bytes. This is the allocatable memory,
-    /// minus the memory requested by pods that are never evicted by a drain.
+    /// minus the requests of the pods that stay on the node during a drain.
     pub memory_bytes: u64,
     /// The number of evicted pods that the node has room for. This is the node's pod limit, minus
     /// the pods that stay on the node during a drain.
@@ -143,8 +143,8 @@ pub struct Forecast {
     pub findings: Vec<Finding>,
     /// The number of pods with scheduling rules that the forecast ignores, such as affinities.
     pub bound_otherwise: u32,
-    /// The joining machines whose CPU and memory are unknown. If this list is not empty, no drain
-    /// was simulated.
+    /// The machines that will join but whose CPU and memory are unknown. Drains are simulated only
+    /// if this list is empty.
     pub unmeasured: Vec<NodeName>,
 }
 
@@ -170,9 +170,8 @@ pub enum What {
     Blocked {
         /// What the agent does when the drain's time limit is reached.
         on_blocked: OnBlocked,
-        /// The disruption budgets of the blocked pods, as predicted for the time of the drain. A
-        /// pod is also blocked if it has two budgets, because the API server never evicts such a
-        /// pod.
+        /// The predicted state of the blocked pods' disruption budgets during the drain. A pod with
+        /// two budgets is always blocked, because the API server refuses to evict it.
         budgets: Vec<Budget>,
     },
     /// The drain refuses to start.

@@ -1,7 +1,6 @@
-//! Finds out from a plan's steps which machines join and leave the cluster.
+//! Determines from a plan's steps which machines join and leave the cluster.
 //!
-//! A node's steps alone determine what the node does in a plan. There is no additional field that
-//! could contradict the steps.
+//! The plan has no separate field for this, because such a field could contradict the steps.
 
 use std::fmt;
 

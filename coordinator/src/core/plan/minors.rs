@@ -35,8 +35,8 @@ pub struct Minor {
     /// The flags, APIs and other features that the previous minor still had and this minor lacks.
     #[serde(default)]
     pub removed: Vec<Removal>,
-    /// The kinds of features from which this minor version removes nothing. Kubelet flags are one
-    /// such kind. Each entry has a URL as evidence.
+    /// The kinds of features, such as kubelet flags, that have no removals in this minor version.
+    /// Each entry has a URL as evidence.
     #[serde(default, rename = "nothing-removed")]
     pub nothing_removed: Vec<NothingRemoved>,
     /// Flag values that this minor version refuses, although the previous minor version accepted
@@ -48,8 +48,8 @@ pub struct Minor {
     pub requires: Vec<Requirement>,
 }
 
-/// Marks an entry of minors.toml as incomplete. Such an entry was written before the Kubernetes
-/// minor version that it describes was released.
+/// Marks an entry of minors.toml as incomplete, because it was written before its Kubernetes
+/// version was released.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Unread {
@@ -95,11 +95,10 @@ pub struct Removal {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NothingRemoved {
-    /// This minor version removed no features of these kinds. One example of a kind is kubelet
-    /// flags.
+    /// The kinds of features, such as kubelet flags, that had no removals in this minor version.
     pub what: Vec<Removed>,
-    /// A URL that shows that this minor version removed none of these kinds of features. For
-    /// example, it can point to a diff of two release branches.
+    /// A URL with evidence that this minor version removed no such features. One example is a diff
+    /// of two release branches.
     pub source: String,
 }
 
@@ -147,8 +146,8 @@ pub enum Removed {
     /// An API version that the API server no longer serves. Its stored objects can still be read
     /// through a later API version.
     Api,
-    /// A resource kind whose stored objects become unreachable, because the API server no longer
-    /// serves any version of this kind.
+    /// A resource kind that the API server no longer serves in any API version. Stored objects of
+    /// this kind become unreachable.
     Kind,
 }
 
@@ -162,7 +161,7 @@ pub enum Requirement {
         at_least: String,
         /// The feature that earlier releases lack: `CRI v1`.
         lacks: String,
-        /// Whether the requirement has only been announced, and has not yet been seen in a release.
+        /// True if the requirement has been announced, but no release is known to enforce it yet.
         #[serde(default)]
         announced: bool,
         /// Where this requirement is documented.
@@ -246,9 +245,9 @@ mod tests {
 
     use super::*;
 
-    /// The tests look for missing entries in minors.toml, starting at this minor version. They
-    /// compare each version with the previous and the next one. For example, if 1.32 and 1.34 both
-    /// remove kubelet flags, 1.33 also needs an entry about kubelet flags.
+    /// The first minor version that the tests check for missing entries in minors.toml. The tests
+    /// compare each version with its two neighbours. For example, if 1.32 and 1.34 both remove
+    /// kubelet flags, 1.33 also needs an entry about kubelet flags.
     const FIRST_COMPARED: u16 = 31;
 
     fn read() -> Minors {
@@ -262,11 +261,11 @@ mod tests {
         assert_eq!(minors, (19..=38).collect::<Vec<u16>>());
     }
 
-    /// Finds recent entries in minors.toml that are probably incomplete. For example, suppose that
-    /// versions N-1 and N+1 both removed kubelet flags. The entry for version N must then say
-    /// whether it removed any.
+    /// Finds recent entries in minors.toml that are probably incomplete. For example, if versions
+    /// N-1 and N+1 both removed kubelet flags, the entry for version N must say whether N removed
+    /// flags too.
     #[test]
-    fn minors_toml_covers_each_kind_of_removal_found_in_both_adjacent_versions() {
+    fn minor_version_has_removal_entries_if_both_neighbours_have_them() {
         let table = read();
         let removes = |minor: &Minor, what| minor.removed.iter().any(|removal| removal.what == what);
         for row in table.rows.iter().filter(|row| row.minor >= FIRST_COMPARED) {
@@ -289,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn table_of_minor_versions_never_both_lists_and_denies_a_removal() {
+    fn minor_version_cannot_have_both_removals_and_nothing_removed() {
         for row in read().rows {
             for what in row.nothing_removed.iter().flat_map(|nothing| &nothing.what) {
                 assert!(row.removed.iter().all(|removal| removal.what != *what), "1.{}: {what:?}", row.minor);

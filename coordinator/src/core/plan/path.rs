@@ -125,9 +125,8 @@ pub fn make_path(
         }
         match approach.plan(policy) {
             Ok(plan) => plans.push(plan),
-            // This stop has no node to upgrade in place. That is not an error if the upgrade has
-            // other work to do: it replaces nodes with new machines, or an earlier stop upgrades
-            // etcd.
+            // This stop upgrades no node in place. That is not an error if nodes are replaced with
+            // new machines, or if an earlier stop upgrades etcd.
             Err(found) if (anybody || !plans.is_empty()) && found.iter().all(Refusal::is_nothing_to_do) => {
                 nothing = found;
             }
@@ -223,9 +222,9 @@ pub fn gates_on_the_way(
         let (mut worst, mut messages) = (Verdict::Passed, Vec::new());
         let mut told = BTreeSet::new();
         for (approach, situation, causes) in &mut situations {
-            // The path ends early if a stop is impossible. The gate `unknown-minor` does not depend
-            // on the stops. So it is the only gate that can still be checked for the target
-            // version.
+            // If a stop is impossible, the path does not reach the target version. Only the gate
+            // `unknown-minor` can still be checked for that version, because this gate does not
+            // depend on the stops.
             if gate.name == gates::UNKNOWN_MINOR.name
                 && let Some(situation) = approach.beyond(target)
             {
@@ -320,8 +319,8 @@ impl Approach<'_> {
     }
 }
 
-/// Returns the stops on the way to `target`. The list ends early at the first stop that cannot be
-/// reached, and includes that stop.
+/// Returns the stops on the way to `target`. If a stop is unreachable, the list ends with that
+/// stop.
 fn approaches<'a>(
     report: &ClusterReport,
     target: KubernetesVersion,
@@ -379,8 +378,8 @@ enum Halt {
     /// the catalogue requires. It can also be the control plane's current version, if some nodes
     /// must first catch up with the control plane.
     At(KubernetesVersion),
-    /// A stop for which only the minor version is known. The plan uses the newest release of this
-    /// minor that is approved and that every node can download.
+    /// A stop for which only the minor version is known. The plan uses the newest approved patch
+    /// release that every node can download.
     Within(KubernetesVersion),
 }
 

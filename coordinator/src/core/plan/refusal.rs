@@ -5,10 +5,10 @@ use liftlock_proto::plan::Policy;
 
 use crate::core::lists::{Joined, joined};
 
-/// The name of a gate. This gate refuses a plan if the state of the cluster is unknown.
+/// The name of the gate that refuses a plan if the cluster's state is unknown.
 pub(super) const NO_CONTROL_PLANE: &str = "no-control-plane";
 
-/// The name of a gate. This gate refuses a plan that has no steps.
+/// The name of the gate that refuses a plan without steps.
 pub(super) const NOTHING_TO_DO: &str = "nothing-to-do";
 
 /// Why a plan cannot be made.

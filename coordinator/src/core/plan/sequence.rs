@@ -115,8 +115,8 @@ fn drain(policy: &Policy) -> Step {
     }
 }
 
-/// The steps that prepare a control plane for an upgrade of etcd alone. They run before the node
-/// gets its lease.
+/// The steps that prepare a control plane for an etcd-only upgrade. They run before the node gets
+/// its lease.
 pub fn prepare_etcd(role: Role, version: KubernetesVersion, release: EtcdRelease) -> Vec<Step> {
     vec![Step::PullEtcdImage { version, release }, Step::MeasureSpace { role }]
 }

@@ -1,5 +1,5 @@
-//! Says whether a policy upgrades nodes in place or replaces them with other machines, and refuses
-//! settings that do not fit this choice.
+//! Determines whether a policy upgrades nodes in place or replaces them. Refuses settings that do
+//! not fit the chosen strategy.
 
 use std::collections::BTreeSet;
 

@@ -159,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn etcd_release_determines_the_program_and_flags_that_restore_a_snapshot() {
+    fn program_and_flags_for_restoring_a_snapshot_depend_on_the_etcd_version() {
         for (text, program, skips) in [
             ("3.4.26", "etcdctl", false),
             ("3.4.27", "etcdctl", true),
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn version_of_the_etcd_image_decides_between_etcdctl_and_etcdutl() {
+    fn etcd_restore_uses_etcdctl_or_etcdutl_depending_on_the_image_version() {
         for (image, program) in [
             ("registry.k8s.io/etcd:3.5.15-0", "etcdctl"),
             ("registry.k8s.io/etcd:3.6.8-0", "etcdutl"),
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn tools_from_the_etcd_image_are_used_only_if_the_installed_tools_are_too_old() {
+    fn etcd_restore_uses_the_container_image_only_if_the_installed_tools_are_too_old() {
         let of = |program: &str, tag: &str| {
             Tools::of(program.to_owned(), format!("registry.k8s.io/etcd:{tag}"), String::new())
         };

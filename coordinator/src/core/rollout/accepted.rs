@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn resuming_is_refused_if_a_failed_node_must_be_retried() {
+    fn rollout_cannot_be_resumed_while_a_failed_node_needs_a_retry() {
         let start = prepared(&[("cp1", Role::FirstControlPlane), ("w1", Role::Worker)]);
         let refusal = |rollout: &Rollout| rollout.after(&Event::Resumed).unwrap_err().to_string();
         assert!(refusal(&start).contains("it is not paused"));

@@ -252,9 +252,9 @@ impl Rollout {
         Some(Wait::Soaking { pool: pool.name.clone(), left_ms })
     }
 
-    /// Returns three values: the pool of the node `first`, the pool's canary settings, and the time
-    /// at which the pool's most recent canary upgrade ended. Returns `None` if `first` is itself a
-    /// canary, or if no canary of the pool has been upgraded.
+    /// Returns the pool of the node `first`, the pool's canary settings, and the time when its
+    /// latest canary finished upgrading. Returns `None` if the node is a canary, or if no canary in
+    /// the pool has been upgraded.
     fn looked_at(&self, first: &PlannedNode) -> Option<(&PlannedPool, Canary, u64)> {
         let pool = self.pool(first)?;
         let canary = pool.canary?;

@@ -31,7 +31,7 @@ named! {
         Soak = "soak",
         /// Prometheus reports firing alerts, or does not answer.
         Alerts = "alerts",
-        /// A gate is closed, or another condition for the next node does not hold.
+        /// A gate is closed, or the next node cannot start because another condition is not met.
         Gate = "gate",
         /// Too many nodes of the pool are unavailable.
         Budget = "budget",

@@ -8,7 +8,7 @@ use liftlock_proto::plan::Purpose;
 use crate::core::rollout::{Lease, NodeState, Phase, Rollout};
 
 /// Something that an agent must do now. [`decide`] returns the same decision until the agent has
-/// carried it out. The keeper sends each decision only once per connection.
+/// carried it out. The coordinator sends each decision only once per connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
     /// The node downloads packages and images. This does not disturb the node.
@@ -23,8 +23,7 @@ pub enum Decision {
         /// The purpose of the lease.
         purpose: Purpose,
     },
-    /// Tells an agent that it may remove the backups that it no longer needs, because every node is
-    /// upgraded.
+    /// Tells an agent that every node is upgraded. The agent may now remove unneeded backups.
     Tidy {
         /// The node's name.
         node: NodeName,

@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn revoking_a_lease_holder_requires_the_correct_name_and_fencing_token() {
+    fn revocation_fails_if_the_node_name_or_fencing_token_does_not_match_the_lease() {
         let held = after(&pooled(&["w1@gpu"], vec![pool("gpu", 1)], 0), &[granted("w1", 2)]);
         assert!(held.after(&dismissed("w1", 1)).is_err());
         assert!(held.after(&dismissed("w7", 2)).is_err());

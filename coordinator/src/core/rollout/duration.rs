@@ -34,7 +34,7 @@ pub struct RoleDuration {
     /// The median duration of earlier leases, in milliseconds. Only leases with the same node role
     /// and the same kind of work count.
     pub lease_ms: u64,
-    /// The number of earlier leases with the same node role and the same kind of work.
+    /// The number of earlier leases from which the median `lease_ms` was calculated.
     pub leases: u32,
 }
 
@@ -73,14 +73,14 @@ impl Expected {
         self.medians.get(&(planned.role, planned.part())).map(|median| median.lease_ms)
     }
 
-    /// The number of earlier leases under which a node with this role was upgraded.
+    /// How many times nodes with this role were upgraded in earlier rollouts.
     pub fn leases(&self, role: Role) -> u32 {
         self.medians.get(&(role, Part::Raise)).map_or(0, |median| median.leases)
     }
 }
 
-/// Estimates how long an upgrade path takes. The estimate uses an earlier rollout only if that
-/// rollout and the path have the same `redeploy` setting.
+/// Estimates how long an upgrade path takes, based on earlier rollouts. Ignores rollouts whose
+/// `redeploy` setting differs from the path's.
 pub fn durations<'a>(path: &Path, earlier: impl IntoIterator<Item = &'a Rollout>) -> Durations {
     let medians = medians(&path.first.policy, earlier);
     let kind = |planned: &PlannedNode| (planned.role, planned.part());
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn estimated_duration_of_a_path_includes_the_time_for_new_nodes_to_join_and_soak() {
+    fn estimated_duration_includes_the_join_time_and_soak_time_of_new_nodes() {
         let workers = Workers { soak_seconds: Some(7), ..Workers::default() };
         let policy = Policy { workers, ..Policy::default() };
         let of = |nodes: Vec<(&str, Role, Vec<Step>)>| {

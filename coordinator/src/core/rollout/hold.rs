@@ -37,7 +37,7 @@ pub enum Hold {
     Window(Shut),
     /// Alerts fire, or the query for alerts failed.
     Alerts(Alarm),
-    /// A gate is closed. It is one of the gates that are checked again before each node.
+    /// A gate was found closed when it was checked again before a node's upgrade.
     Gate {
         /// The gate's name.
         name: &'static str,
@@ -85,7 +85,8 @@ impl Hold {
         shut(&conduct.windows, now, duration(lease_ms)).map(Self::Window)
     }
 
-    /// Checks the gates for a node of this role.
+    /// Checks the gates before the upgrade of a node with this role. Returns `None` if the gates
+    /// allow the upgrade.
     pub fn by_gates(role: Role, situation: &Situation<'_>, policy: &Policy) -> Option<Self> {
         closed_before(role, situation, policy).map(|(name, found)| Self::Gate { name, found })
     }
@@ -194,8 +195,8 @@ impl fmt::Display for Hold {
     }
 }
 
-/// Checks that the maintenance windows are long enough for the path. Returns one refusal for each
-/// node role whose lease is expected to take longer than the longest window.
+/// Checks that the maintenance windows are long enough to upgrade a node. Returns one refusal for
+/// each node role in `path` if its upgrade is expected to outlast the longest window.
 pub fn refusals(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expected) -> Vec<Refusal> {
     if conduct.windows.is_empty() {
         return Vec::new();

@@ -93,7 +93,7 @@ pub struct Progress {
     /// The hooks that will not be called again, because they have succeeded or the coordinator has
     /// stopped retrying them.
     pub settled: Vec<Target>,
-    /// The calls so far to the hook that the rollout is waiting for, if any.
+    /// The attempts to call the hook that the rollout is waiting for. `None` if there were none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<Run>,
 }
@@ -250,7 +250,8 @@ impl fmt::Display for Moment {
     }
 }
 
-/// Shows the name, or the URL without its secret part: `announce`, `https://chat.example/…`.
+/// Shows the hook's name, such as `announce`, or its URL, such as `https://chat.example/…`. The
+/// secret part of a URL is left out.
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

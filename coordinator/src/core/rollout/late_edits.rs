@@ -14,8 +14,8 @@ use super::Rollout;
 use crate::core::cluster::ClusterReport;
 use crate::core::cluster::edits::{RewrittenFile, RewrittenFiles, plain};
 
-/// The first minor whose kubeadm replaces `CoreDNS` and kube-proxy when it upgrades the last
-/// control plane. Earlier releases replace them when they upgrade the first control plane.
+/// From this Kubernetes minor version on, kubeadm updates `CoreDNS` and kube-proxy together with
+/// the last control plane. Earlier versions update them together with the first control plane.
 const ADDONS_LAST: u16 = 28;
 
 impl Rollout {
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn new_kube_proxy_edit_blocks_only_nodes_whose_upgrade_would_overwrite_it() {
+    fn editing_kube_proxy_mid_rollout_blocks_only_nodes_that_would_overwrite_the_edit() {
         for (minor, blocked) in [(27, ["cp1"].as_slice()), (31, &["cp1", "cp3"])] {
             let mut report = cluster();
             let rollout = ready(upgrade(minor)).knowing_files(&report, None);

@@ -261,7 +261,7 @@ mod tests {
 
     // Invariant: BACK-3
     #[test]
-    fn abort_after_a_failed_join_reports_the_leftover_etcd_member() {
+    fn leftover_etcd_member_is_reported_if_a_rollout_is_aborted_after_a_failed_join() {
         let joins = join(Role::ControlPlane, version(31), &Policy::default());
         let prepared = || NodeState::Prepared;
         let failed = replaces_cp2(failed_at(&joins, "kubeadm-join"), prepared(), prepared());
@@ -287,7 +287,7 @@ mod tests {
 
     // Invariant: BACK-3
     #[test]
-    fn aborted_rollout_explains_how_to_finish_removing_a_node() {
+    fn operator_is_told_how_to_finish_removing_a_node_after_an_abort() {
         let left = replaces_cp2(raised(), raised(), NodeState::Prepared);
         all_said(
             &left,

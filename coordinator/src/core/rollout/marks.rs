@@ -27,7 +27,7 @@ pub fn to_mark(rollout: &Rollout) -> BTreeSet<NodeName> {
     if let Some(membership) = Membership::of(&rollout.plan) {
         return still_to_go(rollout, &membership);
     }
-    // Taint no node if the plan upgrades only etcd, because such a plan moves no pods.
+    // An upgrade of etcd alone moves no pods, so no node needs the taint.
     if etcd_minors::upgraded_by(&rollout.plan).is_some() {
         return BTreeSet::new();
     }

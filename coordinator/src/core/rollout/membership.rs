@@ -60,8 +60,8 @@ impl Rollout {
         parts().any(|part| part == (Part::Join, true)) && parts().any(|part| part == (Part::End, false))
     }
 
-    /// Whether this node is waiting for a retry. Only a node whose pods move to new machines
-    /// counts. Always false once the node has started an irreversible step.
+    /// Whether this node is waiting for a retry. Always false unless the plan moves the node's pods
+    /// to new machines. Also false once the node has started an irreversible step.
     pub fn goes_on_again(&self, node: &NodeName) -> bool {
         let Some((planned, state @ NodeState::ToRetry { .. })) = self.node(node) else { return false };
         matches!(planned.part(), Part::Empty | Part::Leave) && final_step(planned, state).is_none()
@@ -78,7 +78,8 @@ impl Rollout {
         listed_if_any(emptied)
     }
 
-    /// The control plane that removes the Nodes and etcd members of nodes that left.
+    /// The control plane that cleans up after nodes have left the cluster. It removes their Node
+    /// objects and etcd members.
     pub(super) fn ender(&self) -> Option<&PlannedNode> {
         self.plan.nodes.iter().find(|planned| planned.part() == Part::End)
     }

@@ -35,9 +35,8 @@ pub struct PathProgress {
     pub next: Next,
 }
 
-/// A stop that an upgrade path has not reached yet. The stop's plan was made in advance, and this
-/// struct holds a summary of that plan. If the stop is planned again, the summary is enough to tell
-/// whether and how the two plans differ.
+/// A future stop of an upgrade path, with a summary of the stop's plan. If the stop is planned
+/// again, the summary is enough to show how the new plan differs from the old one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Stop {
@@ -45,7 +44,7 @@ pub struct Stop {
     pub id: PlanId,
     /// The plan's hash.
     pub hash: String,
-    /// The version that the cluster should run before the plan.
+    /// The version that the cluster should have when the plan starts.
     pub from_version: KubernetesVersion,
     /// The version that the cluster runs after the plan.
     pub to_version: KubernetesVersion,
@@ -59,7 +58,7 @@ pub struct Stop {
 pub struct Passing {
     /// The Kubernetes Node's name.
     pub name: NodeName,
-    /// The node's role in the plan of a stop that has not started yet.
+    /// The role that the node will have in a later plan of the upgrade path.
     pub role: Role,
     /// The kind of work that this plan does on the node.
     #[serde(default, skip_serializing_if = "Part::is_raise")]
@@ -140,8 +139,8 @@ impl Stop {
         }
     }
 
-    /// Lists the nodes that the stop's plan adds to the cluster, the nodes that it drains but does
-    /// not remove, and the nodes that it removes. `None` if the plan upgrades nodes in place.
+    /// Returns three lists of nodes for this stop: added to the cluster, only drained, and removed
+    /// from the cluster. `None` if the plan upgrades nodes in place.
     pub fn membership(&self) -> Option<Membership> {
         Membership::of_parts(self.nodes.iter().map(|node| (&node.name, node.part)))
     }
@@ -151,9 +150,8 @@ impl Stop {
         self.nodes.iter().any(|node| node.part == Part::UpgradeEtcd)
     }
 
-    /// Describes how a new plan differs from the plan that was made in advance for this stop.
-    /// `None` if the two plans are the same, apart from nodes in `gone`, which have left the
-    /// cluster.
+    /// Describes how a new plan for this stop differs from the original plan. `None` if they are
+    /// the same. The nodes in `gone` have left the cluster and are ignored.
     pub fn difference(&self, now: &Plan, gone: &BTreeSet<NodeName>) -> Option<String> {
         if self.hash == now.hash || self.is_but_for(gone, now) {
             return None;

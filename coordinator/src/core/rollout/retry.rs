@@ -8,8 +8,7 @@ use super::reversal::is_replaced;
 use super::{NodeState, Rollout, TransitionError};
 
 impl Rollout {
-    /// Lets the rollout continue with a node that failed, was rolled back, or has returned to the
-    /// cluster.
+    /// Retries a node that failed, was rolled back, or has returned to the cluster.
     pub(super) fn retry(&mut self, node: &NodeName) -> Result<(), TransitionError> {
         self.refuse_final()?;
         let (planned, state) = self.node(node).ok_or_else(|| self.unknown(node))?;
@@ -24,9 +23,8 @@ impl Rollout {
             {
                 NodeState::ToRollBack { lease: *lease, progress: *progress.max(earlier) }
             }
-            // If the node's lease failed, the retry skips the preparation. A preparation needs the
-            // API server for its downloads, and this node's failure may have made the API server
-            // unavailable.
+            // The retry does not prepare the failed node again. Preparation needs the API server
+            // for downloads, and the node's failure may have made the API server unavailable.
             NodeState::Failed { lease, progress, earlier, .. } => {
                 NodeState::ToRetry { lease: *lease, progress: *progress.max(earlier) }
             }

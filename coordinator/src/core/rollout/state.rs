@@ -31,15 +31,15 @@ pub struct Rollout {
     pub started_by: String,
     /// The time at which the rollout ended, in milliseconds since the Unix epoch.
     pub ended_at_ms: Option<u64>,
-    /// If a node's failure caused an automatic rollback: the node's name and its error message.
-    /// Otherwise `None`.
+    /// The name and error message of the node whose failure caused an automatic rollback. `None` if
+    /// there was no automatic rollback.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answered: Option<String>,
     /// The rollout's position in its path: the current stop and the later stops.
     #[serde(rename = "leg", default)]
     pub path: PathProgress,
-    /// The pool after which the rollout is paused, as the plan requires. An operator must resume
-    /// the rollout. `None` if there is no such pause.
+    /// The pool that caused a planned pause: the plan pauses the rollout after this pool, until an
+    /// operator resumes it. `None` if there is no such pause.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused_after: Option<String>,
     /// The windows, alerts and hooks that decide when the upgrade of a node may start.
@@ -106,9 +106,9 @@ pub enum NodeState {
         earlier: Progress,
         /// The purpose of the lease.
         purpose: Purpose,
-        /// Describes the files that kubeadm will overwrite. The description dates from the start of
-        /// the lease. Someone may edit the files afterwards. If such an edit would be lost, the
-        /// agent refuses the upgrade. An empty map disables this check.
+        /// The files that kubeadm will overwrite, as they were at the start of the lease. If the
+        /// upgrade would lose a later edit to these files, the agent refuses the upgrade. An empty
+        /// map disables this check.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         files_before: RewrittenFiles,
     },
@@ -278,8 +278,8 @@ impl NodeState {
         )
     }
 
-    /// How far the node has got: the index of the furthest planned step that has started. `None` if
-    /// this is unknown. For an upgraded node, returns the index of the last step.
+    /// Returns the index of the furthest step that the node has started, or `None` if this is
+    /// unknown. For an upgraded node, this is the last step.
     pub(super) fn reached(&self, planned: &PlannedNode) -> Option<usize> {
         let furthest = match self {
             Self::Raised { .. } => return planned.steps.len().checked_sub(1),

@@ -200,7 +200,7 @@ fn failed_under(policy: OnFailure, step: &str) -> Rollout {
 }
 
 #[test]
-fn rollout_halts_after_an_automatic_single_node_rollback() {
+fn rollout_halts_after_one_node_is_rolled_back_automatically() {
     let failed = failed_under(OnFailure::RollBackNode, "drain");
     assert_eq!(failed.phase(), Phase::RollingBack);
     assert_eq!(orders(&failed), [grant("n1", Purpose::RollBack)]);
@@ -452,7 +452,7 @@ fn on_the_way(nodes: usize) -> Rollout {
     ready(nodes).on(PathProgress::first(&[plan(nodes)]))
 }
 
-/// A rollout to the first of two stops, in which every node is already upgraded.
+/// A rollout that has upgraded every node to the first of two stops.
 fn at_the_stop() -> Rollout {
     let raised = after(&on_the_way(1), &[granted("n0", 1), ended("n0", 1, None)]);
     assert_eq!((raised.phase(), raised.ended_at_ms), (Phase::BetweenStops, None));

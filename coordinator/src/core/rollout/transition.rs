@@ -122,8 +122,8 @@ impl Rollout {
                 next.note_end(*at_ms);
             }
             Event::Edited { conduct } => {
-                // After a rollout has ended, edits are refused. The exception is a rollout with a
-                // hook that is still due: an operator may then change the hooks.
+                // A rollout that has ended cannot be edited, unless one of its hooks is still due.
+                // In that case, an operator may change the hooks.
                 if self.hook_after().is_none() {
                     next.refuse_final()?;
                 }
@@ -200,8 +200,8 @@ impl Rollout {
         Ok(())
     }
 
-    /// Pauses the rollout if this node was the last node of its pool and the plan has a pause after
-    /// this pool. Call this when nothing is left to do on the node.
+    /// Call this when all work on the node is done. Pauses the rollout if the node is the last of
+    /// its pool and the plan asks for a pause after that pool.
     pub(super) fn pause_after_the_pool_of(&mut self, node: &NodeName) {
         if self.intent == Intent::Run && self.phase() != Phase::RollingBack {
             self.paused_after = self.to_pause_after(node);

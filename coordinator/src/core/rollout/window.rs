@@ -86,8 +86,8 @@ pub struct Opening {
 pub struct Shut {
     /// How long the upgrade of the next node is expected to take.
     pub takes: SignedDuration,
-    /// The current maintenance window, which closes too early for the next node's upgrade. `None`
-    /// if no window is open, or if the field `next` is `None`.
+    /// The maintenance window that is open now but closes too early for the next node's upgrade.
+    /// `None` if no window is open, or if no upcoming window is long enough.
     pub ending: Option<Opening>,
     /// The next maintenance window with enough time for the next node's upgrade. `None` if no
     /// window is long enough.
@@ -215,7 +215,7 @@ impl Window {
 }
 
 impl Opening {
-    /// The earliest time, `now` or later, at which the upgrade of a node can start and still end in
+    /// The earliest time from `now` on at which a node's upgrade can start and still finish within
     /// this period. `takes` is the duration of the upgrade.
     fn begins(&self, now: Timestamp, takes: SignedDuration) -> Option<Timestamp> {
         let from = self.opens.max(now);

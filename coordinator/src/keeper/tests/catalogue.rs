@@ -108,8 +108,8 @@ fn fetched_catalogue_is_used_only_if_its_checksum_matches() {
     assert_eq!(coordinator.plan().first.to_version.to_string(), "v1.31.2");
 }
 
-/// If the catalogue marks a version as bad, the coordinator refuses both an existing plan and a new
-/// plan for this version.
+/// The coordinator refuses every plan for a version that the catalogue marks as bad. This includes
+/// plans that already exist.
 #[test]
 fn plan_cannot_be_applied_after_the_catalogue_marks_its_version_as_bad() {
     let coordinator = Coordinator::new().keeping_a_catalogue(BOTH);

@@ -8,8 +8,7 @@ use crate::core::approval::Terms;
 
 const NOON: &str = "2026-11-28T12:00:00Z";
 
-/// Enrols a machine. Returns a request for a new certificate. The machine's agent can send this
-/// request after its first certificate has expired.
+/// Enrols a machine, and returns a request that its agent can use to renew an expired certificate.
 fn enrol_machine(coordinator: &Coordinator, node: &str) -> v1::EnrollRequest {
     let (token, key) = (coordinator.token(node), request());
     let certified = coordinator.keeper.enroll(&enrolment(&token.id, &token.secret, node, &key.csr_der));
@@ -57,7 +56,7 @@ fn certificate_issued_right_after_a_revocation_becomes_valid_one_second_later() 
 }
 
 #[test]
-fn tokens_created_by_a_revoked_operator_are_listed_if_they_still_give_access() {
+fn revoking_an_operator_reports_their_tokens_that_still_give_access() {
     let coordinator = Coordinator::with_clock(&Watch::at(NOON));
     let token = |name: &str, creator| {
         let user = Subject::requested(v1::Subject::Operator, name).unwrap();

@@ -29,7 +29,7 @@ impl Store for Slow {
 
 // Invariant: ACCESS-2
 #[test]
-fn slow_write_to_the_store_does_not_block_the_check_of_client_certificates() {
+fn slow_store_does_not_block_the_check_of_client_certificates() {
     let folder = tempfile::tempdir().unwrap();
     let authority = Authority::open(&folder.path().join("ca"), &SystemClock).unwrap();
     let (begins, begun) = channel();

@@ -126,8 +126,8 @@ pub(super) fn alert(name: &str) -> Alert {
     Alert { labels: [("alertname".to_owned(), name.to_owned())].into() }
 }
 
-/// Prepares a rollout. The coordinator must ask Prometheus for alerts, and gives the first lease
-/// only after the answer.
+/// Prepares a rollout on a coordinator that checks alerts. The first lease is granted only after
+/// Prometheus has answered.
 pub(super) fn alarmed(conduct: &Conduct, policy: &Policy) -> (Coordinator, Vec<Agent>) {
     let coordinator = Coordinator::with_clock(&Watch::at("2026-11-28T12:00:00Z"));
     prepared_with(coordinator.with(Keeper::asking_for_alerts), policy, conduct)

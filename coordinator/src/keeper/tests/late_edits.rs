@@ -51,7 +51,7 @@ fn operator_can_allow_an_upgrade_to_overwrite_a_changed_setting() {
 // Invariant: HOLD-7
 /// The node keeps waiting even after a restart of the coordinator.
 #[test]
-fn node_waits_while_its_upgrade_would_overwrite_a_new_manual_setting() {
+fn node_waits_as_long_as_an_upgrade_would_overwrite_a_recent_manual_edit() {
     let (coordinator, mut agents) = reporting();
     report_file(&coordinator, &agents, &["maxPods=250"]);
     assert_eq!(agents[0].grants(), []);
@@ -65,10 +65,10 @@ fn node_waits_while_its_upgrade_would_overwrite_a_new_manual_setting() {
 }
 
 // Invariant: HOLD-7
-/// A worker gets its lease only after it has sent a new report on the files that kubeadm
-/// overwrites.
+/// A worker gets its lease only after it has reported the current state of its kubeadm-managed
+/// files.
 #[test]
-fn lease_waits_until_the_worker_reports_which_files_kubeadm_would_overwrite() {
+fn worker_gets_no_lease_before_it_reports_the_files_that_kubeadm_would_overwrite() {
     let (coordinator, mut agents) = reporting();
     for token in 1..=3 {
         report_file(&coordinator, &agents, &[]);

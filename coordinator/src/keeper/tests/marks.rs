@@ -4,9 +4,8 @@
 use super::*;
 
 impl Agent {
-    /// Returns the `MarkNodes` orders that the agent has received since the last call of this
-    /// function. Such an order tells the agent which nodes must have the taint that marks them as
-    /// not upgraded yet.
+    /// Returns the `MarkNodes` orders that the agent has received since the last call. Each order
+    /// lists the nodes that must be tainted as not yet upgraded.
     fn marks(&mut self) -> Vec<v1::MarkNodes> {
         let mark = |told| if let Told::MarkNodes(mark) = told { Some(mark) } else { None };
         self.received().into_iter().filter_map(mark).collect()

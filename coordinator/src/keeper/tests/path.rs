@@ -173,8 +173,8 @@ impl Journey {
     }
 }
 
-/// Enough periodic checks to exceed the keeper's time limit for starting the next stop. Time passes
-/// during the checks, because the test's clock advances by one second whenever it is read.
+/// After this many periodic checks, the keeper's time limit for starting the next stop has expired.
+/// Time passes because the test's clock advances by one second whenever it is read.
 pub(super) const TOO_LONG: usize = 400;
 
 #[test]
@@ -193,7 +193,7 @@ fn one_apply_command_upgrades_every_node_at_each_stop_of_a_path() {
 
 // Invariant: PATH-1
 #[test]
-fn path_continues_to_the_next_stop_after_every_node_has_sent_new_facts() {
+fn upgrade_continues_to_the_next_version_only_after_every_node_has_sent_new_facts() {
     let mut journey = Journey::waiting();
     assert_eq!(journey.phase(), (1, v1::RolloutPhase::BetweenStops));
     assert_has(&journey.coordinator.reason(), &["the upgrade to v1.31.2 has not started: cp2 has not sent"]);

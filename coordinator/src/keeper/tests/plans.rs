@@ -16,7 +16,7 @@ fn file() -> Followed {
 }
 
 impl Coordinator {
-    /// Starts the rollout for a document with this hash.
+    /// Applies a document and starts its rollout. `hash` is the document's hash.
     fn apply_document(&self, followed: &Followed, hash: String) -> Result<()> {
         self.keeper.apply_document(&self.plan(), &Conduct::default(), None, followed, hash)
     }

@@ -14,8 +14,8 @@ use super::status::{News, time};
 /// (<https://github.com/kubernetes/kubernetes/blob/v1.30.0/pkg/apis/core/validation/events.go>).
 pub(super) const NAMESPACE: &str = "default";
 
-/// The object's name is cut to this many characters in an event's name. The event's name also
-/// contains a timestamp, and is limited to 253 characters.
+/// An event's name consists of the object's name and a timestamp, and may have at most 253
+/// characters. To fit, the object's name is cut to this many characters.
 const LONGEST_NAME: usize = 200;
 
 /// The maximum length of an event's message in characters. Newer API servers refuse messages that

@@ -71,10 +71,11 @@ pub struct ResourceFollower {
     /// For each object's uid: the status that the coordinator last wrote, and the time of that
     /// write.
     written: BTreeMap<String, (Status, Instant)>,
-    /// The time until which the API server wants no more requests. `None` if it has not asked for a
-    /// pause.
+    /// The API server has asked the coordinator to send no requests until this time. `None` if it
+    /// has not asked for a pause.
     left_alone_until: Option<Instant>,
-    /// For each object's uid: the last failed attempt to start the object's upgrade.
+    /// The last failed attempt to start the upgrade of each `UpgradePlan` object. The key is the
+    /// object's uid.
     attempts: BTreeMap<String, Attempts>,
     /// The messages that the last check of the `UpgradePlan` objects produced for operators.
     said: Vec<String>,
@@ -287,7 +288,7 @@ impl ResourceFollower {
         None
     }
 
-    /// If the API server's error asks for a pause in requests, remembers when this pause ends.
+    /// Records when requests may resume, if the error has a `Retry-After` delay.
     fn leave_alone(&mut self, error: &ApiError) {
         self.left_alone_until = error.retry_after().map(|wanted| Instant::now() + wanted);
     }

@@ -108,9 +108,9 @@ async fn timeout_kills_a_hook_and_its_child_processes() {
     assert_fails(failed, &["did not end within 1 s and was killed; its last output: begun"]);
 }
 
-/// The hook's output is reported although the background process keeps the output stream open.
+/// The hook's background process keeps the output stream open. The output must still be reported.
 #[tokio::test]
-async fn result_of_a_hook_is_reported_even_if_its_background_process_keeps_running() {
+async fn hook_result_is_reported_even_if_the_hook_leaves_a_process_running() {
     let folder = tempfile::tempdir().unwrap();
     let hooks = program(folder.path(), "echo why; sleep 600 & echo $! > $0.left; exit 7");
     let failed = hooks.call(&before_w1(by_name())).await;

@@ -80,7 +80,7 @@ impl Forged {
         broken.into_iter().map(|violation| violation.law).collect()
     }
 
-    /// Sets the state of one node, and returns the invariants that this breaks.
+    /// Sets the state of one node. Returns the invariants that the change violates.
     fn then(&mut self, node: usize, state: NodeState) -> Vec<Law> {
         self.commit(vec![(node, state)], None)
     }
@@ -153,7 +153,7 @@ fn simulation_reports_a_violation_if_a_lease_is_granted_during_the_soak_time() {
 }
 
 #[test]
-fn lease_granted_during_the_pause_between_pools_is_reported_as_a_violation() {
+fn simulation_reports_a_violation_if_a_lease_is_granted_during_the_pause_between_pools() {
     let mut pause = bounds();
     pause.pools[0].pause_after = true;
     let mut forged = Forged::under(pause);
@@ -168,7 +168,7 @@ fn lease_granted_during_the_pause_between_pools_is_reported_as_a_violation() {
 }
 
 #[test]
-fn ledger_reports_a_lease_granted_after_too_many_failures() {
+fn granting_a_lease_after_too_many_failures_is_reported_as_a_violation() {
     let mut forged = Forged::under(bounds());
     assert_eq!(forged.then(3, failed()), []);
     assert_eq!(forged.would(1, leased(2)), [Law::FailuresBorne], "the budget allows no failure");

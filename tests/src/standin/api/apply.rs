@@ -13,8 +13,8 @@ pub const CONTENT_TYPE: &str = "application/apply-patch+yaml";
 /// The namespaces that exist even if the stand-in cluster has no Namespace objects for them.
 const NAMESPACES: [&str; 2] = ["default", "kube-system"];
 
-/// Answers a discovery request with the resources of an API version; `None` if the path names no
-/// served version.
+/// Answers a discovery request: lists the resources of the API version in `path`. Returns `None` if
+/// that version is not served.
 pub fn discovery(path: &str) -> Option<Value> {
     let resources: Vec<Value> = SERVED
         .into_iter()

@@ -89,10 +89,13 @@ fn own_pod(
     Ok((key, pod))
 }
 
-/// Checks whether the disruption budgets allow the eviction of a pod. A pending pod can always be
-/// evicted. For other pods, the number of budgets that select the pod matters. With several
-/// budgets, the eviction is refused. With one budget, the pod can be evicted if the pod is not
-/// ready or if the budget allows the eviction.
+/// Checks whether the disruption budgets allow the eviction of a pod. The first matching rule
+/// decides:
+///
+/// - A pending pod can be evicted.
+/// - A pod with several budgets cannot be evicted.
+/// - An unready pod can be evicted.
+/// - A ready pod can be evicted unless its budget forbids it.
 fn within_budget(objects: &Objects, namespace: &str, pod: &Value) -> Result<(), Failure> {
     if text(pod, "/status/phase") == Some("Pending") {
         return Ok(());

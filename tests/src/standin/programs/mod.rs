@@ -57,7 +57,7 @@ impl Call {
         self.arguments.iter().any(|argument| options.contains(&argument.as_str()))
     }
 
-    /// The value of an option, as `--name=value` or `--name value`.
+    /// Returns the value of an option. Accepts both `--name=value` and `--name value`.
     fn value(&self, options: &[&str]) -> Option<&str> {
         let mut arguments = self.arguments.iter();
         while let Some(argument) = arguments.next() {
@@ -175,8 +175,8 @@ fn run(program: Utf8PathBuf, arguments: Vec<String>) -> Result<()> {
 
 /// Replaces this process with another program (`exec`). The program is killed when its parent dies.
 ///
-/// This function also blocks `SIGXFSZ`. Some tests limit the file size to make a write fail. Unless
-/// it is blocked, the signal kills the program when a file reaches that limit.
+/// Some tests limit the file size to make a write fail. At that limit, `SIGXFSZ` would kill the
+/// program, so this function blocks the signal.
 fn become_program(argv: &[String]) -> Result<()> {
     _ = SigSet::from(Signal::SIGXFSZ).thread_block();
     _ = nix::sys::prctl::set_pdeathsig(Signal::SIGKILL);

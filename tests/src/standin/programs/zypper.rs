@@ -51,7 +51,7 @@ fn place(call: &Call, option: &str, usual: &str) -> Utf8PathBuf {
     call.value(&[option]).map_or_else(|| call.node.at(usual), Utf8PathBuf::from)
 }
 
-/// The Kubernetes minor versions for which zypper's repository files define a repository.
+/// The Kubernetes minor versions that have a repository in zypper's configuration.
 fn minors(call: &Call) -> Result<Vec<u16>> {
     let lines = repositories::lines(&place(call, "--reposd-dir", "/etc/zypp/repos.d"))?;
     Ok(repositories::minors(&lines))

@@ -105,7 +105,7 @@ async fn attacker_cannot_replay_a_signed_plan_or_start_an_unsigned_rollback() {
 
 // Invariant: SIGN-3
 #[tokio::test]
-async fn agent_crash_does_not_allow_an_unsigned_rollback_of_a_completed_lease() {
+async fn rollback_of_a_completed_lease_needs_a_signature_even_after_an_agent_crash() {
     let (mut fleet, mut impostor, ca) = taken(1).await;
     let lease = signed(&share(&ca, "w1", vec![drain()]), ALICE);
     let mut w1 = impostor.victim("w1").await.unwrap();

@@ -84,7 +84,7 @@ async fn upgrade_continues_after_a_node_was_off_for_days() {
 }
 
 #[tokio::test]
-async fn revoked_join_token_does_not_prevent_the_renewal_of_an_expired_certificate() {
+async fn expired_certificate_is_renewed_even_if_the_join_token_is_revoked() {
     let mut fleet = Fleet::start(&Shape::new(1, 1)).await.unwrap();
     let token = fleet.token(&["--node", "w1"]).await.unwrap();
     run(&fleet, &["token", "revoke", token.split('.').nth(1).unwrap()]).await;
@@ -144,7 +144,7 @@ async fn coordinator_ca_can_be_rotated_during_an_upgrade() {
 
 // Invariant: ACCESS-11
 #[tokio::test]
-async fn agents_can_reconnect_if_a_restored_backup_has_the_previous_ca() {
+async fn agents_reconnect_after_a_backup_with_the_old_ca_is_restored() {
     let mut fleet = Fleet::start(&Shape::new(1, 1)).await.unwrap();
     let (state, saved) = (format!("--state-dir={}", fleet.coordinator_state()), fleet.folder().join("saved"));
     run(&fleet, &["backup", "--output", saved.as_str(), &state]).await;

@@ -54,8 +54,8 @@ fn identity_in(folder: &Utf8Path) -> Identity {
     Identity { key_pem: read("key.pem"), certificate_pem: read("cert.pem"), ca_pem: read("ca.pem") }
 }
 
-/// Returns a gRPC channel to the coordinator that authenticates with `identity`. The channel
-/// connects at the first request.
+/// Returns a gRPC channel to the coordinator. The channel authenticates with `identity`, and
+/// connects on the first request.
 fn channel(fleet: &Fleet, identity: &Identity) -> Channel {
     identity.endpoint(&fleet.url().parse().unwrap()).unwrap().connect_lazy()
 }

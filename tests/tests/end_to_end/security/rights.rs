@@ -134,7 +134,7 @@ async fn revoked_operator_cannot_log_in_with_a_token_that_they_created() {
 }
 
 #[tokio::test]
-async fn revoking_an_operator_also_revokes_the_tokens_that_they_create_concurrently() {
+async fn tokens_created_during_an_operators_revocation_are_also_revoked() {
     let fleet = fleet(0).await;
     let mut dan = Operator::connect(&log_in(&fleet, &["--operator", "dan"]).await).await.unwrap();
     let used = fs::read_to_string(fleet.folder().join("dan")).unwrap();

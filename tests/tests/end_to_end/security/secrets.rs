@@ -41,7 +41,7 @@ async fn encrypted_backup_of_the_coordinator_opens_only_with_its_key() {
 
 // Invariant: HOST-8
 #[tokio::test]
-async fn data_that_a_node_saves_for_a_redeploy_is_encrypted() {
+async fn node_encrypts_the_data_that_it_saves_before_its_os_is_replaced() {
     let terms = Terms { redeploy: true, export_key: true, signatures: 1, ..Terms::default() };
     let mut fleet = Fleet::start_on(&Shape::new(1, 1), terms).await.unwrap();
     for node in fleet.nodes() {

@@ -70,7 +70,7 @@ async fn rollout_waits_until_both_required_operators_have_signed() {
 
 // Invariant: SIGN-3
 #[tokio::test]
-async fn rollback_of_upgraded_nodes_waits_until_an_operator_signs_the_rollback() {
+async fn manual_cluster_rollback_waits_for_the_signature_of_an_operator() {
     let fleet = fleet(1).await;
     let package = kubeadm_package(&fleet, "cp1");
     fleet.cluster.add_unmanaged_pod("debug", "w2");

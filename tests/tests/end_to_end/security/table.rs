@@ -34,8 +34,8 @@ enum Goal {
 #[derive(Debug, Clone, Copy)]
 enum Taken {
     Nothing,
-    /// The identity of a user who has logged in with a token. The values are the options of
-    /// `liftlock token create` for this token.
+    /// The identity of a user who has logged in with a token. The values are the options that were
+    /// passed to `liftlock token create`.
     User(&'static [&'static str]),
     /// The identity of the agent on w2.
     Worker,
@@ -131,8 +131,8 @@ async fn check(row: &str, signatures: usize, taken: Taken, goal: Goal, refusal: 
     }
 }
 
-/// Tries to reach `goal` as an attacker who controls `taken`. If the attack is refused, the error
-/// is the reason for the refusal.
+/// Runs an attack. `taken` is what the attacker controls, and `goal` is what the attacker tries to
+/// do. If the attack is refused, the error says why.
 async fn attack(fleet: &mut Fleet, taken: Taken, goal: Goal) -> Result<(), String> {
     let (node, ca) = (if goal == Goal::Join { "cp1" } else { "w1" }, cluster_ca(fleet).await);
     let (state, keys) = match taken {

@@ -1,4 +1,4 @@
-//! Predicts how much room for pods a machine has after it has joined.
+//! Predicts how much room for pods a new machine will have once it joins the cluster.
 
 use std::collections::BTreeSet;
 

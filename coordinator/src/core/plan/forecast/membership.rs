@@ -17,7 +17,7 @@ use crate::core::plan::blocked;
 use crate::core::plan::membership::{Membership, ended_by};
 use crate::core::plan::path::Path;
 
-/// Of the machines that join the cluster during `path`, returns those with unknown resources.
+/// Returns the machines that join the cluster during `path` and whose capacity is unknown.
 pub(super) fn unmeasured(path: &Path, workloads: &Workloads) -> Vec<NodeName> {
     let joins = path.plans().filter_map(Membership::of).flat_map(|membership| membership.joins);
     let unknown: BTreeSet<NodeName> = joins.filter(|name| !workloads.machines.contains_key(name)).collect();

@@ -277,7 +277,7 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    /// Maps each workload that owns one of `pods` to the workload's total number of ready pods.
+    /// For each workload that owns a pod in `pods`, returns the total number of its ready pods.
     fn ready_before(&self, pods: &[usize]) -> BTreeMap<&'a str, u32> {
         let of_these = |id: &usize| {
             let workload = self.group(*id)?.workload.as_str();
@@ -357,8 +357,9 @@ impl<'a> Simulation<'a> {
         let suits = self.sites.iter_mut().filter(|(node, site)| {
             site.may_take(node, group) && site.keeps_apart(group) && site.has_room(group)
         });
-        // Choose like the default scheduler: prefer the nodes with the fewest pods of this
-        // workload, and among them the emptiest one.
+        // Like the default scheduler, prefer the nodes that are not `avoided`. Among them, choose
+        // the node with the fewest pods of this workload. On a tie, choose the node with the most
+        // free memory.
         let best =
             suits.min_by_key(|(_, site)| (site.avoided, site.of_workload(group), Reverse(site.memory_bytes)));
         let Some((node, site)) = best else {

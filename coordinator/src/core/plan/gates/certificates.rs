@@ -41,7 +41,8 @@ pub(super) static EXPIRING: Gate = Gate {
 impl super::Situation<'_> {
     /// Returns a finding for each problem that agents reported for the gate `rule`. An operator
     /// must fix these problems before any upgrade. If an agent could not run its checks, its node
-    /// gets the finding "it is unknown {what} …".
+    /// gets a finding that the result is unknown. `what` says what is unknown, such as "whether
+    /// certificates have expired".
     pub(super) fn obstacles(&self, rule: &str, what: &str) -> Vec<Finding> {
         let agents = self.nodes().filter_map(|node| Some((node.name, node.agent()?)));
         let found = agents.flat_map(|(name, agent)| match &agent.obstacles {

@@ -13,8 +13,8 @@ use liftlock_proto::version::KubernetesVersion;
 use super::{Consent, Finding, Gate, Look, When};
 use crate::core::plan::minors::{Requirement, minors};
 
-/// Refuses a kubelet that does not report a released version, because its version skew cannot be
-/// checked.
+/// Refuses an upgrade if a kubelet's version is not a Kubernetes release. The version skew of such
+/// a kubelet cannot be checked.
 pub(super) static UNKNOWN: Gate = Gate {
     name: "unknown-kubelet",
     about: "every kubelet reports a released version",
@@ -107,7 +107,7 @@ fn kubeadm_allows(target: KubernetesVersion) -> u16 {
     if target.minor >= 29 { 3 } else { 1 }
 }
 
-/// Whether this kubelet is too old for an upgrade of the control plane to the target.
+/// Whether this kubelet is too old for upgrading the control plane to the version `target`.
 pub(crate) fn is_too_old(kubelet: KubernetesVersion, target: KubernetesVersion) -> bool {
     target.minor.saturating_sub(kubelet.minor) > kubernetes_allows(kubelet).min(kubeadm_allows(target))
 }

@@ -126,8 +126,9 @@ fn cgroup_v1(situation: &Situation<'_>, policy: &Policy) -> Vec<Finding> {
     let found = situation.to_raise().filter_map(|node| {
         let kubelet = node.kubelet_minor();
         let enters = kubelet < first;
-        // During an upgrade, kubeadm checks the system requirements of the next minor version after
-        // the installed kubelet's. See `SystemVerificationCheck` in kubeadm's preflight/checks.go.
+        // During an upgrade, kubeadm checks the system requirements of the next minor version. If
+        // the installed kubelet is 1.N, kubeadm checks those of 1.(N+1). See
+        // `SystemVerificationCheck` in kubeadm's preflight/checks.go.
         let checked = !ignores && kubelet + 1 >= first;
         let findings = &node.agent().filter(|_| enters || checked)?.findings;
         node.check("whether cgroup v2 is in use", &findings.cgroup_v2, |v2| {

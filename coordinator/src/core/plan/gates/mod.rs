@@ -86,7 +86,7 @@ pub enum When {
 }
 
 impl When {
-    /// Whether the gate is checked before a lease that upgrades a node of this role.
+    /// Whether the gate is checked before the upgrade of each node with this role.
     fn is_before(self, role: Role) -> bool {
         match self {
             Self::Before => false,
@@ -181,9 +181,8 @@ impl Candidate<'_> {
     }
 }
 
-/// An error can prevent the check of several gates. This type maps each such error to the first
-/// gate that reported it in a refusal. The later gates refer to that gate instead of repeating the
-/// error.
+/// Maps each error to the first gate whose refusal reported it. If the same error affects later
+/// gates, they refer to that first gate instead of repeating the error.
 pub type Causes = BTreeMap<String, &'static str>;
 
 /// The possible results of a gate, the best first.

@@ -6,7 +6,7 @@
 use super::{Consent, Gate, Look, When};
 use crate::core::plan::refusal;
 
-/// Refuses every new plan until the active rollout has ended. The keeper checks this gate.
+/// Refuses every new plan while a rollout is active. The coordinator's `Keeper` checks this gate.
 pub(crate) static ROLLOUT_ACTIVE: Gate =
     of_plans("rollout-active", "no other rollout is changing the cluster");
 

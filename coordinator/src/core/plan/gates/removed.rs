@@ -174,8 +174,8 @@ pub(super) static ADMISSION_PLUGIN: Gate = Gate {
 };
 
 /// Refuses an upgrade if clients use API versions that the target version no longer serves. After
-/// the upgrade, these clients would get a 404. The API server records which deprecated API versions
-/// were requested. Its record starts anew at each restart.
+/// the upgrade, these clients would get a 404. The API server tracks requests for deprecated API
+/// versions, but forgets them when it restarts.
 pub(super) static API: Gate = Gate {
     name: "removed-api",
     about: "the target version serves every API version that clients request",
@@ -232,8 +232,8 @@ fn removed_in(situation: &Situation<'_>, what: Removed, name: &str) -> Option<u1
     minors().removal(from, situation.target.minor, what, name).map(|(minor, _)| minor)
 }
 
-/// The arguments that the control plane components will have after the upgrade. They come from
-/// kubeadm-config, and from manual edits of manifests if the upgrade keeps these edits.
+/// The arguments that the control plane components will have after the upgrade. They come from two
+/// sources: kubeadm-config, and the manual manifest edits that survive the upgrade.
 fn arguments(situation: &Situation<'_>, cluster: &ControlPlaneReport) -> Fact<Vec<ExtraArgument>> {
     let mut arguments = cluster.findings.extra_arguments.clone()?;
     let edits = situation.to_raise().filter_map(|node| node.agent()?.findings.edits.as_ref()?.as_ref().ok());

@@ -209,7 +209,7 @@ fn error_that_affects_several_gates_is_reported_once() {
 
 // Invariant: NODE-6
 #[test]
-fn unreadable_file_causes_a_single_refusal_that_cannot_be_overridden() {
+fn unreadable_file_is_reported_once_and_the_refusal_cannot_be_overridden() {
     const WHY: &str = "/var/lib/kubelet/config.yaml: it is UTF-16 text; save it as UTF-8";
     let mut report = cluster_at(30);
     let agent = report.agent_mut("w1");
@@ -221,8 +221,8 @@ fn unreadable_file_causes_a_single_refusal_that_cannot_be_overridden() {
     let mut verdict = |gate: &Gate| gate.verdict(&situation, &Policy::default(), &mut causes).0;
     assert_eq!(verdict(&manifests::UNREADABLE_FILE), Verdict::Refused);
     assert_eq!(verdict(&manifests::DRIFT), Verdict::Unknown);
-    // If w1 already runs the target version, the gate passes, because no upgrade overwrites the
-    // file.
+    // If w1 already runs the target version, no upgrade overwrites the unreadable file. So the gate
+    // passes.
     report.run(&["w1"], version(31));
     assert!(!rules(&refused(&report, &Policy::default())).contains(&"unreadable-file"));
 }
@@ -237,7 +237,7 @@ fn plan_is_refused_if_a_backup_would_not_fit_on_disk() {
 }
 
 #[test]
-fn only_the_first_affected_gate_shows_the_error_of_an_invalid_manifest() {
+fn invalid_manifest_is_explained_only_once_even_if_it_affects_several_gates() {
     let mut report = cluster_at(30);
     report.agent_mut("cp2").findings.api_server = Err("kube-apiserver.yaml is no pod".to_owned());
     let found = told(&report, &Policy::default());
@@ -257,7 +257,7 @@ fn nodes_that_cannot_install_the_target_version_are_listed_in_one_refusal() {
 }
 
 #[test]
-fn refusal_suggests_a_repository_if_the_target_version_is_unavailable() {
+fn error_for_an_unavailable_target_version_suggests_adding_a_repository() {
     let (mut report, mut target) = (cluster_at(30), version(31));
     target.patch = 9;
     let refusals = make_plan(&report, target, &Policy::default()).unwrap_err();
@@ -509,7 +509,7 @@ fn upgrade_is_refused_if_the_cluster_uses_a_setting_that_the_next_version_remove
 }
 
 #[test]
-fn planner_shows_the_allowed_values_when_it_refuses_an_api_server_flag() {
+fn error_for_an_invalid_api_server_flag_shows_the_allowed_values() {
     let mut report = cluster_at(19);
     set_arguments(
         &mut report,

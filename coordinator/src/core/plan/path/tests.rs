@@ -91,7 +91,7 @@ fn path_is_refused_if_an_intermediate_minor_is_unavailable() {
 }
 
 #[test]
-fn refusal_of_an_unknown_target_minor_is_listed_before_all_other_refusals() {
+fn unknown_target_minor_version_is_the_first_reason_given_for_refusing_a_plan() {
     let report = report(3, 2, minor(35, 7));
     for (target, words) in [
         (minor(99, 0), "v1.99 removes: this version of Liftlock supports versions up to v1.37; choose v1.37"),
@@ -111,7 +111,7 @@ fn refusal_of_an_unknown_target_minor_is_listed_before_all_other_refusals() {
 }
 
 #[test]
-fn refusal_for_a_later_stop_of_an_upgrade_path_names_that_stop() {
+fn refusal_says_which_stop_of_the_upgrade_path_has_the_problem() {
     let mut report = report(1, 3, minor(19, 7));
     report.agent_mut("w2").offered.retain(|version| *version != minor(21, 2));
     let against = refusals(&report, minor(21, 2));
@@ -203,7 +203,7 @@ fn message_says_how_the_new_plan_differs_from_the_applied_plan() {
 }
 
 #[test]
-fn later_stop_counts_as_unchanged_after_a_node_is_deleted() {
+fn deleting_a_node_does_not_invalidate_the_plan_of_a_later_stop() {
     let ahead = Stop::of(&path(&report(3, 3, minor(19, 7)), minor(20, 7)).first);
     let without_w3 = path(&report(3, 2, minor(19, 7)), minor(20, 7)).first;
     let gone = |node: &str| BTreeSet::from([name(node)]);
@@ -219,7 +219,7 @@ proptest! {
     /// A later stop is planned twice: in advance, and again right before it starts. Both plans must
     /// be equal.
     #[test]
-    fn planning_a_stop_again_later_gives_the_same_plan(
+    fn plan_for_a_stop_stays_the_same_when_it_is_recomputed(
         from in 19_u16..33, distance in 1_u16..4, workers in 2_u32..5,
     ) {
         let mut now = report(3, workers, minor(from, 2));
@@ -284,8 +284,8 @@ fn within_the_skew(kubelet: KubernetesVersion, server: KubernetesVersion) -> boo
     kubelet.minor <= server.minor && server.minor - kubelet.minor <= allowed
 }
 
-/// Whether kubeadm can upgrade the first control plane to `target` while the cluster has a kubelet
-/// of this version. kubeadm limits how many minor versions any kubelet can be behind the target.
+/// Whether kubeadm's version skew check allows this kubelet version. The check runs when kubeadm
+/// upgrades the first control plane to `target`.
 fn kubeadm_goes_along(kubelet: KubernetesVersion, target: KubernetesVersion) -> bool {
     target.minor - kubelet.minor <= if target.minor >= 29 { 3 } else { 1 }
 }
@@ -295,7 +295,7 @@ proptest! {
     /// A rollout can halt at any node. So the test goes through the plans in order, and checks the
     /// version skew after each node's upgrade.
     #[test]
-    fn path_never_violates_the_version_skew(
+    fn upgrade_path_never_violates_the_version_skew_policy(
         from in 19_u16..33, distance in 0_u16..6, behind in prop::collection::vec(0_u16..4, 2..5),
         skips in any::<bool>(), patch in prop::sample::select(vec![2_u16, 7]),
     ) {
@@ -421,10 +421,10 @@ fn plan_is_refused_if_a_skipped_version_removes_a_feature_gate_that_is_in_use() 
     assert!(told(&skipping()));
 }
 
-/// The cluster's etcd is too old for the target. [`make_path`] adds a stop that upgrades etcd, and
-/// so it succeeds. [`make_stop`] plans only the stop at the target, and so it refuses the upgrade.
+/// The cluster's etcd is too old for the target version. [`make_path`] succeeds, because it adds a
+/// stop that upgrades etcd. [`make_stop`] plans only the final stop, so it refuses the upgrade.
 #[test]
-fn upgrade_with_an_outdated_etcd_is_refused_unless_an_earlier_stop_upgrades_etcd() {
+fn upgrade_is_refused_if_etcd_is_too_old_and_is_not_upgraded_first() {
     let mut report = report(3, 2, minor(33, 7));
     report.run_etcd("3.5.12");
     assert!(make_path(&report, minor(34, 2), &Policy::default(), &OPEN).is_ok());

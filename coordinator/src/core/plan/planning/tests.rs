@@ -178,7 +178,7 @@ fn upgrade_with_an_old_kubeadm_is_refused_if_no_coredns_pod_is_ready() {
 }
 
 #[test]
-fn refusal_of_an_edited_manifest_shows_the_edited_lines() {
+fn plan_is_refused_and_shows_the_changed_lines_if_a_manifest_was_edited() {
     let mut report = report(3, 2);
     let lines = (0..9).map(|n| format!("-    - --edited={n}")).collect();
     let path = "/etc/kubernetes/manifests/kube-apiserver.yaml".to_owned();

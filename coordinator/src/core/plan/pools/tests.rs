@@ -166,7 +166,7 @@ fn number_of_canaries_may_exceed_the_number_of_workers() {
 }
 
 #[test]
-fn draining_all_workers_at_once_is_refused_unless_accepted() {
+fn plan_that_drains_all_workers_at_once_needs_the_accept_flag() {
     let report = cluster(3, 2, version(19));
     let why = refused(&report, &two_at_a_time(vec![]));
     for part in ["max-unavailable", "w1, w2", "at most 1", "--accept drain-only-node"] {

@@ -28,9 +28,9 @@ use crate::core::plan::sequence::{
     API_OUTAGE, DRAIN_ONLY_NODE, end_memberships, join, leave, prepare_to_join,
 };
 
-/// The name of a gate. This gate refuses the replacement of a node if the node's agent is
-/// disconnected, because the node may still run its pods. By accepting this gate, the operator
-/// confirms that the machine is permanently off.
+/// The name of the gate that refuses to replace a node whose agent is disconnected. Such a node may
+/// still run its pods. By accepting this gate, the operator confirms that the machine is
+/// permanently off.
 pub const NODE_IS_GONE: &str = "node-is-gone";
 
 /// The gates whose findings an operator can accept when a node is replaced.
@@ -161,7 +161,7 @@ pub(super) fn new_node(
     cannot_join_on_cgroup_v1(with, agent, version, policy).map(|why| Refusal::of("cgroup-v1", why))
 }
 
-/// Returns the refusal to replace the node `old`, whose agent is not connected.
+/// Explains why the node `old` cannot be replaced while its agent is not connected.
 fn silent(old: &NodeName, node: &NodeReport) -> Refusal {
     if node.object.as_ref().is_some_and(|object| object.ready) {
         return refusal!(
@@ -289,8 +289,8 @@ pub(super) fn actor<'a>(report: &'a ClusterReport, others_than: &[&NodeName]) ->
     stay.find(|(_, node)| node.agent.as_ref().is_some_and(can)).map(|(name, _)| name)
 }
 
-/// The reason why a prepared node must wait for its lease, in a plan that replaces nodes; `None` if
-/// it need not wait. The rollout continues as soon as the reason no longer exists.
+/// Why a prepared node must wait for its lease, or `None` if it need not wait. Used only for plans
+/// that replace nodes. The rollout continues as soon as the reason is gone.
 pub fn closed_before(
     report: &ClusterReport,
     plan: &Plan,
@@ -311,9 +311,9 @@ pub fn closed_before(
     if closed.is_some() {
         return closed;
     }
-    // An operator may have confirmed that a machine is off. But if its agent is connected, the
-    // machine is still running, so wait. Skip nodes that leave the cluster under their own lease.
-    // The steps of that lease prove that the node has left.
+    // Wait while the agent of a leaving machine is connected. That machine still runs, even if an
+    // operator has confirmed that it is off. Skip the nodes that get a lease in this plan, because
+    // their own steps check that they have left.
     let back = |old: &&NodeName| {
         plan.nodes.iter().all(|node| node.name != **old)
             && report.agent(old).is_some_and(|agent| agent.connected && !agent.not_joined)

@@ -98,7 +98,7 @@ fn disconnected_worker_does_not_delay_other_workers_of_its_pool() {
 }
 
 #[test]
-fn other_leases_continue_when_a_failure_halts_the_rollout() {
+fn halted_rollout_lets_running_node_upgrades_finish() {
     let both = after(
         &pooled(&["w1@w", "w2@w", "w3@w"], vec![pool("w", 2)], 0),
         &[granted("w1", 1), granted("w2", 2)],
@@ -163,7 +163,7 @@ fn soaking() -> Rollout {
 
 // Invariant: WORKER-1
 #[test]
-fn workers_wait_for_the_soak_time_of_the_canaries() {
+fn workers_wait_until_the_soak_time_of_the_canaries_has_passed() {
     let start = soaking();
     assert_eq!(due(&start), ["w1"]);
     let first = after(&start, &[granted("w1", 1)]);
@@ -229,7 +229,7 @@ fn node_whose_drain_was_blocked_is_rolled_back_even_if_the_rollout_is_paused() {
 
 // Invariant: CRASH-8
 #[test]
-fn node_with_an_unknown_lease_is_upgraded_before_nodes_in_other_zones() {
+fn node_found_holding_an_unrecorded_lease_is_upgraded_before_nodes_in_other_zones() {
     let start = pooled(&["w1@w/a", "w2@w/b"], vec![pool("w", 1)], 0);
     let found = after(&start, &[Event::LeaseFound { node: name("w2"), lease: lease(1) }]);
     assert_eq!(due(&found), ["w2"]);

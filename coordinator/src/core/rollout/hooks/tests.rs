@@ -11,7 +11,8 @@ fn named(name: &str) -> Hook {
     Hook { target: Target::Name(name.to_owned()), timeout_seconds: 60 }
 }
 
-/// One hook of each kind: before and after the plan, a pool and a node.
+/// One hook for each of the six points: before and after the plan, before and after a pool, and
+/// before and after a node.
 fn one_each() -> Hooks {
     Hooks {
         before_plan: vec![named("bp")],

@@ -19,7 +19,7 @@ fn joins() -> Vec<Step> {
     join(Role::Worker, version(31), &Policy::default())
 }
 
-/// n1 and n2 take the places of w1 and w2.
+/// A rollout that replaces the workers w1 and w2 with the new machines n1 and n2.
 fn surge() -> Rollout {
     let leaves = || leave(Role::Worker, &Policy::default());
     let ends = end_memberships(&["w1", "w2"].map(name), Role::Worker, true);

@@ -33,9 +33,9 @@ async fn each_state_change_of_an_upgrade_plan_object_creates_one_kubernetes_even
 }
 
 // Invariant: PLAN-5
-/// The coordinator neither reports the failure nor repeats the request.
+/// The coordinator does not report the failure, and does not try again to create the event.
 #[tokio::test]
-async fn failure_to_create_an_event_is_ignored() {
+async fn coordinator_ignores_a_failure_to_create_a_kubernetes_event() {
     let server = ApiServer::start(vec![autumn()]).await;
     server.state().faults.push_back(("POST", refusal("403 Forbidden", "", "events is forbidden")));
     let mut follower = follower(&server);

@@ -40,8 +40,8 @@ fn turn(joins: &[&str], leaves: &[&str], policy: &Policy) -> Plan {
     with_parts(&joining.chain(leaving).chain([end]).collect::<Vec<_>>(), policy)
 }
 
-/// An upgrade path in which the machines named in `joins` join the cluster and take over the pods
-/// of the workers named in `old`. Then the old workers leave.
+/// Returns a blue-green upgrade path. The machines in `joins` join the cluster, and the workers in
+/// `old` are drained. Then the old workers leave the cluster.
 fn blue_green(joins: &[&str], old: &[&str], policy: &Policy) -> Path {
     let snapshot = ("cp1", Role::ControlPlane, keep_a_snapshot());
     let joining = joins.iter().map(|name| (*name, Role::Worker, join(Role::Worker, TO, policy)));

@@ -80,7 +80,7 @@ fn error_for_an_unapproved_version_lists_the_nearest_approved_versions() {
 
 // Invariant: PATH-5
 #[test]
-fn accept_option_cannot_override_the_refusal_of_an_unapproved_version() {
+fn unapproved_version_is_refused_even_if_the_operator_accepts_the_gate() {
     let report = report(3, 2, minor(19, 2));
     for (rule, on_it) in [("known-bad", "v1.20.2 bad"), ("off-catalogue", "v1.20.7")] {
         let policy = accepting(&[rule]);

@@ -43,14 +43,14 @@ fn etcd_is_upgraded_on_every_control_plane_before_the_upgrade_to_kubernetes_1_34
 }
 
 #[test]
-fn path_has_no_etcd_stop_if_etcd_is_new_enough() {
+fn etcd_gets_no_separate_upgrade_if_it_is_new_enough() {
     assert_eq!(brought(&path(&with_etcd(minor(33, 7), "3.5.26"), minor(35, 2))), ["v1.34.7", "v1.35.2"]);
     assert_eq!(brought(&path(&with_etcd(minor(31, 7), "3.5.15"), minor(33, 2))), ["v1.32.7", "v1.33.2"]);
 }
 
 // Invariant: PATH-2
 #[test]
-fn path_upgrades_etcd_right_before_the_stop_that_needs_the_newer_etcd() {
+fn etcd_is_upgraded_just_before_the_stop_that_requires_a_newer_etcd() {
     let path = path(&with_etcd(minor(32, 7), "3.5.24"), minor(34, 2));
     assert_eq!(brought(&path), ["v1.33.7", "3.5.32", "v1.34.2"]);
     assert_eq!(path.onward[0].from_version, minor(33, 7));

@@ -81,7 +81,7 @@ fn new_node_joins_before_the_old_one_leaves() {
 
 // Invariant: REPLACE-1
 #[test]
-fn dead_etcd_member_is_removed_before_another_joins() {
+fn dead_etcd_member_is_removed_before_its_replacement_joins() {
     let mut report = report();
     dead(&mut report, "cp1");
     assert_eq!(rules(&report, &policy("cp1", &[])), [NODE_IS_GONE]);
@@ -103,7 +103,7 @@ fn node_object_of_a_dead_worker_is_deleted_after_its_replacement_has_joined() {
 /// A dead node's machine can be reinstalled and then join as the replacement for that node. The
 /// operator does not need to accept a gate for this.
 #[test]
-fn reinstalled_machine_can_replace_its_own_dead_node() {
+fn reinstalled_machine_can_rejoin_in_place_of_its_dead_node() {
     let mut report = report();
     dead(&mut report, "cp3");
     let agent = report.agent_mut("cp3");
@@ -149,7 +149,7 @@ fn replacement_is_refused_if_etcd_could_lose_its_quorum() {
 }
 
 #[test]
-fn refusal_of_a_node_replacement_names_the_gate_that_found_the_problem() {
+fn refusal_to_replace_a_node_names_the_closed_gate() {
     let breaks: [(&str, Change); 6] = [
         ("no-such-node", |report| drop(report.nodes.remove(&name("w1")))),
         ("node-not-ready", |report| report.object_mut("w2").ready = false),
@@ -203,7 +203,7 @@ fn control_plane_replaced() -> (Plan, ClusterReport) {
 
 // Invariant: REPLACE-1
 #[test]
-fn no_control_plane_joins_before_a_dead_etcd_member_is_removed() {
+fn control_plane_cannot_join_while_etcd_has_a_dead_member() {
     let (plan, mut report) = control_plane_replaced();
     assert_eq!(closed(&report, &plan, 0), None);
     report.report_mut().etcd_healthy_members = 2;
@@ -231,7 +231,7 @@ fn etcd_alarm_delays_the_replacement_of_a_control_plane() {
 
 // Invariant: REPLACE-1
 #[test]
-fn no_control_plane_leaves_while_another_api_server_is_not_ready() {
+fn control_plane_is_not_removed_until_all_other_api_servers_are_ready() {
     let (plan, mut report) = control_plane_replaced();
     let server = |report: &mut ClusterReport, node: &str, unready: &str| {
         unready.clone_into(&mut report.api_server_mut(node).unready);

@@ -132,7 +132,7 @@ fn blue_green_strategy_skips_the_snapshot_if_etcd_is_external() {
 }
 
 #[test]
-fn refusal_explains_an_unmet_requirement_of_surge_or_blue_green() {
+fn planner_explains_why_a_surge_or_blue_green_upgrade_is_impossible() {
     let mut without = report(&["n1"]);
     without.agent_mut("n1").offered.clear();
     let mut silent = report(&["n1"]);
@@ -164,7 +164,7 @@ proptest! {
     /// A new machine joins before each old worker leaves, and every old worker leaves the cluster
     /// exactly once.
     #[test]
-    fn surge_never_reduces_the_number_of_workers(
+    fn number_of_workers_never_drops_during_a_surge_upgrade(
         workers in 1_usize..12,
         machines in 1_usize..12,
         max_surge in 1_u32..12,
