@@ -6,9 +6,9 @@ use camino::{Utf8Path, Utf8PathBuf};
 use x509_parser::pem::Pem;
 use x509_parser::time::ASN1Time;
 
+use crate::control_plane_folders;
 use crate::host::{Host, HostResult};
 use crate::kubeconfig::{ClientCertificate, client_certificate};
-use crate::places;
 
 /// The CAs of a control plane. Each entry has a CA and the certificates that this CA signs. All
 /// names are file names without the extension.
@@ -39,7 +39,7 @@ pub struct Certificate {
 
 /// The certificates that kubeadm creates on this node, except the CA certificates.
 pub async fn leaves(host: &Host) -> HostResult<Vec<Certificate>> {
-    let folder = places::certificates(host.files.as_ref(), &host.layout).await?;
+    let folder = control_plane_folders::certificates(host.files.as_ref(), &host.layout).await?;
     let kubernetes = Utf8Path::new("/etc/kubernetes");
     // Recognize a control plane by this file and not by admin.conf, because operators copy
     // admin.conf to other machines and forget it there.
@@ -63,7 +63,7 @@ pub async fn leaves(host: &Host) -> HostResult<Vec<Certificate>> {
 
 /// The CAs on this node, and when they expire.
 pub async fn authorities(host: &Host) -> HostResult<Vec<(Utf8PathBuf, ASN1Time)>> {
-    let folder = places::certificates(host.files.as_ref(), &host.layout).await?;
+    let folder = control_plane_folders::certificates(host.files.as_ref(), &host.layout).await?;
     let mut found = Vec::new();
     for (authority, _) in AUTHORITIES {
         let path = folder.join(format!("{authority}.crt"));

@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 use x509_parser::pem::Pem;
 
 use crate::host::{Host, HostError, HostResult};
-use crate::{kubeconfig, places};
+use crate::{control_plane_folders, kubeconfig};
 
 /// Reads the cluster's CA from `ca.crt` in the folder `certificates`, and returns the CA's hashes.
 /// On a simulated node, `certificates` is resolved below the node's root folder.
@@ -27,7 +27,10 @@ pub async fn own(host: &Host) -> HostResult<Vec<String>> {
     // can find the CA only in the kubeconfig.
     match kubeconfig::authority(&kubelet).and_then(|pem| hashes(&pem).ok()) {
         Some(hashes) => Ok(hashes),
-        None => in_folder(host, &places::certificates(host.files.as_ref(), &host.layout).await?).await,
+        None => {
+            in_folder(host, &control_plane_folders::certificates(host.files.as_ref(), &host.layout).await?)
+                .await
+        }
     }
 }
 

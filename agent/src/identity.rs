@@ -344,7 +344,7 @@ mod tests {
 
     use super::*;
     use crate::disk::memory::MemoryDisk;
-    use crate::session::TlsLine;
+    use crate::session::TlsTransport;
 
     const HOUR: u64 = 3600;
 
@@ -458,14 +458,14 @@ mod tests {
         let (disk, store, _, enrolled) = stored();
         let path = Utf8Path::new("/etc/liftlock/join-token");
         let missing = store
-            .enroll(&TlsLine, &enrolled.coordinator, &enrolled.node, path)
+            .enroll(&TlsTransport, &enrolled.coordinator, &enrolled.node, path)
             .await
             .unwrap_err()
             .to_string();
         assert!(missing.contains("liftlock token create --node cp1"), "{missing}");
         disk.put(path, b"liftlock1.not-a-token");
         let wrong = store
-            .enroll(&TlsLine, &enrolled.coordinator, &enrolled.node, path)
+            .enroll(&TlsTransport, &enrolled.coordinator, &enrolled.node, path)
             .await
             .unwrap_err()
             .to_string();

@@ -32,7 +32,7 @@ use crate::etcd::etcdctl;
 use crate::host::idle::Idle;
 use crate::host::lease::Permit;
 use crate::host::{BootstrapToken, Host, HostError, HostResult, clean};
-use crate::{cluster_ca, kubeadm_config, places};
+use crate::{cluster_ca, control_plane_folders, kubeadm_config};
 
 /// How long a bootstrap token is valid. A join takes one or two minutes, or ten minutes on a slow
 /// machine.
@@ -218,7 +218,7 @@ pub async fn make(host: &Host, idle: &Idle, node: &NodeName, role: Role) -> Resu
     if let Some(why) = refusal(host, node, role).await? {
         return Err(NotInvited::Refused(why));
     }
-    let certificates = places::certificates(host.files.as_ref(), &host.layout).await?;
+    let certificates = control_plane_folders::certificates(host.files.as_ref(), &host.layout).await?;
     let (api_server, ca_cert_hashes) =
         (api_server(host).await?, cluster_ca::in_folder(host, &certificates).await?);
     let token = BootstrapToken::new()?;
@@ -231,7 +231,7 @@ pub async fn make(host: &Host, idle: &Idle, node: &NodeName, role: Role) -> Resu
     } else {
         None
     };
-    let certificates_dir = (certificates != places::CERTIFICATES).then_some(certificates);
+    let certificates_dir = (certificates != control_plane_folders::CERTIFICATES).then_some(certificates);
     Ok(Invitation { token, api_server, ca_cert_hashes, certificate_key, certificates_dir })
 }
 

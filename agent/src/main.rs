@@ -20,7 +20,7 @@ use liftlock_agent::network::half;
 use liftlock_agent::network::relay::Relay;
 use liftlock_agent::redeploy::import::Imported;
 use liftlock_agent::session::enrolling;
-use liftlock_agent::session::{Agent, Line, PINNED_CA, Threads, TlsLine, Workplace};
+use liftlock_agent::session::{Agent, PINNED_CA, Threads, TlsTransport, Transport, Workplace};
 use liftlock_agent::{cluster_ca, invitation, metrics, steps};
 use liftlock_proto::causes::causes;
 use liftlock_proto::enrollment::EnrollmentError;
@@ -113,7 +113,7 @@ impl Start {
         Ok(Self { config, disk, store, token_file })
     }
 
-    async fn enroll(&self, line: &dyn Line, clock: &dyn Clock) -> Result<Enrolled> {
+    async fn enroll(&self, transport: &dyn Transport, clock: &dyn Clock) -> Result<Enrolled> {
         // If the node has enrolled before, its stored identity contains the coordinator's address.
         let stored = || Some(self.store.load().ok()??.coordinator);
         let coordinator = self.config.coordinator().cloned().or_else(stored).ok_or_else(|| {
@@ -124,7 +124,7 @@ impl Start {
         })?;
         let node = self.config.node_name(self.disk.as_ref())?;
         let enrolled =
-            enrolling::enroll(line, &self.store, &coordinator, &node, &self.token_file, clock).await?;
+            enrolling::enroll(transport, &self.store, &coordinator, &node, &self.token_file, clock).await?;
         // Forget the stored CA of the machine's earlier cluster. After a new enrolment, the machine
         // may join a different cluster.
         let pinned = self.config.layout().state_dir.join(PINNED_CA);
@@ -142,7 +142,7 @@ impl Start {
 
     /// Returns the agent's identity, and enrols the node first if no identity is stored. If the
     /// stored certificate has expired and there is a join token, the node enrols again.
-    async fn identity(&self, line: &dyn Line, clock: &dyn Clock) -> Result<Enrolled> {
+    async fn identity(&self, transport: &dyn Transport, clock: &dyn Clock) -> Result<Enrolled> {
         let unreadable = || format!("cannot read {}", self.token_file);
         let token_is_there =
             || Ok::<_, anyhow::Error>(self.disk.read(&self.token_file).with_context(unreadable)?.is_some());
@@ -151,7 +151,7 @@ impl Start {
             // Enrolment may fail: the token file may still hold the token from the first enrolment,
             // and a token works only once. The agent then keeps its expired certificate. It needs
             // no token to ask the coordinator for a replacement.
-            Some(expired) => self.enroll(line, clock).await.unwrap_or_else(|error| {
+            Some(expired) => self.enroll(transport, clock).await.unwrap_or_else(|error| {
                 let error = format!("{error:#}");
                 tracing::warn!(
                     error,
@@ -160,7 +160,7 @@ impl Start {
                 );
                 expired
             }),
-            None => self.enroll(line, clock).await?,
+            None => self.enroll(transport, clock).await?,
         };
         if let Some(node) = self.config.node()
             && *node != enrolled.node
@@ -185,17 +185,17 @@ async fn run(relay: Option<Relay>, args: NodeArgs) -> Result<()> {
     let _alone = start.alone().await?;
     notify(NotifyState::Ready);
     let clock = host::real::RealClock;
-    let line: Arc<dyn Line> = if let Some(relay) = relay.clone() {
+    let transport: Arc<dyn Transport> = if let Some(relay) = relay.clone() {
         Arc::new(relay)
     } else {
         tracing::warn!(
             "this process was started without --network-socket, so it connects to the coordinator \
              directly, as root"
         );
-        Arc::new(TlsLine)
+        Arc::new(TlsTransport)
     };
     let enrolled = tokio::select! {
-        enrolled = start.identity(line.as_ref(), &clock) => enrolled?,
+        enrolled = start.identity(transport.as_ref(), &clock) => enrolled?,
         _ = stop.wait_for(|stop| *stop) => return Ok(()),
     };
     let config = start.config.host(enrolled.node.clone());
@@ -219,7 +219,7 @@ async fn run(relay: Option<Relay>, args: NodeArgs) -> Result<()> {
         steps: Arc::new(steps::runner),
         preparations: Arc::new(steps::preparation),
         tasks: Arc::new(Threads),
-        line,
+        transport,
         retention: start.config.retention(),
     };
     let (host, node) = (place.host.clone(), place.node.clone());
@@ -248,7 +248,7 @@ async fn network(listen: Option<Utf8PathBuf>) -> Result<()> {
 }
 
 async fn enroll(args: NodeArgs) -> Result<()> {
-    let enrolled = Start::new(args)?.enroll(&TlsLine, &host::real::RealClock).await?;
+    let enrolled = Start::new(args)?.enroll(&TlsTransport, &host::real::RealClock).await?;
     tracing::info!(node = %enrolled.node, coordinator = %enrolled.coordinator, "this node has enrolled");
     Ok(())
 }
@@ -296,7 +296,7 @@ async fn join(args: JoinArgs) -> Result<()> {
         stored.with_context(|| format!("cannot write {}", start.token_file))?;
     }
     let clock = host::real::RealClock;
-    let enrolled = match start.enroll(&TlsLine, &clock).await {
+    let enrolled = match start.enroll(&TlsTransport, &clock).await {
         Err(error) if was_used(&error) => start.earlier(&own, &clock).ok_or(error),
         enrolled => enrolled,
     };

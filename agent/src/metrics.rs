@@ -11,7 +11,7 @@ use crate::backup::inventory::Stored;
 use crate::host::Host;
 use crate::identity::IdentityStore;
 use crate::network::relay::Relay;
-use crate::session::Contact;
+use crate::session::ConnectionStatus;
 
 /// The sources of the agent's metrics.
 pub struct Source {
@@ -22,7 +22,7 @@ pub struct Source {
     /// The store from which the agent's certificate is read.
     pub store: IdentityStore,
     /// The connection to the coordinator.
-    pub contact: Arc<Contact>,
+    pub contact: Arc<ConnectionStatus>,
 }
 
 /// Serves the metrics at this address. If the agent has a network half, that half opens the port.

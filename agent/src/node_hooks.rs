@@ -10,9 +10,9 @@ use liftlock_proto::lists::list_setting;
 use liftlock_proto::v1::HookFacts;
 use serde::Deserialize;
 
+use crate::file_trust::distrust;
 use crate::host::clean;
 use crate::host::{Host, HostResult};
-use crate::trust::distrust;
 
 /// All hooks of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

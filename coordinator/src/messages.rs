@@ -11,7 +11,7 @@ use crate::core::plan::forecast::{Budget, Finding, Forecast, What};
 use crate::core::plan::gates::{Consent, Gate, Verdict, When};
 use crate::core::plan::membership::Membership;
 use crate::core::plan::refusal::Refusal;
-use crate::core::rollout::accepted::AcceptedOrders;
+use crate::core::rollout::accepted_orders::AcceptedOrders;
 use crate::core::rollout::duration::{Durations, RoleDuration};
 use crate::core::rollout::membership::under_lease;
 use crate::core::rollout::path_progress::Stop;

@@ -8,7 +8,7 @@ pub fn line(text: &str) -> Cow<'_, str> {
     but_for(text, &[])
 }
 
-/// Escapes the characters that control a terminal, as [`line`] does, but leaves the sequences in
+/// Escapes the characters that control a terminal, as [`line()`] does, but leaves the sequences in
 /// `kept` unchanged.
 pub fn but_for<'a>(text: &'a str, kept: &[&str]) -> Cow<'a, str> {
     if !text.contains(acts) {

@@ -4,7 +4,7 @@
 use liftlock_tests::simulation::run::run;
 use liftlock_tests::simulation::sabotage::Sabotage;
 use liftlock_tests::simulation::schedule::Schedule;
-use liftlock_tests::simulation::violation::Law;
+use liftlock_tests::simulation::violation::Invariant;
 use liftlock_tests::simulation::{authority, every_point, shortest, simulate};
 
 const JOBS: usize = 2;
@@ -75,30 +75,30 @@ fn same_seed_gives_the_same_simulation() {
 /// Deliberate bugs that the simulation must detect. Each entry has a bug, a list of invariants, and
 /// a number of simulated rollouts. Within that many rollouts, the bug must break one of the listed
 /// invariants.
-const FAULTY: [(Sabotage, &[Law], u64); 15] = [
+const FAULTY: [(Sabotage, &[Invariant], u64); 15] = [
     // Invariant: LEASE-2
-    (Sabotage::NoTokenCheck, &[Law::TokensRise, Law::StaleLease], 400),
+    (Sabotage::NoTokenCheck, &[Invariant::TokensRise, Invariant::StaleLease], 400),
     // Invariant: CRASH-2
-    (Sabotage::NoFsync, &[Law::IntentFirst], 10),
+    (Sabotage::NoFsync, &[Invariant::IntentFirst], 10),
     // Invariant: NODE-5
-    (Sabotage::MarksStay, &[Law::EndIsTrue], 10),
+    (Sabotage::MarksStay, &[Invariant::EndIsTrue], 10),
     // Invariant: LEASE-1
-    (Sabotage::TwoLeases, &[Law::OneLease, Law::StaleLease, Law::TokensRise], 20),
+    (Sabotage::TwoLeases, &[Invariant::OneLease, Invariant::StaleLease, Invariant::TokensRise], 20),
     // Invariant: DRAIN-2
-    (Sabotage::CordonStays, &[Law::PassedOver, Law::EndIsTrue], 100),
+    (Sabotage::CordonStays, &[Invariant::PassedOver, Invariant::EndIsTrue], 100),
     // Invariant: CRASH-1
-    (Sabotage::EndsAreLost, &[Law::Ends], 10),
+    (Sabotage::EndsAreLost, &[Invariant::Ends], 10),
     // Invariant: NODE-4
-    (Sabotage::UnconditionalUncordon, &[Law::Cordons], 50),
-    (Sabotage::PlansAreLost, &[Law::Applied], 10),
-    (Sabotage::HooksUnread, &[Law::HookFirst], 200),
-    (Sabotage::AlertsUnread, &[Law::AlertsHeard], 200),
-    (Sabotage::LongWindows, &[Law::InWindow], 400),
-    (Sabotage::EditsAreLost, &[Law::InWindow], 400),
-    (Sabotage::EditsAbort, &[Law::EditsConduct], 400),
-    (Sabotage::OldFirst, &[Law::NewBeforeOld], 200),
+    (Sabotage::UnconditionalUncordon, &[Invariant::Cordons], 50),
+    (Sabotage::PlansAreLost, &[Invariant::Applied], 10),
+    (Sabotage::HooksUnread, &[Invariant::HookFirst], 200),
+    (Sabotage::AlertsUnread, &[Invariant::AlertsHeard], 200),
+    (Sabotage::LongWindows, &[Invariant::InWindow], 400),
+    (Sabotage::EditsAreLost, &[Invariant::InWindow], 400),
+    (Sabotage::EditsAbort, &[Invariant::EditsConduct], 400),
+    (Sabotage::OldFirst, &[Invariant::NewBeforeOld], 200),
     // Invariant: NODE-1
-    (Sabotage::ManifestLeftMissing, &[Law::ManifestsBack, Law::AsksNobody], 400),
+    (Sabotage::ManifestLeftMissing, &[Invariant::ManifestsBack, Invariant::AsksNobody], 400),
 ];
 
 /// Each deliberate bug must make a simulated rollout fail. The same rollout must pass without the
@@ -106,13 +106,13 @@ const FAULTY: [(Sabotage, &[Law], u64); 15] = [
 #[test]
 fn simulation_detects_every_deliberately_injected_bug() {
     let authority = authority().unwrap();
-    for (sabotage, laws, schedules) in FAULTY {
+    for (sabotage, invariants, schedules) in FAULTY {
         let report = simulate(1, schedules, JOBS, Some(sabotage), &authority);
         let Some((schedule, violation)) = report.broken else {
             panic!("{sabotage:?} was not caught in {schedules} schedules");
         };
-        assert!(laws.contains(&violation.law), "{sabotage:?}: {violation}\nwith {schedule}");
-        let shortest = shortest(&schedule, violation.law, Some(sabotage), &authority);
+        assert!(invariants.contains(&violation.invariant), "{sabotage:?}: {violation}\nwith {schedule}");
+        let shortest = shortest(&schedule, violation.invariant, Some(sabotage), &authority);
         assert!(shortest.misfortunes.len() <= 3, "{sabotage:?} needs more than three faults: {shortest}");
         let whole = run(&shortest, None, &authority, false);
         assert_eq!(whole.violation, None, "the schedule fails without {sabotage:?} too: {shortest}");

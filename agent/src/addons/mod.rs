@@ -16,13 +16,13 @@ use crate::host::{HostResult, clean};
 
 pub mod crd;
 pub mod difference;
-pub mod earlier;
 pub mod facts;
 pub mod manifest;
 pub mod order;
 pub mod preview;
 pub mod record;
 pub mod rollout;
+pub mod saved_objects;
 pub mod set;
 
 /// The label of all objects that Liftlock has applied. Objects without it are never deleted.

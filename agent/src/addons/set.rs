@@ -9,10 +9,10 @@ use sha2::{Digest, Sha256};
 use super::Addons;
 use super::manifest::{self, Manifest};
 use super::{crd, order};
+use crate::file_trust::distrust;
 use crate::host::objects::ObjectName;
 use crate::host::trees::{Kind, Survey};
 use crate::host::{Host, HostResult};
-use crate::trust::distrust;
 
 /// The maximum total size of the add-on manifest files for one Kubernetes version, in bytes. The
 /// size is limited because the agent keeps all objects from these files in memory.

@@ -12,9 +12,9 @@ use liftlock_proto::version::KubernetesVersion;
 use super::manifest::client_url;
 use super::stacked;
 use crate::backup::rehearsal;
+use crate::control_plane_folders;
 use crate::host::{EtcdMember, Host, HostError, HostResult};
 use crate::kube::static_pod::StaticPod;
-use crate::places;
 
 /// How long containerd may take to look up an image.
 const LOOKUP: Duration = Duration::from_secs(10);
@@ -67,7 +67,7 @@ async fn external(host: &Host) -> HostResult<Option<String>> {
     // A local address does not prove that kubeadm manages etcd, because an external etcd may run on
     // the same machine. So also check for etcd's server certificate, which kubeadm creates only for
     // its own etcd.
-    let certificate = places::certificates(files, layout).await?.join("etcd/server.crt");
+    let certificate = control_plane_folders::certificates(files, layout).await?.join("etcd/server.crt");
     let is_external = !stacked(servers, api_server.flag("advertise-address"))
         || !files.exists(&layout.at(certificate.as_str())).await?;
     Ok(is_external.then(|| servers.to_owned()))
@@ -87,7 +87,7 @@ async fn configured(host: &Host, description: &mut EtcdDescription) -> HostResul
     description.peer_urls = flag("initial-advertise-peer-urls")?;
     description.client_url = client_url(&pod);
     description.certificates_dir =
-        places::certificates(host.files.as_ref(), &host.layout).await?.into_string();
+        control_plane_folders::certificates(host.files.as_ref(), &host.layout).await?.into_string();
     description.configured_version = version_of(&pod.image).unwrap_or_default();
     // If `ctr` is not available, the image counts as missing.
     let images = host.commands.read(&argv::ctr_image(&pod.image), LOOKUP).await.unwrap_or_default();

@@ -3,9 +3,9 @@
 use liftlock_proto::argv;
 
 use super::manifest::{USUAL, client_url};
+use crate::control_plane_folders;
 use crate::host::Host;
 use crate::kube::static_pod::StaticPod;
-use crate::places;
 
 /// Builds the beginning of an `etcdctl` command for the etcd member on the node `node`. The
 /// operator appends a subcommand such as `member list`. The command uses kubectl to run etcdctl in
@@ -16,8 +16,8 @@ pub(crate) async fn command(host: &Host, node: &str) -> String {
     // kubeadm's defaults. Such a command helps the operator more than no command.
     let etcd = StaticPod::read(files, layout, "etcd").await.ok().flatten();
     let url = etcd.as_ref().map_or_else(|| USUAL.to_owned(), client_url);
-    let certificates = places::certificates(files, layout).await;
-    let certificates = certificates.unwrap_or_else(|_| places::CERTIFICATES.into());
+    let certificates = control_plane_folders::certificates(files, layout).await;
+    let certificates = certificates.unwrap_or_else(|_| control_plane_folders::CERTIFICATES.into());
     argv::in_etcds_pod(node, argv::etcdctl_local(&url, certificates.as_str(), &[])).join(" ")
 }
 

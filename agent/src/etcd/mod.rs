@@ -19,10 +19,10 @@ use liftlock_proto::etcd::{
 use tonic::Code;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
+use crate::control_plane_folders;
 use crate::host::lease::Permit;
 use crate::host::{ChunkSink, Etcd, EtcdHead, EtcdMember, EtcdStatus, Files, HostError, HostResult, Layout};
 use crate::kube::static_pod::StaticPod;
-use crate::places;
 
 pub mod description;
 pub(crate) mod etcdctl;
@@ -75,7 +75,7 @@ impl RealEtcd {
     /// The TLS settings for a connection. The certificates are read again each time, because
     /// kubeadm renews them.
     async fn tls(&self) -> HostResult<ClientTlsConfig> {
-        let certificates = places::certificates(self.files.as_ref(), &self.layout).await?;
+        let certificates = control_plane_folders::certificates(self.files.as_ref(), &self.layout).await?;
         let folder = self.layout.at(certificates.join("etcd").as_str());
         let read = async |name: &str, cure: &str| {
             let path = folder.join(name);

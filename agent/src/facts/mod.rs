@@ -12,7 +12,7 @@ use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System};
 use crate::edits::{Edits, diff};
 use crate::host::{Host, HostResult, Replicas, RunningContainer};
 use crate::resources::Resources;
-use crate::{addons, edits, places};
+use crate::{addons, control_plane_folders, edits};
 
 mod admission;
 mod api_server;
@@ -23,11 +23,11 @@ mod kubelet;
 mod labels;
 mod machine;
 pub(crate) mod obstacles;
-mod stored;
+mod removed_kinds;
 mod webhooks;
 
 pub use json::as_json;
-pub use stored::VANISHING;
+pub use removed_kinds::VANISHING;
 
 /// The errors that occurred while the agent read its facts.
 #[derive(Default)]
@@ -194,7 +194,7 @@ async fn cluster_facts(host: &Host, local_etcd: bool, errors: &mut Errors) -> Op
         cluster::workloads(host),
         cluster::arguments(host),
         cluster::etcd_pin(host),
-        stored::stored(host),
+        removed_kinds::stored(host),
         admission::admission(host, &nodes)
     );
     let voters = members.iter().filter(|member| !member.learner);
@@ -202,7 +202,8 @@ async fn cluster_facts(host: &Host, local_etcd: bool, errors: &mut Errors) -> Op
         voters.clone().filter(|member| matches!(&member.status, Ok(status) if status.errors.is_empty()));
     let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
     let labels = labels::of_nodes(&nodes);
-    let certificates = errors.note(places::certificates(host.files.as_ref(), &host.layout).await);
+    let certificates =
+        errors.note(control_plane_folders::certificates(host.files.as_ref(), &host.layout).await);
     let (dns, dns_unread) = errors.told(dns);
     Some(ClusterFacts {
         kubeadm_config_version: errors.note(version.map(|version| version.to_string())),

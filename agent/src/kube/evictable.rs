@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use liftlock_proto::v1;
 use serde::Deserialize;
 
-use super::bound::{Bounds, HOSTNAME, NodeRule, VolumeObject};
+use super::affinity::{Bounds, HOSTNAME, NodeRule, VolumeObject};
 use super::objects::{Condition, Node, ObjectMeta, PodStatus, Taint, Volume};
 use super::quantity::Quantity;
 use super::selector::Selector;

@@ -27,8 +27,8 @@ use crate::host::{
 };
 
 mod access;
+mod affinity;
 mod apply;
-mod bound;
 mod client;
 mod evictable;
 mod eviction;

@@ -24,7 +24,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::frames;
-use crate::session::{Line as _, LineError, TlsLine};
+use crate::session::{TlsTransport, Transport as _, TransportError};
 
 type Requests = BoxStream<'static, Request>;
 
@@ -83,8 +83,8 @@ async fn session(open: OpenSession, mut requests: Requests, to_root: OwnedWriteH
     };
     let opened = async {
         let OpenSession { coordinator, key_pem, certificate_pem, ca_pem } = open;
-        let coordinator = address(&coordinator).map_err(LineError::Unreachable)?;
-        TlsLine.open(&coordinator, &Identity { key_pem, certificate_pem, ca_pem }, said).await
+        let coordinator = address(&coordinator).map_err(TransportError::Unreachable)?;
+        TlsTransport.open(&coordinator, &Identity { key_pem, certificate_pem, ca_pem }, said).await
     };
     let answers = stream::once(opened).flat_map(|opened| match opened {
         Ok(heard) => {
@@ -92,8 +92,8 @@ async fn session(open: OpenSession, mut requests: Requests, to_root: OwnedWriteH
                 heard.map(|heard| heard.map_or_else(|error| Answer::Failed(status(&error)), Answer::Message));
             stream::iter([Answer::Opened(true)]).chain(heard).boxed()
         }
-        Err(LineError::Unreachable(why)) => stream::iter([Answer::Unreachable(why)]).boxed(),
-        Err(LineError::Refused(error)) => stream::iter([Answer::Failed(status(&error))]).boxed(),
+        Err(TransportError::Unreachable(why)) => stream::iter([Answer::Unreachable(why)]).boxed(),
+        Err(TransportError::Refused(error)) => stream::iter([Answer::Failed(status(&error))]).boxed(),
     });
     tokio::select! {
         () = upward => {}

@@ -26,7 +26,7 @@ use tonic::Status;
 
 use super::frames;
 use crate::identity::Issuer;
-use crate::session::{Heard, Line, LineError, jitter};
+use crate::session::{Heard, Transport, TransportError, jitter};
 
 /// The error message if a connection ends and the network half reports no reason.
 const SILENT: &str =
@@ -83,22 +83,22 @@ impl Relay {
 }
 
 #[async_trait]
-impl Line for Relay {
+impl Transport for Relay {
     async fn open(
         &self,
         coordinator: &CoordinatorUrl,
         identity: &Identity,
         said: mpsc::Receiver<AgentMessage>,
-    ) -> Result<Heard, LineError> {
+    ) -> Result<Heard, TransportError> {
         let Identity { key_pem, certificate_pem, ca_pem } = identity.clone();
         let open = OpenSession { coordinator: coordinator.to_string(), key_pem, certificate_pem, ca_pem };
         let answers = self.call(Request::OpenSession(open), ReceiverStream::new(said).map(Request::Message));
-        let mut answers = answers.await.map_err(LineError::Unreachable)?;
+        let mut answers = answers.await.map_err(TransportError::Unreachable)?;
         match answers.next().await {
             Some(Answer::Opened(_)) => {}
-            Some(Answer::Unreachable(why)) => return Err(LineError::Unreachable(why)),
-            Some(Answer::Failed(failure)) => return Err(LineError::Refused(status(failure))),
-            _ => return Err(LineError::Unreachable(SILENT.to_owned())),
+            Some(Answer::Unreachable(why)) => return Err(TransportError::Unreachable(why)),
+            Some(Answer::Failed(failure)) => return Err(TransportError::Refused(status(failure))),
+            _ => return Err(TransportError::Unreachable(SILENT.to_owned())),
         }
         let heard = answers.map(|answer| match answer {
             Answer::Message(message) => Ok(message),

@@ -16,8 +16,8 @@ use liftlock_proto::argv::{self, Argv, KUBERNETES_PACKAGES, PackageCommands as _
 use liftlock_proto::packages::PackageManager;
 use liftlock_proto::version::KubernetesVersion;
 
-use super::ahead::Ahead;
 use super::directory::Directory;
+use super::later_repository::Ahead;
 use super::manager::{Change, DOWNLOAD, Machine, Manager, REFRESH};
 use super::output;
 use crate::host::lease::Permit;

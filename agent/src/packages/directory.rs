@@ -16,12 +16,12 @@ use liftlock_proto::checksums::parse;
 use liftlock_proto::packages::PackageFormat;
 use liftlock_proto::version::KubernetesVersion;
 
+use super::build_order::compare;
 use super::checksum::sha256_of;
-use super::newer::compare;
 use super::output::{in_all, kubernetes_version};
+use crate::file_trust::distrust;
 use crate::host::trees::{Kind, Survey};
 use crate::host::{Files, HostError, HostResult, Layout, Trees};
-use crate::trust::distrust;
 
 pub(super) const LIST: &str = "SHA256SUMS";
 

@@ -1,23 +1,23 @@
 //! Manages the packages that contain kubeadm, kubelet and kubectl.
 
-mod ahead;
+pub mod agent_package;
 mod apt;
+mod build_order;
 pub(crate) mod checksum;
-mod chosen;
+pub mod cleanup;
+mod detect;
 mod directory;
 mod dnf;
 mod image_configuration;
+mod later_repository;
 mod locks;
 mod manager;
 pub mod minor;
-mod newer;
 mod output;
-pub mod own;
 mod plain;
 mod rpm;
-pub mod surplus;
 #[cfg(test)]
 mod testing;
 mod zypper;
 
-pub use chosen::{NodePackages, PackageSettings};
+pub use detect::{NodePackages, PackageSettings};

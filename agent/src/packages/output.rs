@@ -8,8 +8,8 @@ use liftlock_proto::packages::PackageFormat;
 use liftlock_proto::version::KubernetesVersion;
 use serde_json::Value;
 
+use super::build_order::compare;
 use super::checksum::Checksum;
-use super::newer::compare;
 use crate::host::{HostError, HostResult};
 
 /// The names and versions of packages.

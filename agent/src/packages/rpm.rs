@@ -9,10 +9,10 @@ use liftlock_proto::argv::{self, Argv, KUBERNETES_PACKAGES, RpmCommands};
 use liftlock_proto::packages::{PackageFormat, PackageManager};
 use liftlock_proto::version::KubernetesVersion;
 
+use super::build_order::compare;
 use super::directory::{Directory, offer};
 use super::manager::{Change, DOWNLOAD, FURTHEST, Machine, Manager};
 use super::minor::{SplitFile, led_to, minors_of};
-use super::newer::compare;
 use super::output::{self, Rows};
 use crate::host::lease::Permit;
 use crate::host::real::scratch::{Folder, Scratch};

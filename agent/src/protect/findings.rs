@@ -11,7 +11,7 @@ use super::class::Class;
 use super::compare::{self, Difference, Differences};
 use super::manifest::{Manifest, Protected, Slice, look};
 use super::rules::{Rules, below, packages_bring_files};
-use super::{kubeadms, logs};
+use super::{kubeadm_files, logs};
 use crate::host::trees::{Entry, Hash, Kind, Name, PART, Place, Tree};
 use crate::host::{Host, HostResult};
 use crate::replaced_system::Record;
@@ -140,7 +140,7 @@ async fn sealed(
     others.extend(below(&tree.path, manifest.trees.iter().map(|other| other.path.as_path())));
     let skip = |path: &Name| {
         others.iter().any(|other| path.is_within(other))
-            || (tree.class == Class::Managed && kubeadms::owns(path, &manifest.certificates))
+            || (tree.class == Class::Managed && kubeadm_files::owns(path, &manifest.certificates))
     };
     let differences = compare::sealed(&tree.tree, &now, skip);
     let cures = Cures { manifest, tree, now: &now, differences: &differences };

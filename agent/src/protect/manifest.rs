@@ -12,10 +12,10 @@ use super::rules::Rules;
 use crate::backup::digest::FileDigest;
 use crate::backup::index::Index;
 use crate::backup::{Backup, Folder};
+use crate::control_plane_folders;
 use crate::engine::context::Context;
 use crate::host::trees::{Depth, Hash, Survey, Tree};
 use crate::host::{Host, HostError, HostResult};
-use crate::places;
 
 /// The file in the backup folder that contains the state of the protected paths.
 pub const NAME: &str = "protected.json";
@@ -39,11 +39,11 @@ pub struct Manifest {
 }
 
 fn usual() -> Utf8PathBuf {
-    places::CERTIFICATES.into()
+    control_plane_folders::CERTIFICATES.into()
 }
 
 fn is_usual(certificates: &Utf8Path) -> bool {
-    certificates == places::CERTIFICATES
+    certificates == control_plane_folders::CERTIFICATES
 }
 
 /// The state of one protected path.
@@ -84,7 +84,7 @@ impl Manifest {
             let tree = Arc::new(tree);
             trees.push(Protected { path: rule.path.clone(), class: rule.class, kept: false, tree });
         }
-        let certificates = places::certificates(host.files.as_ref(), &host.layout).await?;
+        let certificates = control_plane_folders::certificates(host.files.as_ref(), &host.layout).await?;
         let certificates =
             host.layout.on_node(&host.files.resolve(&host.layout.at(certificates.as_str())).await?);
         Ok(Self { format: FORMAT, trees, certificates, contents: BTreeMap::new() })

@@ -11,9 +11,9 @@
 
 pub mod class;
 pub mod compare;
+pub mod copies;
 pub mod findings;
-pub mod keep;
-mod kubeadms;
+mod kubeadm_files;
 mod logs;
 pub mod manifest;
 pub mod pack;

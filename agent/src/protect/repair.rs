@@ -14,8 +14,8 @@ use async_trait::async_trait;
 use camino::{Utf8Path, Utf8PathBuf};
 
 use super::compare::Difference;
+use super::copies::Contents;
 use super::findings::{Cure, Finding, find};
-use super::keep::Contents;
 use super::manifest::Manifest;
 use super::rules::Rules;
 use crate::backup::{Backup, FOUND};

@@ -15,10 +15,10 @@
 use camino::{Utf8Path, Utf8PathBuf};
 
 use super::class::{Class, DEFAULTS, KUBERNETES};
+use crate::control_plane_folders;
 use crate::host::clean;
 use crate::host::trees::Name;
 use crate::host::{Bounds, Files, Host, HostError, HostResult, Layout, Limits};
-use crate::places;
 
 /// The folder where operators add and change rules.
 pub const FOLDER: &str = "/etc/liftlock/protect.d";
@@ -79,7 +79,7 @@ impl Rules {
         }
         let redeploy = node.read(&layout.at(REDEPLOY)).await?;
         let state_dir = layout.on_node(&layout.state_dir);
-        let etcd = places::etcd_data(node, layout).await?;
+        let etcd = control_plane_folders::etcd_data(node, layout).await?;
         let behind_links = layout.on_node(&node.resolve(&layout.at(etcd.as_str())).await?);
         Self::read(&state_dir, &[etcd, behind_links], redeploy.as_deref(), &files).map_err(|error| {
             HostError::Malformed {

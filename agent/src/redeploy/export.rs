@@ -11,10 +11,10 @@ use std::sync::Arc;
 use camino::{Utf8Path, Utf8PathBuf};
 
 use super::index::{self, Exported, Index, PACK};
-use super::kept;
 use super::key::{self, Encrypted};
 use super::replacement::Replacement;
 use super::store::Export;
+use super::surviving_paths;
 use crate::engine::context::Context;
 use crate::engine::step::StepFailure;
 use crate::host::HostError;
@@ -102,7 +102,7 @@ async fn look(cx: &Context, replacement: &Replacement, index: &mut Index) -> Res
     let mut above = BTreeSet::new();
     for path in paths {
         if replacement.outlives(host, path).await? {
-            if kept::is_there(host, path).await? {
+            if surviving_paths::is_there(host, path).await? {
                 index.kept.push(path.to_owned());
             }
             continue;

@@ -17,13 +17,13 @@ use liftlock_proto::name::{FencingToken, NodeName, PlanId};
 
 use super::index::{Exported, Index, PACK};
 use super::store::{Export, exports};
-use super::{kept, key};
+use super::{key, surviving_paths};
 use crate::engine::{fence, recovery};
+use crate::file_trust::distrust;
 use crate::host::trees::{Content, Entry, Kind, Name, Place, Stamp, Survey};
 use crate::host::{Clearance, Host, HostError, HostResult};
 use crate::protect::compare::first_names;
 use crate::replaced_system::Record;
-use crate::trust::distrust;
 
 /// The name of the file that stores the fencing token. The file is in the agent's state folder.
 const FENCE: &str = "fence";
@@ -191,7 +191,7 @@ pub async fn import(
         );
     }
     for path in &index.kept {
-        if !kept::is_there(host, path).await? {
+        if !surviving_paths::is_there(host, path).await? {
             return Err(ImportError::NotKept(path.clone()));
         }
     }

@@ -18,8 +18,8 @@ use liftlock_proto::encryption::{self, SecretKey};
 use liftlock_proto::text_file;
 use secrecy::ExposeSecret as _;
 
+use crate::file_trust::distrust;
 use crate::host::{Host, HostError, HostResult, NewFile};
-use crate::trust::distrust;
 
 /// Reads the age key that protects a node's saved files. `path` is the absolute path as the node
 /// itself sees it. On a simulated node, this function puts the node's root folder in front of

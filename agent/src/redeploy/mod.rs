@@ -20,10 +20,10 @@
 pub mod export;
 pub mod import;
 pub mod index;
-mod kept;
 mod key;
 pub mod replacement;
 pub mod store;
+mod surviving_paths;
 
 #[cfg(test)]
 mod tests;

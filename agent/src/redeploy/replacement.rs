@@ -11,10 +11,10 @@ use liftlock_proto::v1::RedeployFacts;
 use serde::Deserialize;
 
 use super::key;
+use crate::file_trust::distrust;
 use crate::host::clean;
 use crate::host::trees::{Mount, Survey};
 use crate::host::{Host, HostResult, Layout, Limits};
-use crate::trust::distrust;
 
 /// The default time limit of the command that replaces the system.
 const TIME: Duration = Duration::from_hours(1);

@@ -25,16 +25,16 @@ use crate::host::lease::Lease;
 use crate::resources::Resources;
 use crate::session::StartError;
 use crate::session::admission;
-use crate::session::asking::{Asking, Mailbox};
-use crate::session::inquiry::Inquiry;
+use crate::session::cleanup::tidy;
+use crate::session::fact_requests::FactRequests;
+use crate::session::join_credentials::{CredentialRequests, Mailbox};
 use crate::session::lease_reporter::{LeaseReporter, reports};
-use crate::session::line::Line;
-use crate::session::marking::Marking;
 use crate::session::outbox::Outbox;
 use crate::session::preparing::Preparing;
 use crate::session::questions::{Idleness, Questions};
+use crate::session::taint_requests::TaintRequests;
 use crate::session::tasks::{Task, TaskFailed, Tasks};
-use crate::session::tidying::tidy;
+use crate::session::transport::Transport;
 use crate::session::unchanged::is_unchanged;
 
 /// A function that returns the [`StepRunner`] for a step. It returns `None` for a step that needs
@@ -63,7 +63,7 @@ pub struct Workplace {
     /// Starts background tasks. The tasks run concurrently with the coordinator session.
     pub tasks: Arc<dyn Tasks>,
     /// How the agent reaches the coordinator.
-    pub line: Arc<dyn Line>,
+    pub transport: Arc<dyn Transport>,
     /// Which backups are kept after a successful rollout.
     pub retention: Retention,
 }
@@ -83,10 +83,10 @@ pub(crate) struct Duties {
     /// stopped.
     next: Option<Granted>,
     pub(crate) preparing: Preparing,
-    inquiry: Inquiry,
+    inquiry: FactRequests,
     questions: Questions,
     pub(crate) mailbox: Arc<Mailbox>,
-    pub(crate) marking: Marking,
+    pub(crate) marking: TaintRequests,
     turn: Turn,
     /// The error from reading the journal of the current lease. If this is set, the agent does not
     /// know which lease it has.
@@ -217,10 +217,10 @@ impl Duties {
             held,
             next: None,
             preparing: Preparing::default(),
-            inquiry: Inquiry::default(),
+            inquiry: FactRequests::default(),
             questions: Questions::default(),
             mailbox: Arc::default(),
-            marking: Marking::default(),
+            marking: TaintRequests::default(),
             turn: Turn::default(),
             unreadable,
         })
@@ -636,7 +636,8 @@ fn gear(
     let reporter =
         Arc::new(LeaseReporter::new(Arc::clone(&outbox), Arc::clone(&clock), plan.clone(), lease.token()));
     let key = place.resources.invitation_key.clone();
-    let invitations = Arc::new(Asking { outbox, mailbox, clock, key, cluster_ca: admitted.cluster_ca });
+    let invitations =
+        Arc::new(CredentialRequests { outbox, mailbox, clock, key, cluster_ca: admitted.cluster_ca });
     let resources =
         Resources { invitations, package_digests: admitted.package_digests, ..place.resources.clone() };
     let steps = Arc::clone(&place.steps);

@@ -9,12 +9,12 @@ use liftlock_proto::name::NodeName;
 use crate::host::Clock;
 use crate::identity::{Enrolled, IdentityError, IdentityStore};
 use crate::session::backoff::Backoff;
-use crate::session::line::Line;
+use crate::session::transport::Transport;
 
 /// Enrols the agent with the join token in `token_file`. Retries while the coordinator is
 /// unreachable or busy, but not if the coordinator refuses the token.
 pub async fn enroll(
-    line: &dyn Line,
+    transport: &dyn Transport,
     store: &IdentityStore,
     coordinator: &CoordinatorUrl,
     node: &NodeName,
@@ -24,7 +24,7 @@ pub async fn enroll(
     let mut backoff = Backoff::default();
     let mut said = String::new();
     loop {
-        let error = match store.enroll(line, coordinator, node, token_file).await {
+        let error = match store.enroll(transport, coordinator, node, token_file).await {
             Err(
                 error @ IdentityError::Enrollment(
                     EnrollmentError::Connect { .. } | EnrollmentError::NotNow { .. },
@@ -36,6 +36,6 @@ pub async fn enroll(
             tracing::warn!(%error, "cannot enrol this node yet; the agent keeps trying");
             said = error;
         }
-        clock.sleep(backoff.next(line.jitter())).await;
+        clock.sleep(backoff.next(transport.jitter())).await;
     }
 }

@@ -11,34 +11,34 @@ use crate::engine::journal::JournalError;
 use crate::identity::{Enrolled, IdentityStore};
 
 mod admission;
-pub(crate) mod asking;
 mod backoff;
-mod contact;
-mod conversation;
+mod cleanup;
+mod connection_status;
 mod duties;
 pub mod enrolling;
-mod inquiry;
+mod fact_requests;
+mod grpc_stream;
+pub(crate) mod join_credentials;
 mod lease_reporter;
-mod line;
-mod marking;
 mod order;
 mod outbox;
 mod preparing;
 mod questions;
 mod renewal;
+mod taint_requests;
 mod tasks;
-mod tidying;
+mod transport;
 mod unchanged;
 
 pub use admission::PINNED_CA;
-pub use contact::Contact;
+pub use connection_status::ConnectionStatus;
 pub use duties::{LeasedSteps, PreparationTable, Workplace};
-pub use line::{Heard, Line, LineError, TlsLine, jitter};
 pub use tasks::{Tasks, Threads};
+pub use transport::{Heard, TlsTransport, Transport, TransportError, jitter};
 
 use backoff::Backoff;
-use conversation::Broken;
 use duties::Duties;
+use grpc_stream::Broken;
 use outbox::Outbox;
 
 /// Why the agent cannot continue.
@@ -77,7 +77,7 @@ pub struct Agent {
     /// The error of the last attempt to replace an expired certificate. If the next attempt fails
     /// with the same error, the agent logs no second warning.
     last_refusal: String,
-    contact: Arc<Contact>,
+    contact: Arc<ConnectionStatus>,
 }
 
 impl Agent {
@@ -110,7 +110,7 @@ impl Agent {
     }
 
     /// A shared handle that always shows the current state of the connection to the coordinator.
-    pub fn contact(&self) -> Arc<Contact> {
+    pub fn contact(&self) -> Arc<ConnectionStatus> {
         Arc::clone(&self.contact)
     }
 
@@ -136,7 +136,7 @@ impl Agent {
                 Broken::State(error) => return error,
                 broken => self.lost(&broken.to_string()),
             }
-            let wait = self.backoff.next(self.place.line.jitter());
+            let wait = self.backoff.next(self.place.transport.jitter());
             self.place.host.clock.sleep(wait).await;
         }
     }

@@ -10,7 +10,7 @@ use liftlock_proto::v1::coordinator_message::Message;
 use liftlock_proto::v1::{CoordinatorMessage, Grant, MarkNodes, Prepare};
 
 use crate::engine::journal::Header;
-use crate::session::marking;
+use crate::session::taint_requests;
 
 /// The error for a message that the agent cannot parse or accept.
 #[derive(Debug, thiserror::Error)]
@@ -41,10 +41,10 @@ pub(crate) fn preparations(message: Prepare) -> Result<(PlanId, Vec<Step>), Unre
 }
 
 /// Parses the coordinator's request to set and remove taints.
-pub(crate) fn marks(message: &MarkNodes) -> Result<marking::Order, Unreadable> {
+pub(crate) fn marks(message: &MarkNodes) -> Result<taint_requests::Order, Unreadable> {
     let nodes = message.nodes.iter().map(|name| name.parse()).collect::<Result<_, _>>();
     let nodes = nodes.map_err(|error: NameError| unreadable("an order to taint Nodes")(&error))?;
-    Ok(marking::Order { id: message.id, nodes, pause: Duration::from_millis(message.pause_ms.into()) })
+    Ok(taint_requests::Order { id: message.id, nodes, pause: Duration::from_millis(message.pause_ms.into()) })
 }
 
 /// Parses a `Grant` message. Returns the lease with its steps, and the duration of the lease. The

@@ -29,11 +29,11 @@ use crate::host::idle::Idle;
 use crate::host::outputs;
 use crate::host::{Host, HostError};
 use crate::invitation::{self, NotInvited};
-use crate::packages::own;
+use crate::packages::agent_package;
 use crate::protect::report;
 use crate::session::admission;
 use crate::session::duties::Workplace;
-use crate::session::inquiry::ToLog;
+use crate::session::fact_requests::ToLog;
 use crate::session::tasks::{Task, TaskFailed};
 
 /// The maximum number of operator questions that the agent answers at the same time. A single
@@ -156,9 +156,11 @@ async fn reply(
             Ok(ReplyKind::Agent(doctor::describe(host, place.disk.as_ref(), file).await))
         }
         Kind::DescribeAgentPackage(wanted) => {
-            Ok(ReplyKind::AgentPackage(own::describe(host, &wanted).await?))
+            Ok(ReplyKind::AgentPackage(agent_package::describe(host, &wanted).await?))
         }
-        Kind::UpgradeAgent(wanted) => Err(own::upgrade(host, &idleness(idle)?, &wanted.version).await.into()),
+        Kind::UpgradeAgent(wanted) => {
+            Err(agent_package::upgrade(host, &idleness(idle)?, &wanted.version).await.into())
+        }
         Kind::PreviewAddons(wanted) => previewed(host, &place.resources.addons, &wanted).await,
         Kind::Invite(wanted) => invitation(place, &idleness(idle)?, wanted).await,
         Kind::RehearseSnapshot(wanted) => rehearsed(host, node, &idleness(idle)?, &wanted.backup).await,

@@ -60,7 +60,7 @@ impl Agent {
         {
             return;
         }
-        match self.store.replace_expired(self.place.line.as_ref(), &self.enrolled).await {
+        match self.store.replace_expired(self.place.transport.as_ref(), &self.enrolled).await {
             Ok(enrolled) => {
                 tracing::info!("the coordinator has replaced the agent's expired certificate");
                 self.enrolled = enrolled;

@@ -44,7 +44,7 @@ const PLAN: &str = "p-0123456789ab";
 const HOUR: u64 = 3600;
 
 /// A coordinator in memory. It passes each stream to the test.
-struct FakeLine(mpsc::Sender<Stream>);
+struct FakeTransport(mpsc::Sender<Stream>);
 
 /// One agent's stream. The test holds the coordinator's end.
 struct Stream {
@@ -55,16 +55,16 @@ struct Stream {
 }
 
 #[async_trait]
-impl Line for FakeLine {
+impl Transport for FakeTransport {
     async fn open(
         &self,
         _: &CoordinatorUrl,
         _: &Identity,
         said: mpsc::Receiver<AgentMessage>,
-    ) -> Result<Heard, LineError> {
+    ) -> Result<Heard, TransportError> {
         let (tell, told) = mpsc::channel(16);
         let stream = Stream { said, tell, passed: VecDeque::new() };
-        let gone = |_| LineError::Unreachable("the test has ended".to_owned());
+        let gone = |_| TransportError::Unreachable("the test has ended".to_owned());
         self.0.send(stream).await.map_err(gone)?;
         Ok(ReceiverStream::new(told).boxed())
     }
@@ -75,7 +75,7 @@ impl Line for FakeLine {
 }
 
 #[async_trait]
-impl Issuer for FakeLine {
+impl Issuer for FakeTransport {
     async fn request_certificate(
         &self,
         coordinator: &CoordinatorUrl,
@@ -203,7 +203,7 @@ fn certificate(key: &KeyPair, since: u64, ends: u64) -> String {
 /// A node whose agent can be started and stopped.
 struct Bench {
     key: KeyPair,
-    line: Arc<FakeLine>,
+    transport: Arc<FakeTransport>,
     streams: mpsc::Receiver<Stream>,
     node: Node,
     dir: tempfile::TempDir,
@@ -312,7 +312,7 @@ impl Bench {
         let (sender, streams) = mpsc::channel(4);
         Self {
             key: KeyPair::generate().unwrap(),
-            line: Arc::new(FakeLine(sender)),
+            transport: Arc::new(FakeTransport(sender)),
             streams,
             node: Node::default(),
             dir: tempfile::tempdir().unwrap(),
@@ -350,7 +350,7 @@ impl Bench {
             steps: Arc::new(move |_, _| Some(Box::new(node.clone()))),
             preparations: Arc::new(move |_| Some(Box::new(preparation.clone()))),
             tasks: Arc::new(Threads),
-            line: Arc::clone(&self.line) as _,
+            transport: Arc::clone(&self.transport) as _,
             retention: Retention { keep: Some(1), ..Retention::default() },
         };
         let store = IdentityStore::new(disk, self.state_dir().join("identity"));

@@ -15,11 +15,11 @@ use crate::backup::index::{Entry, Index};
 use crate::backup::packages::{self, PackageState};
 use crate::backup::snapshot::SnapshotFacts;
 use crate::backup::{Backup, Folder, KUBELET_FILES, PATCHES};
+use crate::control_plane_folders;
 use crate::edits::{self, Edits, KUBELET_CONFIGURATION, diff};
 use crate::engine::context::Context;
 use crate::engine::step::{Observed, PreState, StepFailure, StepRunner};
 use crate::host::{HostError, HostResult};
-use crate::places;
 
 /// The `ConfigMap`s that kubeadm writes. `kubelet-config` is not listed, because its name varies:
 /// before Kubernetes 1.24, the name ends in the minor version.
@@ -59,7 +59,7 @@ impl BackUpNode {
     /// included on every node, because a worker may have static pods too.
     pub(super) async fn sources(cx: &Context) -> HostResult<Vec<String>> {
         let (files, layout) = (&cx.host.files, &cx.host.layout);
-        let certificates = places::certificates(files.as_ref(), layout).await?;
+        let certificates = control_plane_folders::certificates(files.as_ref(), layout).await?;
         // Resolve symbolic links in the path. Otherwise the backup could contain only a link
         // instead of the certificates.
         let certificates = files.resolve(&layout.at(certificates.as_str())).await?;

@@ -9,10 +9,10 @@ use liftlock_proto::argv::{Argv, with_patches};
 use super::back_up_node::BackUpNode;
 use super::static_pods::{self, Earlier};
 use crate::backup::Backup;
+use crate::control_plane_folders;
 use crate::engine::context::Context;
 use crate::engine::step::{StepFailure, StepPolicy};
 use crate::host::{HostError, HostResult, Limits, Replicas};
-use crate::places;
 use crate::protect::rules::{Program, Rules};
 
 /// The time limits of a kubeadm command. `silence` is the longest allowed time without output. This
@@ -155,7 +155,7 @@ pub(super) async fn require_space(cx: &Context, backup: &Backup) -> Result<(), S
     }
     let files = &cx.host.files;
     let backups = cx.host.layout.backups();
-    let etcd = places::etcd_data(files.as_ref(), &cx.host.layout).await?;
+    let etcd = control_plane_folders::etcd_data(files.as_ref(), &cx.host.layout).await?;
     let need = files.size_of_tree(&cx.host.layout.at(etcd.as_str())).await? + MARGIN;
     let free = files.space(&backups).await?.free;
     if free >= need {

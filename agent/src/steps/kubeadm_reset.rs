@@ -13,10 +13,10 @@ use super::kubeadm::{Command, RETRY};
 use super::kubeadm_join::has_traces;
 use super::kubelet;
 use super::mark::Mark;
+use crate::control_plane_folders;
 use crate::engine::context::Context;
 use crate::engine::step::{Observed, PreState, StepFailure, StepPolicy, StepRunner};
 use crate::host::{HostResult, RuntimeEndpoint};
-use crate::places;
 
 pub(super) struct KubeadmReset {
     pub(super) role: Role,
@@ -27,8 +27,8 @@ pub(super) struct KubeadmReset {
 /// default folder.
 async fn command(cx: &Context, role: Role) -> HostResult<Command> {
     let mut argv = argv::kubeadm_reset(role);
-    let certificates = places::certificates(cx.host.files.as_ref(), &cx.host.layout).await?;
-    if certificates != places::CERTIFICATES {
+    let certificates = control_plane_folders::certificates(cx.host.files.as_ref(), &cx.host.layout).await?;
+    if certificates != control_plane_folders::CERTIFICATES {
         argv.push(format!("--cert-dir={certificates}"));
     }
     // kubeadm needs `--cri-socket` only if there are several container runtimes. If the search for

@@ -7,11 +7,11 @@ use liftlock_proto::packages::{PackageManager, PackageSource};
 use liftlock_proto::plan::Role;
 
 use super::kubeadm::mebibytes;
+use crate::control_plane_folders;
 use crate::engine::context::PrepareContext;
 use crate::engine::step::{Preparation, StepFailure};
 use crate::host::{Host, HostResult};
-use crate::places;
-use crate::protect::keep;
+use crate::protect::copies;
 use crate::protect::rules::Rules;
 
 const MIB: u64 = 1 << 20;
@@ -74,9 +74,9 @@ impl MeasureSpace {
             // space.
             PackageManager::Files => needs.push(Need { path: layout.state_dir.clone(), bytes: UNPACKING }),
         }
-        let mut backups = BACKUP + keep::LIMIT;
+        let mut backups = BACKUP + copies::LIMIT;
         let files = &host.files;
-        let etcd = layout.at(places::etcd_data(files.as_ref(), layout).await?.as_str());
+        let etcd = layout.at(control_plane_folders::etcd_data(files.as_ref(), layout).await?.as_str());
         // Count etcd's data only if etcd runs as a static pod. An external etcd may run on the same
         // machine, but neither kubeadm nor the agent copies its data.
         let is_local = files.exists(&layout.manifests().join("etcd.yaml")).await?;

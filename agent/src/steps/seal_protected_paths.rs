@@ -16,7 +16,7 @@ use crate::engine::step::{Observed, PreState, StepFailure, StepPolicy, StepRunne
 use crate::host::HostError;
 use crate::protect::manifest::Manifest;
 use crate::protect::rules::Rules;
-use crate::protect::{keep, manifest, repair};
+use crate::protect::{copies, manifest, repair};
 
 pub(super) struct SealProtectedPaths;
 
@@ -38,12 +38,12 @@ impl StepRunner for SealProtectedPaths {
         let rules = Rules::load(&cx.host).await?;
         let known = Manifest::earlier(cx).await?;
         let mut sealed = Manifest::take(&cx.host, &rules, known.as_ref()).await?;
-        let pack = keep::pack(cx, &folder, &mut sealed).await?;
+        let pack = copies::pack(cx, &folder, &mut sealed).await?;
         let path = folder.path().join(manifest::NAME);
         let json = serde_json::to_vec(&sealed)
             .map_err(|source| HostError::Malformed { what: path.to_string(), why: source.to_string() })?;
         cx.host.files.write(&cx.permit()?, &path, &json, 0o600).await?;
-        index.entries.push(Entry { path: keep::NAME.into(), digest: pack });
+        index.entries.push(Entry { path: copies::NAME.into(), digest: pack });
         index.entries.push(Entry { path: manifest::NAME.into(), digest: FileDigest::of(&json) });
         Ok(index.write(cx, &folder).await?)
     }

@@ -11,7 +11,7 @@ use crate::cli::connect::Client;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::{self, Format, OutputArgs};
-use crate::cli::wanted::WantedArgs;
+use crate::cli::upgrade_options::WantedArgs;
 use crate::cli::{follow, plan, progress, screen};
 use crate::core::approval::Proposal;
 use crate::view::plan::PlanAnswerView;

@@ -12,7 +12,7 @@ use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, Error, ErrorKind};
 use clap::{Command, CommandFactory as _, FromArgMatches as _};
 
-use crate::cli::{Cli, output, wanted};
+use crate::cli::{Cli, output, upgrade_options};
 use crate::view::wrap::wrapped;
 
 /// Subcommand names that users know from other tools, each with the hint that `liftlock` prints for
@@ -123,7 +123,8 @@ fn hint_beside_a_document(error: &Error) -> Option<String> {
     };
     let arguments = [named(ContextKind::InvalidArg), named(ContextKind::PriorArg)].concat();
     let has_document = arguments.iter().any(|argument| argument.starts_with("--file "));
-    let fields: Vec<&str> = arguments.iter().filter_map(|argument| wanted::field_for(argument)).collect();
+    let fields: Vec<&str> =
+        arguments.iter().filter_map(|argument| upgrade_options::field_for(argument)).collect();
     let is_hint = has_document && !fields.is_empty();
     is_hint.then(|| format!("set {} in the document instead", fields.join(", ")))
 }

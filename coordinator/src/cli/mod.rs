@@ -50,8 +50,8 @@ mod signing_key;
 pub mod status;
 pub mod token;
 pub mod upgrade_agents;
+pub mod upgrade_options;
 pub mod versions;
-pub mod wanted;
 
 use std::env;
 use std::error::Error;

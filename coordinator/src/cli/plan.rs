@@ -8,7 +8,7 @@ use crate::cli::Desk;
 use crate::cli::error::CliError;
 use crate::cli::exit::Exit;
 use crate::cli::output::{self, Format, OutputArgs};
-use crate::cli::wanted::WantedArgs;
+use crate::cli::upgrade_options::WantedArgs;
 use crate::view::paint::{Paint, Tone};
 use crate::view::plan::{PlanAnswerView, RefusalView};
 

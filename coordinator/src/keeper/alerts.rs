@@ -3,7 +3,7 @@
 
 use liftlock_proto::name::FencingToken;
 
-use super::between::Word;
+use super::gate_recheck::Word;
 use super::{Keeper, State};
 use crate::clock::Clock;
 use crate::core::plan::gates::alerts::CONSENT;

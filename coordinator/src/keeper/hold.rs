@@ -5,7 +5,7 @@ use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::Policy;
 use liftlock_proto::version::KubernetesVersion;
 
-use super::between::Word;
+use super::gate_recheck::Word;
 use super::{Keeper, State};
 use crate::clock::Clock;
 use crate::core::plan::path::Path;

@@ -42,29 +42,29 @@ use crate::store::{Store, StoreError};
 
 pub mod addons;
 mod agent_upgrade;
-mod ahead;
 mod alerts;
 mod approvals;
-mod between;
 mod catalogue;
 mod certificates;
 mod checkup;
+mod early_warnings;
 mod edit;
 mod facts;
 mod findings;
 mod forecast;
-mod gone;
+mod gate_recheck;
 mod hold;
 mod hook_orders;
 mod joining;
 mod marks;
-mod measured;
+mod measurements;
 mod orders;
 mod path;
 mod plans;
 mod queries;
 mod questions;
 mod records;
+mod removed_nodes;
 mod roles;
 mod sessions;
 mod soak;
@@ -78,7 +78,7 @@ pub use certificates::Certified;
 pub use checkup::Installation;
 pub use facts::Whereabouts;
 pub use hook_orders::HookOrder;
-pub use measured::{Health, Measured};
+pub use measurements::{Health, Measured};
 pub use orders::{Order, right_for};
 pub use path::LOOK_AGAIN;
 pub use plans::Followed;
@@ -120,7 +120,7 @@ struct State {
     after_leases: facts::Asked,
     /// The keeper's last request for new facts. The keeper needs these facts to check the gates
     /// before each node's upgrade. `None` if the keeper checks the gates only before the rollout.
-    between: Option<between::Between>,
+    between: Option<gate_recheck::Between>,
     /// The machine that the coordinator runs on, if it is known.
     machine: Option<Whereabouts>,
     /// The last answer from Prometheus about firing alerts. `None` if no Prometheus is configured.
@@ -270,7 +270,7 @@ impl Keeper {
     /// Makes the keeper check the gates again before the upgrade of each node.
     #[must_use]
     pub fn asking_between_nodes(self) -> Self {
-        self.lock().between = Some(between::Between::default());
+        self.lock().between = Some(gate_recheck::Between::default());
         self
     }
 

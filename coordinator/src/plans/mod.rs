@@ -20,13 +20,13 @@ use crate::keeper::{Followed, Keeper};
 mod attempt;
 mod folder;
 pub mod resource;
-mod wanted;
+mod select_document;
 
 #[cfg(test)]
 mod tests;
 
 use attempt::Attempts;
-use wanted::Wanted;
+use select_document::Wanted;
 
 /// The pause between two checks for `UpgradePlan` documents, in the watched folder or in the
 /// cluster.
@@ -63,7 +63,7 @@ impl Follower {
         let folder = self.folder.clone();
         let found = blocking(move || folder::documents(&folder)).await;
         let files = found.map_err(|error| error.to_string())?;
-        let wanted = wanted::only_one(&self.folder, &files)?;
+        let wanted = select_document::only_one(&self.folder, &files)?;
         let followed = Followed::File { name: wanted.file.clone() };
         if self.keeper.acted_on(&followed).as_ref() == Some(&wanted.hash) {
             return Ok(());

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::Follower;
 use super::folder::{Found, documents};
-use super::wanted::only_one;
+use super::select_document::only_one;
 use crate::clock::SystemClock;
 use crate::keeper::Followed;
 use crate::testing::{assert_fails, keeper};

@@ -20,7 +20,9 @@ use serde::Serialize;
 use crate::core::plan::etcd_minors::{EtcdMinor, upgraded_by};
 use crate::core::plan::membership::Membership;
 use crate::core::rollout::conduct::Conduct;
-use crate::core::rollout::reversal::{Cause, PointOfNoReturn, changes_etcd_minor, point_of_no_return};
+use crate::core::rollout::point_of_no_return::{
+    Cause, PointOfNoReturn, changes_etcd_minor, point_of_no_return,
+};
 use crate::view::addons::AddonsView;
 use crate::view::edits::{self, EditView};
 use crate::view::forecast::ForecastView;

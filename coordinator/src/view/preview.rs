@@ -12,7 +12,7 @@ use liftlock_proto::v1::preview_request::Order;
 use liftlock_proto::v1::{self, NodePhase, RetryRequest, RollbackRequest, RolloutPhase};
 use liftlock_proto::version::KubernetesVersion;
 
-use crate::core::rollout::reversal::{
+use crate::core::rollout::point_of_no_return::{
     Cause, PointOfNoReturn, irreversible_step, point_of_no_return, why_not_the_cluster,
 };
 use crate::view::counted;

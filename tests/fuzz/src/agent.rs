@@ -12,7 +12,7 @@ use liftlock_agent::disk::memory::MemoryDisk;
 use liftlock_agent::identity::{Enrolled, IdentityStore, Issuer};
 use liftlock_agent::invitation::Invitation;
 use liftlock_agent::resources::Resources;
-use liftlock_agent::session::{Agent, Heard, Line, LineError, Tasks, Workplace};
+use liftlock_agent::session::{Agent, Heard, Tasks, Transport, TransportError, Workplace};
 use liftlock_agent::signing::Signing;
 use liftlock_agent::steps;
 use liftlock_agent::twin::{Shape, Twin};
@@ -135,7 +135,7 @@ async fn open(twin: &Twin, outside: &Outside, needs_signature: bool) -> Option<A
         steps: Arc::new(steps::runner),
         preparations: Arc::new(steps::preparation),
         tasks: Arc::new(outside.clone()),
-        line: Arc::new(outside.clone()),
+        transport: Arc::new(outside.clone()),
         retention: Retention::default(),
     };
     let store = IdentityStore::new(Arc::clone(&place.disk), "/var/lib/liftlock/identity".into());
@@ -179,13 +179,13 @@ impl Tasks for Outside {
 }
 
 #[async_trait]
-impl Line for Outside {
+impl Transport for Outside {
     async fn open(
         &self,
         _: &CoordinatorUrl,
         _: &Identity,
         said: mpsc::Receiver<v1::AgentMessage>,
-    ) -> Result<Heard, LineError> {
+    ) -> Result<Heard, TransportError> {
         self.state().said = Some(said);
         let outside = self.clone();
         let next = move || outside.state().next.pop_front();

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 
 use crate::scratch;
-use crate::simulation::dice::Dice;
+use crate::simulation::random::Random;
 
 /// A system call that changed something below the recorded folder. Paths are relative to this
 /// folder.
@@ -142,20 +142,20 @@ impl Recording {
         }
         // Divide the states into `limit` groups of equal size, and take one random state from each
         // group. Always taking a group's first state could select the same `Mixture` every time.
-        let mut dice = Dice::new(7);
+        let mut random = Random::new(7);
         let shares = (0..limit).map(|at| at * states.len() / limit..(at + 1) * states.len() / limit);
-        shares.filter_map(|share| dice.one(states.get(share)?).cloned()).collect()
+        shares.filter_map(|share| random.one(states.get(share)?).cloned()).collect()
     }
 
     /// Returns the state of the disk if the power fails after the first `calls` system calls.
     pub fn state(&self, calls: usize, mixture: Mixture) -> State {
         let made = self.calls.get(..calls).unwrap_or(&self.calls);
-        let mut dice = Dice::new(match mixture {
+        let mut random = Random::new(match mixture {
             Mixture::Some(seed) => seed.wrapping_mul(1_000_003).wrapping_add(calls as u64),
             _ => 0,
         });
-        let contents = self.contents(made, mixture, &mut dice);
-        let entries = entries(made, mixture, &contents, &mut dice);
+        let contents = self.contents(made, mixture, &mut random);
+        let entries = entries(made, mixture, &contents, &mut random);
         let acknowledged = made.iter().filter_map(|call| match call {
             Call::Acknowledge(what) => Some(what.clone()),
             _ => None,
@@ -164,7 +164,7 @@ impl Recording {
     }
 
     /// The content of each file after the power cut. The key is the file's number.
-    fn contents(&self, made: &[Call], mixture: Mixture, dice: &mut Dice) -> BTreeMap<u64, Vec<u8>> {
+    fn contents(&self, made: &[Call], mixture: Mixture, random: &mut Random) -> BTreeMap<u64, Vec<u8>> {
         let mut synced_at: BTreeMap<u64, usize> = BTreeMap::new();
         for (at, call) in made.iter().enumerate() {
             if let Call::SyncFile(file) = call {
@@ -180,24 +180,24 @@ impl Recording {
             };
             let synced = synced_at.get(file).is_some_and(|synced| at < *synced);
             let content = contents.entry(*file).or_default();
-            let there = |dice: &mut Dice| match mixture {
+            let there = |random: &mut Random| match mixture {
                 Mixture::Nothing | Mixture::NamesOnly => false,
                 Mixture::Everything | Mixture::LastWriteTorn | Mixture::BytesOnly => true,
-                Mixture::Some(_) => dice.percent(50),
+                Mixture::Some(_) => random.percent(50),
             };
             match call {
                 Call::Write { offset, bytes, .. } if synced => write(content, *offset, bytes),
                 Call::Write { offset, bytes, .. } if !matches!(mixture, Mixture::Some(_)) => {
                     let torn = mixture == Mixture::LastWriteTorn && Some(at) == last_write;
                     let arrive = if torn { bytes.len() / 2 } else { bytes.len() };
-                    if there(dice) {
+                    if there(random) {
                         write(content, *offset, bytes.get(..arrive).unwrap_or(bytes));
                     }
                 }
                 Call::Write { offset, bytes, .. }
                     if self.appended_in_order && *offset == content.len() as u64 =>
                 {
-                    let arrive = usize::try_from(dice.within(0..bytes.len() as u64 + 1)).unwrap_or(0);
+                    let arrive = usize::try_from(random.within(0..bytes.len() as u64 + 1)).unwrap_or(0);
                     write(content, *offset, bytes.get(..arrive).unwrap_or(bytes));
                 }
                 Call::Write { offset, bytes, .. } => {
@@ -207,13 +207,13 @@ impl Recording {
                     let head = BLOCK - usize::try_from(offset % BLOCK as u64).unwrap_or_default();
                     let (head, rest) = bytes.split_at(head.min(bytes.len()));
                     for block in std::iter::once(head).chain(rest.chunks(BLOCK)) {
-                        if there(dice) {
+                        if there(random) {
                             write(content, offset, block);
                         }
                         offset += block.len() as u64;
                     }
                 }
-                Call::Truncate { length, .. } if synced || there(dice) => {
+                Call::Truncate { length, .. } if synced || there(random) => {
                     content.resize(usize::try_from(*length).unwrap_or_default(), 0);
                 }
                 _ => {}
@@ -242,7 +242,12 @@ fn write(content: &mut Vec<u8>, offset: u64, bytes: &[u8]) {
 }
 
 /// The files and folders that survive the power cut, with their contents.
-fn entries(made: &[Call], mixture: Mixture, contents: &BTreeMap<u64, Vec<u8>>, dice: &mut Dice) -> Entries {
+fn entries(
+    made: &[Call],
+    mixture: Mixture,
+    contents: &BTreeMap<u64, Vec<u8>>,
+    random: &mut Random,
+) -> Entries {
     let mut synced_at: BTreeMap<&Path, usize> = BTreeMap::new();
     for (at, call) in made.iter().enumerate() {
         if let Call::SyncFolder(path) = call {
@@ -257,7 +262,9 @@ fn entries(made: &[Call], mixture: Mixture, contents: &BTreeMap<u64, Vec<u8>>, d
     // are the oldest ones.
     let mut left = match mixture {
         Mixture::Nothing | Mixture::BytesOnly => 0,
-        Mixture::Some(_) => dice.within(0..changes.clone().filter(|(_, synced)| !synced).count() as u64 + 1),
+        Mixture::Some(_) => {
+            random.within(0..changes.clone().filter(|(_, synced)| !synced).count() as u64 + 1)
+        }
         _ => u64::MAX,
     };
     let mut names = BTreeMap::new();

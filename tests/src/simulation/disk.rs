@@ -13,7 +13,7 @@ use liftlock_agent::engine::transition::Event;
 use liftlock_agent::twin::Twin;
 use serde::Deserialize;
 
-use super::laws::Laws;
+use super::invariants::Invariants;
 use super::lock;
 use super::sabotage::Sabotage;
 use super::schedule::Arrives;
@@ -25,7 +25,7 @@ const FRAME_HEAD: usize = 12;
 #[derive(Clone)]
 pub(super) struct SimulatedDisk {
     node: String,
-    laws: Laws,
+    invariants: Invariants,
     sabotage: Option<Sabotage>,
     /// The node's machine. It is set only if the rollout replaces the machine's whole system.
     ///
@@ -54,8 +54,14 @@ struct Record {
 }
 
 impl SimulatedDisk {
-    pub(super) fn new(node: &str, laws: &Laws, sabotage: Option<Sabotage>) -> Self {
-        Self { node: node.to_owned(), laws: laws.clone(), sabotage, machine: None, state: Arc::default() }
+    pub(super) fn new(node: &str, invariants: &Invariants, sabotage: Option<Sabotage>) -> Self {
+        Self {
+            node: node.to_owned(),
+            invariants: invariants.clone(),
+            sabotage,
+            machine: None,
+            state: Arc::default(),
+        }
     }
 
     /// Makes the disk also write the fencing token to a file on `machine`. This is needed if the
@@ -136,7 +142,7 @@ impl Disk for SimulatedDisk {
             && let Some(header) = content.get(FRAME_HEAD..)
             && let Ok(header) = serde_json::from_slice::<Header>(header)
         {
-            self.laws.journal_begun(&self.node, header);
+            self.invariants.journal_begun(&self.node, header);
         }
         Ok(())
     }
@@ -168,7 +174,7 @@ struct SimulatedFile {
 
 impl Appender for SimulatedFile {
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let ends = self.disk.laws.append(&self.disk.node);
+        let ends = self.disk.invariants.append(&self.disk.node);
         let mut state = lock(&self.disk.state);
         if state.dead || state.full {
             return Err(full());
@@ -190,7 +196,7 @@ impl Appender for SimulatedFile {
         if arrive == bytes.len()
             && let Some(event) = SimulatedDisk::record(bytes)
         {
-            self.disk.laws.journalled(&self.disk.node, &event);
+            self.disk.invariants.journalled(&self.disk.node, &event);
         }
         if ends.is_some() { Err(ErrorKind::Other.into()) } else { Ok(()) }
     }

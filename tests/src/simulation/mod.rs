@@ -7,27 +7,27 @@
 //! generated from a seed. A run takes a few milliseconds, so very many schedules can be tested. The
 //! same seed always gives the same run, message by message.
 
-pub mod dice;
 mod disk;
-mod laws;
-mod ledger;
-mod many;
-mod outside;
+pub mod features;
+mod hooks_and_alerts;
+mod invariants;
+mod lease_invariants;
+mod network;
 mod points;
 mod process;
+pub mod random;
 pub mod run;
 pub mod sabotage;
 pub mod schedule;
+mod search;
 mod store;
-pub mod surroundings;
 pub mod violation;
-mod wire;
 pub mod workload;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-pub use many::{Report, authority, main, shortest, simulate};
 pub use points::every_point;
+pub use search::{Report, authority, main, shortest, simulate};
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)

@@ -15,10 +15,10 @@ use liftlock::identity::authority::Authority;
 use liftlock_proto::plan::OnFailure;
 
 use super::lock;
-use super::many::{Report, in_parallel, run_one};
 use super::run::Outcome;
 use super::schedule::{Arrives, Commit, End, Misfortune, Moment, Outage, Schedule, Way};
-use super::violation::{Law, Violation};
+use super::search::{Report, in_parallel, run_one};
+use super::violation::{Invariant, Violation};
 
 /// How long a fault suspends an agent or cuts it off from the network. This is long enough for the
 /// agent's lease to expire.
@@ -92,7 +92,7 @@ pub fn every_point(stride: usize, jobs: usize, authority: &Arc<Authority>) -> Re
                     && !matches!(ended.end, Some(Outcome::Raised | Outcome::RolledBack))
                 {
                     let seen = format!("it ended with {:?}", ended.end);
-                    ended.violation = Some(Violation { law: Law::AsksNobody, seen });
+                    ended.violation = Some(Violation { invariant: Invariant::AsksNobody, seen });
                 }
                 lock(report).add(schedule, ended);
             }

@@ -23,17 +23,17 @@ use liftlock_proto::v1::coordinator_message::Message as Told;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use super::dice::Dice;
 use super::disk::SimulatedDisk;
-use super::laws::Laws;
-use super::outside::Outside;
+use super::features::HOOK;
+use super::hooks_and_alerts::Outside;
+use super::invariants::Invariants;
+use super::network::{Arrived, Network, NodeTransport};
 use super::process::{Polled, Process, Started};
+use super::random::Random;
 use super::sabotage::{Sabotage, step_table};
 use super::schedule::{Commit, End, Misfortune, Moment, Outage, Schedule, Verb};
 use super::store::SimulatedStore;
-use super::surroundings::HOOK;
-use super::violation::{Law, Violation};
-use super::wire::{Arrived, NodeLine, Wire};
+use super::violation::{Invariant, Violation};
 use super::workload::{FROM, NEW, TO, TOO_LONG, WINDOW, Wanted};
 
 /// How many messages can be queued for an agent. The coordinator's gRPC service has the same limit.
@@ -92,10 +92,10 @@ struct Simulation<'a> {
     schedule: &'a Schedule,
     sabotage: Option<Sabotage>,
     authority: &'a Arc<Authority>,
-    laws: Laws,
-    dice: Dice,
+    invariants: Invariants,
+    random: Random,
     twin: Twin,
-    wire: Wire,
+    network: Network,
     nodes: BTreeMap<String, Node>,
     store: SimulatedStore,
     clock_ahead_ms: i64,
@@ -181,16 +181,16 @@ pub fn run(
 ) -> Ended {
     let mut simulation = Simulation::new(schedule, sabotage, authority, tells);
     simulation.go_on();
-    let Simulation { laws, operator, events, .. } = simulation;
-    let violation = laws.first_violation();
-    let laws = std::mem::take(&mut *laws.lock());
+    let Simulation { invariants, operator, events, .. } = simulation;
+    let violation = invariants.first_violation();
+    let invariants = std::mem::take(&mut *invariants.lock());
     Ended {
         end: operator.rest,
         applied: operator.ever_applied,
         events,
-        struck: laws.struck,
+        struck: invariants.struck,
         violation,
-        story: laws.story.unwrap_or_default(),
+        story: invariants.story.unwrap_or_default(),
     }
 }
 
@@ -224,9 +224,9 @@ impl<'a> Simulation<'a> {
             schedule.around.lay(&mut world);
             // Give the pods random grace periods, so that some drains take long enough to need a
             // renewal of the lease.
-            let mut dice = Dice::apart(schedule.seed, 4);
+            let mut random = Random::apart(schedule.seed, 4);
             for pod in world.cluster.pods.values_mut() {
-                pod.grace = dice.time(500..40_000);
+                pod.grace = random.time(500..40_000);
             }
             if let Some(dead) = schedule.wanted.dead() {
                 world.strike(dead, Fault::PowerFails);
@@ -235,10 +235,10 @@ impl<'a> Simulation<'a> {
         };
         let mut names = schedule.nodes();
         names.retain(|node| schedule.wanted.dead() != Some(node));
-        let laws = Laws::new(schedule, tells, began);
-        twin.world().watch(Arc::new(laws.clone()));
+        let invariants = Invariants::new(schedule, tells, began);
+        twin.world().watch(Arc::new(invariants.clone()));
         let node = |name: &String| {
-            let disk = SimulatedDisk::new(name, &laws, sabotage);
+            let disk = SimulatedDisk::new(name, &invariants, sabotage);
             let disk = if schedule.around.redeploy { disk.in_machine(&twin) } else { disk };
             let back = Some((began, End::Agent));
             let node = Node { disk, process: None, back, stopped_until: None, disk_full_until: None };
@@ -250,13 +250,13 @@ impl<'a> Simulation<'a> {
             schedule,
             sabotage,
             authority,
-            dice: Dice::apart(schedule.seed, 3),
-            wire: Wire::new(schedule.seed, &laws, sabotage),
+            random: Random::apart(schedule.seed, 3),
+            network: Network::new(schedule.seed, &invariants, sabotage),
             nodes: names.iter().map(node).collect(),
-            store: SimulatedStore::new(&laws, &schedule.misfortunes),
+            store: SimulatedStore::new(&invariants, &schedule.misfortunes),
             clock_ahead_ms: i64::try_from(schedule.around.clock_ahead.as_millis()).unwrap_or_default(),
             keeper: None,
-            outside: Outside::new(&schedule.around, sabotage, &laws, began),
+            outside: Outside::new(&schedule.around, sabotage, &invariants, began),
             coordinator_back: Some(began),
             timed: timed.collect(),
             began,
@@ -269,30 +269,30 @@ impl<'a> Simulation<'a> {
                 .collect(),
             at_stops: BTreeMap::new(),
             seen_commits: 0,
-            laws,
+            invariants,
             twin,
         }
     }
 
     fn go_on(&mut self) {
-        self.laws.tick(self.now);
-        self.wire.tick(self.now);
+        self.invariants.tick(self.now);
+        self.network.tick(self.now);
         loop {
             let mut moved = self.come_back();
             moved |= self.misfortunes();
             moved |= self.processes();
-            moved |= self.wire.pump();
+            moved |= self.network.pump();
             moved |= self.arrivals();
             moved |= self.outside();
             moved |= self.operator();
-            if self.laws.first_violation().is_some() {
+            if self.invariants.first_violation().is_some() {
                 return;
             }
             if moved {
                 continue;
             }
             if let Some(at) = self.operator.ended_at {
-                if !self.all_is_well() || self.wire.is_parted() {
+                if !self.all_is_well() || self.network.is_parted() {
                     self.operator.ended_at = Some(self.now);
                 } else if self.now >= at + AFTERMATH {
                     return self.look_at_the_end();
@@ -304,12 +304,12 @@ impl<'a> Simulation<'a> {
                 if self.keeper.is_some() && self.rollout().is_none() {
                     if self.schedule.must_be_applied() {
                         let seen = format!("no plan was applied in {PATIENCE:?}: {}", self.operator.refused);
-                        self.laws.broken(Law::Applied, seen);
+                        self.invariants.broken(Invariant::Applied, seen);
                     }
                     return;
                 }
                 let seen = format!("the rollout has not ended after {PATIENCE:?}: {}", self.whereabouts());
-                return self.laws.broken(Law::Ends, seen);
+                return self.invariants.broken(Invariant::Ends, seen);
             }
             self.time_passes();
         }
@@ -326,7 +326,7 @@ impl<'a> Simulation<'a> {
             let back = node.back.map(|(at, _)| at);
             back.into_iter().chain(node.stopped_until).chain(node.disk_full_until)
         });
-        let others = self.wire.next().into_iter().chain(self.coordinator_back).chain(backs);
+        let others = self.network.next().into_iter().chain(self.coordinator_back).chain(backs);
         let others = others.chain(self.outside.next());
         let others = others.chain(self.timed.keys().next().map(|(at, _)| *at));
         let next = others.chain([self.operator.looks_at]).filter(|at| *at > self.now).min();
@@ -343,8 +343,8 @@ impl<'a> Simulation<'a> {
     /// Copies the current time from the simulated cluster, whose clock may have advanced.
     fn clock_follows(&mut self) {
         self.now = self.twin.world().now();
-        self.laws.tick(self.now);
-        self.wire.tick(self.now);
+        self.invariants.tick(self.now);
+        self.network.tick(self.now);
     }
 
     /// Polls each agent until it can make no more progress. Returns whether any agent made
@@ -366,7 +366,7 @@ impl<'a> Simulation<'a> {
                 if polled == Polled::Ended {
                     self.end_process(&name, End::Agent, RESTART);
                 } else {
-                    self.laws.awaits(&name);
+                    self.invariants.awaits(&name);
                     self.carry_out_ends();
                 }
             }
@@ -376,7 +376,7 @@ impl<'a> Simulation<'a> {
 
     /// Stops the agents and machines whose planned faults have just been triggered.
     fn carry_out_ends(&mut self) {
-        let ended = std::mem::take(&mut self.laws.lock().ended);
+        let ended = std::mem::take(&mut self.invariants.lock().ended);
         for (name, what, away) in ended {
             self.end_process(&name, what, away);
         }
@@ -387,7 +387,7 @@ impl<'a> Simulation<'a> {
         node.process = None;
         node.stopped_until = None;
         node.back = Some((self.now + away, what));
-        self.wire.process_ended(name, what.cuts_power());
+        self.network.process_ended(name, what.cuts_power());
         if what.cuts_power() {
             self.twin.world().strike(name, Fault::PowerFails);
             if let Some(path) = self.manifest_in_flight(name) {
@@ -401,7 +401,7 @@ impl<'a> Simulation<'a> {
                 });
             }
         }
-        self.laws.tell(|| format!("{name}: {what:?} has ended, and starts again after {away:?}"));
+        self.invariants.tell(|| format!("{name}: {what:?} has ended, and starts again after {away:?}"));
     }
 
     /// Returns the most recently written or moved static pod manifest on the node `name`, if a
@@ -455,11 +455,11 @@ impl<'a> Simulation<'a> {
         else {
             return;
         };
-        self.laws.tell(|| format!("{name}: the agent starts"));
+        self.invariants.tell(|| format!("{name}: the agent starts"));
         let (started, host) = (Started::default(), self.twin.host(name));
         let resources = self.twin.resources(name);
         let clock = Arc::clone(&host.clock);
-        let line = NodeLine { wire: self.wire.clone(), node: name.to_owned(), clock };
+        let transport = NodeTransport { network: self.network.clone(), node: name.to_owned(), clock };
         let place = Workplace {
             host: host.clone(),
             resources: resources.clone(),
@@ -468,7 +468,7 @@ impl<'a> Simulation<'a> {
             steps: step_table(self.sabotage),
             preparations: Arc::new(steps::preparation),
             tasks: Arc::new(started.clone()),
-            line: Arc::new(line),
+            transport: Arc::new(transport),
             // Keep only one backup, so that the agent removes as many backups as it is allowed to.
             retention: Retention { keep: Some(1), ..Retention::default() },
         };
@@ -486,21 +486,21 @@ impl<'a> Simulation<'a> {
         };
         // If the node's system was replaced, import the saved data before the agent starts, and
         // retry until the import succeeds. On a real node, a systemd unit does this.
-        let (laws, name) = (self.laws.clone(), name.to_owned());
+        let (invariants, name) = (self.invariants.clone(), name.to_owned());
         let before = async move {
             let Some(replacement) = resources.redeploy else { return };
-            laws.imports(&name, true);
+            invariants.imports(&name, true);
             while let Err(error) = import(&host, &node_name, &replacement.store, None).await {
-                laws.tell(|| format!("{name}: the import failed: {error}"));
+                invariants.tell(|| format!("{name}: the import failed: {error}"));
                 host.clock.sleep(RESTART).await;
             }
-            laws.imports(&name, false);
+            invariants.imports(&name, false);
         };
         node.process = Some(Process::start(place, started, store, enrolled, before));
     }
 
     fn start_coordinator(&mut self) {
-        self.laws.tell(|| "the coordinator starts".to_owned());
+        self.invariants.tell(|| "the coordinator starts".to_owned());
         self.store.coordinator_starts();
         let clock = Wall { twin: self.twin.clone(), ahead_ms: self.clock_ahead_ms };
         let keeper = Keeper::open(Box::new(self.store.clone()), Arc::clone(self.authority), Box::new(clock));
@@ -510,7 +510,7 @@ impl<'a> Simulation<'a> {
                 let keeper = keeper.with_hooks([HOOK.to_owned()].into());
                 let asks = self.schedule.around.alarms.is_some();
                 self.keeper = Some(if asks { keeper.asking_for_alerts() } else { keeper });
-                self.wire.listen(true);
+                self.network.listen(true);
             }
             Err(_) => self.coordinator_back = Some(self.now + RESTART),
         }
@@ -518,10 +518,10 @@ impl<'a> Simulation<'a> {
     }
 
     fn end_coordinator(&mut self, away: Duration) {
-        self.laws.tell(|| format!("the coordinator has ended, and starts again after {away:?}"));
+        self.invariants.tell(|| format!("the coordinator has ended, and starts again after {away:?}"));
         self.keeper = None;
         self.outside.end();
-        self.wire.listen(false);
+        self.network.listen(false);
         self.coordinator_back = Some(self.now + away);
     }
 
@@ -556,7 +556,7 @@ impl<'a> Simulation<'a> {
     /// Gives the coordinator the messages that have arrived. Returns whether there were any.
     fn arrivals(&mut self) -> bool {
         let mut moved = false;
-        while let Some(arrived) = self.wire.arrive() {
+        while let Some(arrived) = self.network.arrive() {
             moved = true;
             self.events += 1;
             self.hear(arrived);
@@ -576,7 +576,7 @@ impl<'a> Simulation<'a> {
         match (said, session) {
             (None, Some(session)) => keeper.close_session(&name, session),
             (Some(Said::Hello(hello)), None) => {
-                self.laws.tell(|| {
+                self.invariants.tell(|| {
                     let held = hello.held.as_ref().map(|held| (held.fencing_token, held.ended.is_some()));
                     format!(
                         "{node} connects; its newest fencing token is {}, its lease is {held:?}",
@@ -585,9 +585,9 @@ impl<'a> Simulation<'a> {
                 });
                 let (outbox, inbox) = mpsc::channel(OUTBOX);
                 match keeper.open_session(&name, None, hello, outbox) {
-                    Ok(session) => self.wire.opened(connection, session, inbox),
+                    Ok(session) => self.network.opened(connection, session, inbox),
                     Err(error) => {
-                        self.wire.refuse(connection, Status::failed_precondition(error.to_string()));
+                        self.network.refuse(connection, Status::failed_precondition(error.to_string()));
                     }
                 }
             }
@@ -596,10 +596,10 @@ impl<'a> Simulation<'a> {
             (_, None) => {}
             (Some(said), Some(session)) => match keeper.hear(&name, session, said) {
                 Ok(true) => {}
-                Ok(false) => self.wire.refuse(connection, Status::aborted("the session has ended")),
+                Ok(false) => self.network.refuse(connection, Status::aborted("the session has ended")),
                 Err(error) => {
                     keeper.close_session(&name, session);
-                    self.wire.refuse(connection, Status::invalid_argument(error.to_string()));
+                    self.network.refuse(connection, Status::invalid_argument(error.to_string()));
                 }
             },
         }
@@ -658,7 +658,7 @@ impl<'a> Simulation<'a> {
             known: Vec::new(),
             approval: None,
         };
-        self.wire.forge(&node.name, &Told::Grant(grant));
+        self.network.forge(&node.name, &Told::Grant(grant));
     }
 
     /// While the deliberate bug `Sabotage::OldFirst` is active, returns the name of the node that
@@ -695,7 +695,7 @@ impl<'a> Simulation<'a> {
         }
         if let Some(Said::RenewLease(renewal)) = said {
             let renewed = v1::LeaseRenewed { fencing_token: renewal.fencing_token, ttl_ms: LEASE_TTL_MS };
-            self.wire.forge(node, &Told::LeaseRenewed(renewed));
+            self.network.forge(node, &Told::LeaseRenewed(renewed));
         }
         matches!(said, Some(Said::RenewLease(_) | Said::StepReport(_) | Said::LeaseEnd(_)))
     }
@@ -709,7 +709,7 @@ impl<'a> Simulation<'a> {
             }
             let misfortune = entry.remove();
             moved = true;
-            self.laws.strikes(&misfortune);
+            self.invariants.strikes(&misfortune);
             self.strike(misfortune);
         }
         moved
@@ -724,7 +724,7 @@ impl<'a> Simulation<'a> {
                 }
             }
             Misfortune::Outage { of, lasts, .. } => self.interrupt(&of, now + lasts),
-            Misfortune::Reset { node, .. } => self.wire.reset(&node),
+            Misfortune::Reset { node, .. } => self.network.reset(&node),
             Misfortune::CoordinatorEnds { away, .. } => self.end_coordinator(away),
             Misfortune::CoordinatorRestored { copy, away, .. } => {
                 if self.store.put_back(copy) {
@@ -759,7 +759,7 @@ impl<'a> Simulation<'a> {
                     node.stopped_until = Some(until);
                 }
             }
-            Outage::Network(node, way) => self.wire.part(node, *way, until),
+            Outage::Network(node, way) => self.network.part(node, *way, until),
             Outage::Api => {
                 let mut world = self.twin.world();
                 world.api_is_away_until = until;
@@ -784,7 +784,7 @@ impl<'a> Simulation<'a> {
             Verb::Edit => return self.edit(),
         };
         let result = keeper.order(&order, "simulated");
-        self.laws.tell(|| format!("an operator orders {verb:?}: {result:?}"));
+        self.invariants.tell(|| format!("an operator orders {verb:?}: {result:?}"));
         let taken = result.is_ok();
         self.coordinator_lives_on();
         self.watch_grants();
@@ -805,7 +805,7 @@ impl<'a> Simulation<'a> {
             }
             _ => keeper.edit(&document.conducted(conduct), "simulated").map_err(|error| error.to_string()),
         };
-        self.laws.tell(|| format!("an operator edits: {result:?}"));
+        self.invariants.tell(|| format!("an operator edits: {result:?}"));
         if let (Ok(()), Ok(before), Ok(after)) = (&result, before, keeper.rollout(None)) {
             let sealed = |rollout: &v1::Rollout| rollout.plan.as_ref().map(|plan| plan.hash.clone());
             let ended = |rollout: &v1::Rollout| {
@@ -814,9 +814,9 @@ impl<'a> Simulation<'a> {
             };
             if sealed(&before) != sealed(&after) || ended(&before) != ended(&after) {
                 let seen = format!("it was {:?} and is {:?}", before.phase(), after.phase());
-                self.laws.broken(Law::EditsConduct, seen);
+                self.invariants.broken(Invariant::EditsConduct, seen);
             }
-            self.laws.lock().ledger.edited = true;
+            self.invariants.lock().leases.edited = true;
         }
         self.coordinator_lives_on();
         self.watch_grants();
@@ -851,7 +851,7 @@ impl<'a> Simulation<'a> {
                 Err(refusals) => {
                     let why: Vec<&str> = refusals.iter().map(|refusal| refusal.message.as_str()).collect();
                     self.operator.refused = why.join("; ");
-                    self.laws.tell(|| format!("no plan is made: {}", self.operator.refused));
+                    self.invariants.tell(|| format!("no plan is made: {}", self.operator.refused));
                     // If the facts were collected during an outage, every plan is refused. So
                     // request new facts if there is still no plan after 30 minutes. Until then, the
                     // simulation uses the facts that the agents sent when they started. (The real
@@ -863,7 +863,7 @@ impl<'a> Simulation<'a> {
                 }
             };
             let applied = keeper.apply_conducted(&path, &conduct, None, "simulated");
-            self.laws.tell(|| format!("an operator applies the plan: {applied:?}"));
+            self.invariants.tell(|| format!("an operator applies the plan: {applied:?}"));
             self.operator.applied = applied.is_ok();
             self.operator.ever_applied |= applied.is_ok();
             if self.sabotage == Some(Sabotage::OldFirst) && self.schedule.wanted.joins().is_some() {
@@ -895,7 +895,7 @@ impl<'a> Simulation<'a> {
     /// Returns whether the containers of the skipped nodes have had enough time to restart. Also
     /// returns true if no node was skipped.
     fn has_settled(&mut self) -> bool {
-        if self.laws.passed_over().is_empty() {
+        if self.invariants.passed_over().is_empty() {
             return true;
         }
         let since = *self.operator.rests_since.get_or_insert(self.now);
@@ -912,12 +912,12 @@ impl<'a> Simulation<'a> {
     }
 
     fn ends(&mut self, outcome: Outcome) -> bool {
-        self.laws.tell(|| format!("the rollout has ended: {outcome:?}"));
+        self.invariants.tell(|| format!("the rollout has ended: {outcome:?}"));
         self.operator.rest.get_or_insert(outcome);
         self.operator.ended_at = Some(self.now);
         // The rollout has ended, so cancel the faults that have not occurred yet.
         self.timed.clear();
-        self.laws.lock().misfortunes.clear();
+        self.invariants.lock().misfortunes.clear();
         true
     }
 
@@ -929,13 +929,14 @@ impl<'a> Simulation<'a> {
             if self.schedule.needs_nobody() {
                 let seen =
                     format!("the rollout waits for a decision, but no fault requires it: {}", rollout.reason);
-                self.laws.broken(Law::AsksNobody, seen);
+                self.invariants.broken(Invariant::AsksNobody, seen);
             }
         }
         self.look_at_the_passed_over(rollout);
         self.operator.rests_since = None;
-        if self.schedule.wanted.asks() && self.dice.percent(50) {
-            self.laws.tell(|| "an operator removes the disruption budget that blocks the drain".to_owned());
+        if self.schedule.wanted.asks() && self.random.percent(50) {
+            self.invariants
+                .tell(|| "an operator removes the disruption budget that blocks the drain".to_owned());
             self.twin.world().cluster.budgets.clear();
         }
         let stuck = rollout.nodes.iter().find(|node| {
@@ -946,7 +947,7 @@ impl<'a> Simulation<'a> {
             // Every node has reached this stop. The rollout has halted because the plan for the
             // next stop differs from the plan that the operator applied.
             None if rollout.nodes.iter().all(|node| node.phase() == v1::NodePhase::Raised) => Verb::Abort,
-            Some(node) if self.operator.retries < 3 && self.dice.percent(60) => {
+            Some(node) if self.operator.retries < 3 && self.random.percent(60) => {
                 self.operator.retries += 1;
                 Verb::Retry(node.name.clone())
             }
@@ -964,7 +965,7 @@ impl<'a> Simulation<'a> {
             _ if rollout.reason.contains("`liftlock abort`") => Verb::Abort,
             _ => {
                 let seen = format!("neither a retry nor a rollback ends the rollout: {}", rollout.reason);
-                self.laws.broken(Law::Ends, seen);
+                self.invariants.broken(Invariant::Ends, seen);
                 return true;
             }
         };
@@ -1000,7 +1001,7 @@ impl<'a> Simulation<'a> {
             };
             if !seen.is_empty() {
                 let seen = format!("{} is {:?}, but: {}", node.name, node.phase(), seen.join("; "));
-                self.laws.broken(Law::EndIsTrue, seen);
+                self.invariants.broken(Invariant::EndIsTrue, seen);
             }
         }
         // Check that Liftlock's taint is gone from every node. This check is skipped during an API
@@ -1009,17 +1010,17 @@ impl<'a> Simulation<'a> {
         if !marked.is_empty() {
             let seen =
                 format!("the rollout has ended, but these nodes still have Liftlock's taint: {marked:?}");
-            self.laws.broken(Law::EndIsTrue, seen);
+            self.invariants.broken(Invariant::EndIsTrue, seen);
         }
         let leases = self.store.leases();
         if !leases.is_empty() {
-            self.laws.broken(Law::EndIsTrue, format!("leases are left: {leases:?}"));
+            self.invariants.broken(Invariant::EndIsTrue, format!("leases are left: {leases:?}"));
         }
         for (name, node) in &self.nodes {
             let open = node.disk.open_journals();
             if !open.is_empty() && node.process.is_some() {
                 let seen = format!("{name} keeps journals open: {}", open.join(", "));
-                self.laws.broken(Law::EndIsTrue, seen);
+                self.invariants.broken(Invariant::EndIsTrue, seen);
             }
         }
     }
@@ -1027,12 +1028,12 @@ impl<'a> Simulation<'a> {
     /// Checks that every skipped node is back in its original state, and that the rollout reports
     /// the node as skipped.
     fn look_at_the_passed_over(&self, rollout: &v1::Rollout) {
-        for name in self.laws.passed_over() {
+        for name in self.invariants.passed_over() {
             let told = rollout.nodes.iter().find(|node| node.name == name);
             let told = told
                 .is_some_and(|node| node.phase() == v1::NodePhase::Quarantined && !node.failure.is_empty());
             if !told {
-                self.laws.broken(Law::PassedOver, format!("{name} was skipped without a report"));
+                self.invariants.broken(Invariant::PassedOver, format!("{name} was skipped without a report"));
             }
             let mut why =
                 if self.twin.world().api_is_up() { self.why_not_as_it_was(&name) } else { Vec::new() };
@@ -1043,7 +1044,7 @@ impl<'a> Simulation<'a> {
             });
             if !why.is_empty() {
                 let seen = format!("{name} was skipped, but: {}", why.join("; "));
-                self.laws.broken(Law::PassedOver, seen);
+                self.invariants.broken(Invariant::PassedOver, seen);
             }
         }
     }

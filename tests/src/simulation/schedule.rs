@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use liftlock_proto::plan::OnFailure;
 
-use super::dice::Dice;
-use super::surroundings::Surroundings;
+use super::features::Features;
+use super::random::Random;
 use super::workload::Wanted;
 
 /// The description of one simulated rollout, including all faults that occur during it.
@@ -24,7 +24,7 @@ pub struct Schedule {
     /// What the rollout does to the nodes.
     pub wanted: Wanted,
     /// Package repositories, add-ons, hooks and alerts.
-    pub around: Surroundings,
+    pub around: Features,
     /// What happens after a failure.
     pub on_failure: OnFailure,
     /// How many workers may be unavailable at the same time.
@@ -249,7 +249,7 @@ impl Schedule {
         let raise = Self::of_a_raise(seed);
         let schedule = Wanted::draw(raise);
         let schedule = if schedule.wanted == Wanted::Raise { schedule } else { schedule.struck_anew() };
-        Surroundings::draw(schedule)
+        Features::draw(schedule)
     }
 
     /// Returns a schedule that upgrades every node by one minor version and has no faults.
@@ -260,7 +260,7 @@ impl Schedule {
             workers,
             cordoned: None,
             wanted: Wanted::Raise,
-            around: Surroundings::default(),
+            around: Features::default(),
             on_failure: OnFailure::Halt,
             max_unavailable: 1,
             misfortunes: Vec::new(),
@@ -269,26 +269,26 @@ impl Schedule {
 
     /// Replaces the schedule's faults with new random faults that fit its cluster and its rollout.
     fn struck_anew(mut self) -> Self {
-        let mut dice = Dice::apart(self.seed, 8);
+        let mut random = Random::apart(self.seed, 8);
         let mut nodes = self.nodes();
         nodes.retain(|node| self.wanted.dead() != Some(node));
-        let count = dice.within(0..5);
-        self.misfortunes = (0..count).map(|_| misfortune(&mut dice, &nodes)).collect();
+        let count = random.within(0..5);
+        self.misfortunes = (0..count).map(|_| misfortune(&mut random, &nodes)).collect();
         self
     }
 
     /// Generates a schedule from a random seed. The scheduled rollout is a plain upgrade of every
     /// node by one minor version.
     fn of_a_raise(seed: u64) -> Self {
-        let mut dice = Dice::apart(seed, 1);
-        let (control_planes, workers) = match dice.within(0..10) {
+        let mut random = Random::apart(seed, 1);
+        let (control_planes, workers) = match random.within(0..10) {
             0 | 1 => (1, 0),
             2..=6 => (1, 1),
             7 => (1, 2),
             8 => (2, 0),
             _ => (3, 0),
         };
-        let on_failure = match dice.within(0..10) {
+        let on_failure = match random.within(0..10) {
             0 => OnFailure::RollBackNode,
             1 | 2 => OnFailure::RollBackCluster,
             _ => OnFailure::Halt,
@@ -296,7 +296,7 @@ impl Schedule {
         // Decide whether workers are upgraded in parallel. Use a separate random sequence, so that
         // the main sequence does not shift. This way, recorded seeds for one-worker clusters still
         // produce the same schedules.
-        let side_by_side = workers > 1 && Dice::apart(seed, 5).percent(60);
+        let side_by_side = workers > 1 && Random::apart(seed, 5).percent(60);
         let mut schedule = Self {
             seed,
             on_failure,
@@ -304,15 +304,15 @@ impl Schedule {
             ..Self::plain(control_planes, workers)
         };
         let nodes = schedule.nodes();
-        if dice.percent(25) {
-            schedule.cordoned = dice.one(&nodes).cloned();
+        if random.percent(25) {
+            schedule.cordoned = random.one(&nodes).cloned();
         }
-        let count = dice.within(1..6);
+        let count = random.within(1..6);
         for _ in 0..count {
-            schedule.misfortunes.push(misfortune(&mut dice, &nodes));
+            schedule.misfortunes.push(misfortune(&mut random, &nodes));
         }
-        if dice.percent(5) {
-            schedule.misfortunes.extend(restored_in_a_pause(&mut dice));
+        if random.percent(5) {
+            schedule.misfortunes.extend(restored_in_a_pause(&mut random));
         }
         schedule
     }
@@ -369,65 +369,65 @@ impl Schedule {
 /// Such a restore is hard for the coordinator to detect. During a lease, the node's journal would
 /// reveal that the store is old. Without a lease, the only evidence is the fencing tokens that the
 /// nodes have seen.
-fn restored_in_a_pause(dice: &mut Dice) -> [Misfortune; 2] {
-    let paused = dice.time(START_SPAN..START_SPAN + NODE_SPAN);
-    let restored = paused + dice.time(NODE_SPAN..3 * NODE_SPAN);
-    let (copy, away) = (dice.within(3..30), dice.time(200..60_000));
+fn restored_in_a_pause(random: &mut Random) -> [Misfortune; 2] {
+    let paused = random.time(START_SPAN..START_SPAN + NODE_SPAN);
+    let restored = paused + random.time(NODE_SPAN..3 * NODE_SPAN);
+    let (copy, away) = (random.within(3..30), random.time(200..60_000));
     [
         Misfortune::Order { at: paused, verb: Verb::Pause },
         Misfortune::CoordinatorRestored { copy, at: restored, away },
     ]
 }
 
-fn misfortune(dice: &mut Dice, nodes: &[String]) -> Misfortune {
-    let node = dice.one(nodes).cloned().unwrap_or_default();
+fn misfortune(random: &mut Random, nodes: &[String]) -> Misfortune {
+    let node = random.one(nodes).cloned().unwrap_or_default();
     let span = START_SPAN + NODE_SPAN * u64::try_from(nodes.len()).unwrap_or(1);
-    let at = dice.time(0..span);
-    match dice.within(0..100) {
+    let at = random.time(0..span);
+    match random.within(0..100) {
         0..=29 => {
-            let moment = match dice.within(0..10) {
-                0..=4 => Moment::Change(dice.within(1..110)),
+            let moment = match random.within(0..10) {
+                0..=4 => Moment::Change(random.within(1..110)),
                 5..=6 => {
-                    Moment::Append(dice.within(1..26), *dice.one(&Arrives::ALL).unwrap_or(&Arrives::Half))
+                    Moment::Append(random.within(1..26), *random.one(&Arrives::ALL).unwrap_or(&Arrives::Half))
                 }
-                7..=8 => Moment::Await(dice.within(1..400)),
+                7..=8 => Moment::Await(random.within(1..400)),
                 _ => Moment::At(at),
             };
-            let what = *dice.one(&End::ALL).unwrap_or(&End::Agent);
+            let what = *random.one(&End::ALL).unwrap_or(&End::Agent);
             let away = match what {
-                End::Agent | End::AgentOnly => dice.time(200..40_000),
-                _ => dice.time(10_000..90_000),
+                End::Agent | End::AgentOnly => random.time(200..40_000),
+                _ => random.time(10_000..90_000),
             };
             Misfortune::Ends { node, at: moment, what, away }
         }
-        30..=34 => Misfortune::ChangeFails { node, nth: dice.within(1..110) },
-        35..=42 => Misfortune::ChildDies { node, nth: dice.within(1..50) },
-        43..=45 => Misfortune::Outage { of: Outage::Disk(node), at, lasts: dice.time(1_000..60_000) },
-        46..=52 => Misfortune::Outage { of: Outage::Agent(node), at, lasts: dice.time(500..90_000) },
+        30..=34 => Misfortune::ChangeFails { node, nth: random.within(1..110) },
+        35..=42 => Misfortune::ChildDies { node, nth: random.within(1..50) },
+        43..=45 => Misfortune::Outage { of: Outage::Disk(node), at, lasts: random.time(1_000..60_000) },
+        46..=52 => Misfortune::Outage { of: Outage::Agent(node), at, lasts: random.time(500..90_000) },
         53..=62 => {
-            let way = *dice.one(&Way::ALL).unwrap_or(&Way::Both);
-            Misfortune::Outage { of: Outage::Network(node, way), at, lasts: dice.time(500..90_000) }
+            let way = *random.one(&Way::ALL).unwrap_or(&Way::Both);
+            Misfortune::Outage { of: Outage::Network(node, way), at, lasts: random.time(500..90_000) }
         }
         63..=66 => Misfortune::Reset { node, at },
         67..=78 => {
-            let at = match dice.within(0..5) {
-                0 | 1 => Commit::Before(dice.within(1..90)),
-                2 | 3 => Commit::After(dice.within(1..90)),
+            let at = match random.within(0..5) {
+                0 | 1 => Commit::Before(random.within(1..90)),
+                2 | 3 => Commit::After(random.within(1..90)),
                 _ => Commit::At(at),
             };
-            Misfortune::CoordinatorEnds { at, away: dice.time(200..60_000) }
+            Misfortune::CoordinatorEnds { at, away: random.time(200..60_000) }
         }
         79..=82 => {
-            Misfortune::CoordinatorRestored { copy: dice.within(3..80), at, away: dice.time(200..60_000) }
+            Misfortune::CoordinatorRestored { copy: random.within(3..80), at, away: random.time(200..60_000) }
         }
-        83..=84 => Misfortune::StoreFull { commit: dice.within(3..90), lasts: dice.time(1_000..60_000) },
+        83..=84 => Misfortune::StoreFull { commit: random.within(3..90), lasts: random.time(1_000..60_000) },
         85..=88 => {
-            let node = if dice.percent(70) { Some(node) } else { None };
+            let node = if random.percent(70) { Some(node) } else { None };
             let hour = 3_600_000;
-            let ahead = i64::try_from(dice.within(0..48 * hour)).unwrap_or_default();
+            let ahead = i64::try_from(random.within(0..48 * hour)).unwrap_or_default();
             Misfortune::ClockSet { node, at, by_ms: ahead - 24 * 3_600_000 }
         }
-        89..=91 => Misfortune::Outage { of: Outage::Api, at, lasts: dice.time(500..90_000) },
+        89..=91 => Misfortune::Outage { of: Outage::Api, at, lasts: random.time(500..90_000) },
         _ => {
             let verbs = [
                 Verb::Pause,
@@ -437,7 +437,7 @@ fn misfortune(dice: &mut Dice, nodes: &[String]) -> Misfortune {
                 Verb::RollBackNode(node),
                 Verb::RollBackCluster,
             ];
-            Misfortune::Order { at, verb: dice.one(&verbs).cloned().unwrap_or(Verb::Pause) }
+            Misfortune::Order { at, verb: random.one(&verbs).cloned().unwrap_or(Verb::Pause) }
         }
     }
 }
@@ -494,7 +494,7 @@ impl fmt::Display for Schedule {
         if self.wanted != Wanted::Raise {
             writeln!(f, "  wanted: {:?}", self.wanted)?;
         }
-        if self.around != Surroundings::default() {
+        if self.around != Features::default() {
             writeln!(f, "  around: {:?}", self.around)?;
         }
         for misfortune in &self.misfortunes {

@@ -10,8 +10,8 @@ use liftlock::store::{Batch, Store, StoreError};
 use liftlock_proto::plan::PlannedNode;
 use serde::Deserialize;
 
-use super::laws::Laws;
-use super::ledger::{Word, Written};
+use super::invariants::Invariants;
+use super::lease_invariants::{Word, Written};
 use super::lock;
 use super::schedule::{Commit, Misfortune};
 
@@ -21,7 +21,7 @@ type Entries = BTreeMap<String, Vec<u8>>;
 /// the data.
 #[derive(Clone)]
 pub(super) struct SimulatedStore {
-    laws: Laws,
+    invariants: Invariants,
     state: Arc<Mutex<State>>,
 }
 
@@ -42,7 +42,7 @@ struct State {
 }
 
 impl SimulatedStore {
-    pub(super) fn new(laws: &Laws, misfortunes: &[Misfortune]) -> Self {
+    pub(super) fn new(invariants: &Invariants, misfortunes: &[Misfortune]) -> Self {
         let at_commit = |one: &&Misfortune| {
             matches!(
                 one,
@@ -53,7 +53,7 @@ impl SimulatedStore {
         };
         let misfortunes = misfortunes.iter().filter(at_commit).cloned().collect();
         let state = State { misfortunes, ..State::default() };
-        Self { laws: laws.clone(), state: Arc::new(Mutex::new(state)) }
+        Self { invariants: invariants.clone(), state: Arc::new(Mutex::new(state)) }
     }
 
     /// If the coordinator has crashed at a commit, returns how long it stays down.
@@ -82,7 +82,7 @@ impl SimulatedStore {
         state.entries = entries;
         state.newest = state.newest_head();
         let records = state.entries.iter().map(|(key, value)| (key.as_str(), value.as_slice()));
-        self.laws.put_back(state.names(), state.written(records));
+        self.invariants.put_back(state.names(), state.written(records));
         true
     }
 
@@ -181,18 +181,22 @@ impl State {
 
     /// Takes the first planned fault for which `wanted` is true, and returns it. Also records that
     /// the fault has occurred.
-    fn strike(&mut self, laws: &Laws, wanted: impl Fn(&Misfortune) -> bool) -> Option<Misfortune> {
+    fn strike(
+        &mut self,
+        invariants: &Invariants,
+        wanted: impl Fn(&Misfortune) -> bool,
+    ) -> Option<Misfortune> {
         let position = self.misfortunes.iter().position(wanted)?;
         let struck = self.misfortunes.remove(position);
-        laws.strikes(&struck);
+        invariants.strikes(&struck);
         Some(struck)
     }
 
     /// Crashes the coordinator if the schedule plans a crash at this commit. Returns whether the
     /// coordinator is down.
-    fn ends_at(&mut self, laws: &Laws, commit: Commit) -> bool {
+    fn ends_at(&mut self, invariants: &Invariants, commit: Commit) -> bool {
         let ends = |one: &Misfortune| matches!(one, Misfortune::CoordinatorEnds { at, .. } if *at == commit);
-        if let Some(Misfortune::CoordinatorEnds { away, .. }) = self.strike(laws, ends) {
+        if let Some(Misfortune::CoordinatorEnds { away, .. }) = self.strike(invariants, ends) {
             self.dead = Some(away);
         }
         self.dead.is_some()
@@ -214,12 +218,12 @@ impl Store for SimulatedStore {
             return Err(refused());
         }
         let number = state.commits + 1;
-        if state.ends_at(&self.laws, Commit::Before(number)) {
+        if state.ends_at(&self.invariants, Commit::Before(number)) {
             return Err(refused());
         }
         let fills =
             |one: &Misfortune| matches!(one, Misfortune::StoreFull { commit, .. } if *commit == number);
-        if let Some(Misfortune::StoreFull { lasts, .. }) = state.strike(&self.laws, fills) {
+        if let Some(Misfortune::StoreFull { lasts, .. }) = state.strike(&self.invariants, fills) {
             state.full = Some(lasts);
             return Err(refused());
         }
@@ -235,15 +239,15 @@ impl Store for SimulatedStore {
         let newest = state.newest_head();
         if newest != state.newest {
             state.newest = newest;
-            self.laws.rollout_begun(state.names());
+            self.invariants.rollout_begun(state.names());
         }
-        self.laws.written(state.written(batch.writes()));
+        self.invariants.written(state.written(batch.writes()));
         if let Some(before) = leases_before {
-            self.laws.leased(&state.leases(), &before);
+            self.invariants.leased(&state.leases(), &before);
             if state.all_raised() {
-                self.laws.lock().raised = true;
+                self.invariants.lock().raised = true;
             }
         }
-        if state.ends_at(&self.laws, Commit::After(number)) { Err(refused()) } else { Ok(()) }
+        if state.ends_at(&self.invariants, Commit::After(number)) { Err(refused()) } else { Ok(()) }
     }
 }

@@ -6,14 +6,14 @@ use std::fmt;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
     /// The invariant that was broken.
-    pub law: Law,
+    pub invariant: Invariant,
     /// A description of the behaviour that broke the invariant.
     pub seen: String,
 }
 
 /// The invariants. The comment on each variant describes a violation of that invariant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Law {
+pub enum Invariant {
     /// Several nodes hold leases at once when this is not allowed. Only workers of the same pool
     /// and zone may do so, up to the pool's limit.
     OneLease,
@@ -83,6 +83,6 @@ pub enum Law {
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}: {}", self.law, self.seen)
+        write!(f, "{:?}: {}", self.invariant, self.seen)
     }
 }

@@ -12,7 +12,7 @@ use liftlock_proto::plan::{OnFailure, Policy, Replacement};
 use liftlock_proto::version::KubernetesVersion;
 use liftlock_proto::workers::{Canary, Pool, Share, Workers};
 
-use super::dice::Dice;
+use super::random::Random;
 use super::schedule::Schedule;
 
 /// The version that every node runs at first.
@@ -135,16 +135,16 @@ impl Wanted {
     /// `raise`, the schedule of a plain upgrade. For the other seeds, the function adapts `raise`
     /// to the chosen kind, and may also change the simulated cluster.
     pub(super) fn draw(raise: Schedule) -> Schedule {
-        let dice = &mut Dice::apart(raise.seed, 7);
-        match dice.within(0..100) {
+        let random = &mut Random::apart(raise.seed, 7);
+        match random.within(0..100) {
             0..=59 => raise,
-            60..=79 => pools(raise, dice),
+            60..=79 => pools(raise, random),
             80..=87 => {
-                let (workers, workers_skip_stops) = (usize::from(dice.percent(80)), dice.percent(50));
+                let (workers, workers_skip_stops) = (usize::from(random.percent(80)), random.percent(50));
                 let wanted = Self::Path { workers_skip_stops };
                 Schedule { control_planes: 1, workers, wanted, cordoned: None, ..raise }
             }
-            _ => replacement(raise, dice),
+            _ => replacement(raise, random),
         }
     }
 
@@ -184,39 +184,39 @@ impl Wanted {
     }
 }
 
-fn pools(raise: Schedule, dice: &mut Dice) -> Schedule {
-    let workers = usize::try_from(dice.within(3..6)).unwrap_or(3);
-    let named = usize::try_from(dice.within(1..3)).unwrap_or(1);
-    let share = |dice: &mut Dice| {
-        let nodes = u32::try_from(dice.within(1..4)).unwrap_or(1);
-        if dice.percent(70) { Share::Nodes(nodes) } else { Share::Percent(50) }
+fn pools(raise: Schedule, random: &mut Random) -> Schedule {
+    let workers = usize::try_from(random.within(3..6)).unwrap_or(3);
+    let named = usize::try_from(random.within(1..3)).unwrap_or(1);
+    let share = |random: &mut Random| {
+        let nodes = u32::try_from(random.within(1..4)).unwrap_or(1);
+        if random.percent(70) { Share::Nodes(nodes) } else { Share::Percent(50) }
     };
-    let terms = |dice: &mut Dice, position: usize| {
-        let canary = dice.percent(40).then(|| Canary {
-            nodes: u32::try_from(dice.within(1..3)).unwrap_or(1),
-            soak_seconds: u32::try_from(dice.within(5..180)).unwrap_or(5),
+    let terms = |random: &mut Random, position: usize| {
+        let canary = random.percent(40).then(|| Canary {
+            nodes: u32::try_from(random.within(1..3)).unwrap_or(1),
+            soak_seconds: u32::try_from(random.within(5..180)).unwrap_or(5),
         });
         let name = ["a", "b"].get(position).filter(|_| position < named).copied().unwrap_or(OTHERS);
-        let pause_after = name != OTHERS && dice.percent(30);
-        PoolTerms { name: name.to_owned(), max_unavailable: share(dice), canary, pause_after }
+        let pause_after = name != OTHERS && random.percent(30);
+        PoolTerms { name: name.to_owned(), max_unavailable: share(random), canary, pause_after }
     };
-    let pools = (0..=named).map(|position| terms(dice, position)).collect();
-    let zones = dice.percent(50);
-    let standing = |dice: &mut Dice| Standing {
-        pool: usize::try_from(dice.within(0..u64::try_from(named + 1).unwrap_or(1))).unwrap_or_default(),
-        zone: if zones { dice.one(&[None, Some("east"), Some("west")]).copied().flatten() } else { None },
+    let pools = (0..=named).map(|position| terms(random, position)).collect();
+    let zones = random.percent(50);
+    let standing = |random: &mut Random| Standing {
+        pool: usize::try_from(random.within(0..u64::try_from(named + 1).unwrap_or(1))).unwrap_or_default(),
+        zone: if zones { random.one(&[None, Some("east"), Some("west")]).copied().flatten() } else { None },
     };
-    let mut standings: Vec<Standing> = (0..workers).map(|_| standing(dice)).collect();
+    let mut standings: Vec<Standing> = (0..workers).map(|_| standing(random)).collect();
     leave_no_pool_empty(&mut standings, named);
     let words = OnBlocked::ALL;
-    let word = |dice: &mut Dice| dice.one(&words).copied().unwrap_or_default();
-    let blocked = dice.percent(40).then(|| Blocked {
-        node: format!("w{}", dice.within(1..u64::try_from(workers + 1).unwrap_or(2))),
-        policy: word(dice),
-        annotation: dice.percent(30).then(|| word(dice)),
+    let word = |random: &mut Random| random.one(&words).copied().unwrap_or_default();
+    let blocked = random.percent(40).then(|| Blocked {
+        node: format!("w{}", random.within(1..u64::try_from(workers + 1).unwrap_or(2))),
+        policy: word(random),
+        annotation: random.percent(30).then(|| word(random)),
     });
-    let failure_budget = u32::try_from(dice.within(0..3)).unwrap_or_default();
-    let windows = dice.percent(20);
+    let failure_budget = u32::try_from(random.within(0..3)).unwrap_or_default();
+    let windows = random.percent(20);
     let wanted = Wanted::Pools(Pools { pools, workers: standings, failure_budget, blocked, windows });
     // A plan with a failure budget cannot roll back automatically, so its `on_failure` must be
     // `Halt`.
@@ -240,11 +240,11 @@ fn leave_no_pool_empty(standings: &mut [Standing], named: usize) {
     }
 }
 
-fn replacement(raise: Schedule, dice: &mut Dice) -> Schedule {
-    let control_plane = dice.percent(60);
+fn replacement(raise: Schedule, random: &mut Random) -> Schedule {
+    let control_plane = random.percent(60);
     let (control_planes, workers) = if control_plane { (3, 1) } else { (1, 2) };
-    let old = if control_plane { format!("cp{}", dice.within(1..4)) } else { "w1".to_owned() };
-    let wanted = Wanted::Replacement { old, dead: dice.percent(40) };
+    let old = if control_plane { format!("cp{}", random.within(1..4)) } else { "w1".to_owned() };
+    let wanted = Wanted::Replacement { old, dead: random.percent(40) };
     let on_failure = OnFailure::Halt;
     Schedule { control_planes, workers, wanted, cordoned: None, on_failure, max_unavailable: 1, ..raise }
 }

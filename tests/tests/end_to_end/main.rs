@@ -31,7 +31,6 @@ mod paths;
 mod plans;
 mod playground;
 mod protection;
-mod raise;
 mod redeploy;
 mod replace;
 mod resource;
@@ -39,6 +38,7 @@ mod rollback;
 mod screen;
 mod security;
 mod surge;
+mod upgrade;
 mod upgrade_agents;
 mod workers;
 

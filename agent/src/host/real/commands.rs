@@ -9,8 +9,8 @@ use liftlock_proto::argv::{self, Argv, kubeadm_api_version};
 use liftlock_proto::version::KubernetesVersion;
 use secrecy::SecretString;
 
+use super::clean_output::is_key;
 use super::outputs::Outputs;
-use super::plain::is_key;
 use super::programs::Programs;
 use super::scratch::Scratch;
 use super::units::{Allowed, Units};

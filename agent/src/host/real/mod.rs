@@ -2,6 +2,7 @@
 
 mod attributes;
 mod beneath;
+mod clean_output;
 mod clock;
 mod commands;
 pub(crate) mod files;
@@ -12,7 +13,6 @@ mod mount;
 mod outputs;
 #[cfg(test)]
 mod outputs_tests;
-mod plain;
 mod programs;
 mod readiness;
 mod restore_entry;

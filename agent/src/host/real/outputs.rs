@@ -14,7 +14,7 @@ use liftlock_proto::name::FencingToken;
 
 use super::clock::RealClock;
 use super::files::{failed, found, make_folder, replace};
-use super::{plain, tree};
+use super::{clean_output, tree};
 use crate::host::outputs::{self, End, Origin, Record};
 use crate::host::{Clock as _, HostResult};
 
@@ -267,7 +267,7 @@ impl Kept {
     }
 
     fn line(&mut self, lines: &mut String) {
-        let line = plain::line(&self.rest) + "\n";
+        let line = clean_output::line(&self.rest) + "\n";
         self.beginning += self.rest.len();
         self.rest.clear();
         self.full |= self.beginning > BEGINNING;

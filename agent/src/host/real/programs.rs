@@ -9,7 +9,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 use liftlock_proto::argv::Argv;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use super::plain;
+use super::clean_output;
 use super::units::signal_name;
 use crate::host::{HostError, HostResult, Layout};
 
@@ -84,8 +84,8 @@ impl Programs {
             out.and(err).and(status)
         };
         let end = tokio::time::timeout(limit, end).await;
-        let stdout = plain::text(&stdout);
-        let last = || last_lines(&format!("{stdout}\n{}", plain::text(&stderr)));
+        let stdout = clean_output::text(&stdout);
+        let last = || last_lines(&format!("{stdout}\n{}", clean_output::text(&stderr)));
         match end {
             Ok(Ok(status)) if status.success() => Ok(stdout),
             Ok(Ok(status)) => Err(ended_badly(argv, status, last())),

@@ -10,9 +10,9 @@ use camino::{Utf8Path, Utf8PathBuf};
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use rustix::io::Errno;
 
+use super::clean_output;
 use super::files::{failed, on_a_thread};
 use super::outputs::Kept;
-use super::plain;
 use super::programs::LAST_LINES;
 use super::readiness::Readable;
 use crate::host::{HostResult, Lines};
@@ -181,7 +181,7 @@ impl UnitLog {
     }
 
     fn line(&mut self, lines: &dyn Lines) {
-        let line = plain::line(&self.rest);
+        let line = clean_output::line(&self.rest);
         self.rest.clear();
         if line.is_empty() {
             return;

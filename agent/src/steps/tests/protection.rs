@@ -7,7 +7,7 @@ use liftlock_proto::step::Step;
 use super::every_step::same;
 use super::harness::{End, Leased, says, shape};
 use crate::engine::step::Observed;
-use crate::protect::keep::TREE_LIMIT;
+use crate::protect::copies::TREE_LIMIT;
 use crate::twin::Twin;
 
 const CNI: &str = "/etc/cni/net.d/10-flannel.conflist";

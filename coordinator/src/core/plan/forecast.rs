@@ -27,10 +27,10 @@ use crate::core::plan::path::Path;
 
 mod machine;
 mod membership;
+mod messages;
 mod simulation;
 #[cfg(test)]
 mod tests;
-mod words;
 
 pub use machine::Machine;
 use simulation::{Met, Simulation};

@@ -2,14 +2,12 @@
 //! rollout's state after an event.
 
 pub mod absent;
-pub mod accepted;
-mod ahead;
+pub mod accepted_orders;
 pub mod alerts;
 pub mod budget;
 pub mod cause;
 pub mod conduct;
 pub mod decide;
-mod dismissal;
 pub mod duration;
 mod event;
 mod expected_end;
@@ -22,11 +20,13 @@ pub mod marks;
 pub mod membership;
 pub mod path_progress;
 mod phase;
+pub mod point_of_no_return;
 mod retry;
-pub mod reversal;
+mod revoked_holder;
 mod rollback;
 mod state;
 mod transition;
+mod waiting_nodes;
 pub mod window;
 
 pub use event::{Event, TransitionError};

@@ -4,7 +4,7 @@
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{PlannedNode, Purpose};
 
-use super::reversal::is_replaced;
+use super::point_of_no_return::is_replaced;
 use super::{NodeState, Rollout, TransitionError};
 
 impl Rollout {

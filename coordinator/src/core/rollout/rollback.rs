@@ -4,7 +4,7 @@
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{OnFailure, PlannedNode, Purpose};
 
-use super::reversal::{etcd_has_moved_on, is_replaced};
+use super::point_of_no_return::{etcd_has_moved_on, is_replaced};
 use super::{Intent, NodeState, Phase, Progress, Rollout, TransitionError};
 use crate::core::lists::counted;
 use crate::core::plan::membership::Membership;

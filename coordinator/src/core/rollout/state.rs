@@ -13,7 +13,7 @@ use super::hooks::{Moment, Progress as HookProgress};
 use super::path_progress::PathProgress;
 use crate::core::cluster::edits::RewrittenFiles;
 
-/// A plan that was applied, with its progress. Its [`Phase`] is computed from these fields and
+/// A plan that was applied, with its progress. Its `Phase` is computed from these fields and
 /// never stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -12,7 +12,7 @@ use crate::core::fixtures::{
     version,
 };
 use crate::core::plan::sequence::under_lease;
-use crate::core::rollout::accepted::AcceptedOrders;
+use crate::core::rollout::accepted_orders::AcceptedOrders;
 use crate::core::rollout::decide::{Decision, decide};
 use crate::core::rollout::path_progress::PathProgress;
 use crate::core::rollout::rollback::in_short;

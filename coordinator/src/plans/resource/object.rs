@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 
 use super::status::{Before, Status};
 use crate::document::{self, ObjectName, UpgradePlan};
-use crate::plans::wanted;
+use crate::plans::select_document;
 
 /// The maximum length of a uid. The uids of Kubernetes have 36 characters.
 const LONGEST_UID: usize = 64;
@@ -79,6 +79,6 @@ fn document(listed: &Value) -> Result<(UpgradePlan, String), String> {
     let name = listed.pointer("/metadata/name").cloned().unwrap_or_default();
     fields.insert("metadata".to_owned(), json!({ "name": name }));
     let document = document::parse(&Value::Object(fields).to_string()).map_err(|error| error.what)?;
-    let hash = wanted::hash(&document).map_err(|error| error.to_string())?;
+    let hash = select_document::hash(&document).map_err(|error| error.to_string())?;
     Ok((document, hash))
 }

@@ -155,7 +155,7 @@ fn labels_of_an_upgrade_plan_object_do_not_change_its_hash() {
                 {accepted: [api-outage]}}\n";
     let same = crate::document::parse(file).unwrap();
     assert_eq!(document, same);
-    assert_eq!(hash, super::super::wanted::hash(&same).unwrap());
+    assert_eq!(hash, super::super::select_document::hash(&same).unwrap());
     let another = object(&json!({"toVersion": "v1.20.3"})).document.unwrap().1;
     assert_ne!(hash, another);
 }

@@ -19,7 +19,7 @@ pub type Heard = BoxStream<'static, Result<CoordinatorMessage, Status>>;
 
 /// Opens streams to the coordinator.
 #[async_trait]
-pub trait Line: Issuer {
+pub trait Transport: Issuer {
     /// Opens a stream to the coordinator. Every message that arrives on the channel `said` is sent
     /// on this stream.
     async fn open(
@@ -27,7 +27,7 @@ pub trait Line: Issuer {
         coordinator: &CoordinatorUrl,
         identity: &Identity,
         said: mpsc::Receiver<AgentMessage>,
-    ) -> Result<Heard, LineError>;
+    ) -> Result<Heard, TransportError>;
     /// A random number between 0 and the largest `u32`. The backoff uses it as jitter, so that
     /// agents do not all reconnect at the same time.
     fn jitter(&self) -> u32;
@@ -35,7 +35,7 @@ pub trait Line: Issuer {
 
 /// Why no stream was opened.
 #[derive(Debug)]
-pub enum LineError {
+pub enum TransportError {
     /// The coordinator did not answer.
     Unreachable(String),
     /// The coordinator answered, but refused to open the stream.
@@ -44,21 +44,21 @@ pub enum LineError {
 
 /// Connects to the coordinator with mutual TLS.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct TlsLine;
+pub struct TlsTransport;
 
 #[async_trait]
-impl Line for TlsLine {
+impl Transport for TlsTransport {
     async fn open(
         &self,
         coordinator: &CoordinatorUrl,
         identity: &Identity,
         said: mpsc::Receiver<AgentMessage>,
-    ) -> Result<Heard, LineError> {
+    ) -> Result<Heard, TransportError> {
         let endpoint = identity.endpoint(coordinator);
-        let endpoint = endpoint.map_err(|error| LineError::Unreachable(causes(&error)))?;
-        let channel = dial(&endpoint).await.map_err(|error| LineError::Unreachable(causes(&error)))?;
+        let endpoint = endpoint.map_err(|error| TransportError::Unreachable(causes(&error)))?;
+        let channel = dial(&endpoint).await.map_err(|error| TransportError::Unreachable(causes(&error)))?;
         let mut client = AgentServiceClient::new(channel);
-        let stream = client.session(ReceiverStream::new(said)).await.map_err(LineError::Refused)?;
+        let stream = client.session(ReceiverStream::new(said)).await.map_err(TransportError::Refused)?;
         Ok(stream.into_inner().boxed())
     }
 
@@ -68,7 +68,7 @@ impl Line for TlsLine {
 }
 
 #[async_trait]
-impl Issuer for TlsLine {
+impl Issuer for TlsTransport {
     async fn request_certificate(
         &self,
         coordinator: &CoordinatorUrl,
@@ -79,7 +79,7 @@ impl Issuer for TlsLine {
     }
 }
 
-/// A random number for [`Line::jitter`].
+/// A random number for [`Transport::jitter`].
 pub fn jitter() -> u32 {
     // If the system provides no random number, return the maximum, which gives the longest wait.
     getrandom::u32().unwrap_or(u32::MAX)

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::class::Class;
-use super::kubeadms;
+use super::kubeadm_files;
 use super::manifest::{Manifest, Slice};
 use super::pack::Pack;
 use crate::backup::digest::FileDigest;
@@ -47,7 +47,7 @@ pub async fn pack(cx: &Context, folder: &Folder, manifest: &mut Manifest) -> Res
         for (path, entry) in tree.tree.entries() {
             let Kind::File { blake3: Some(hash), .. } = entry.kind else { continue };
             if contents.contains_key(&hash)
-                || (tree.class == Class::Managed && kubeadms::owns(&path, &manifest.certificates))
+                || (tree.class == Class::Managed && kubeadm_files::owns(&path, &manifest.certificates))
             {
                 continue;
             }

@@ -58,7 +58,7 @@ impl Mailbox {
 }
 
 /// Asks the coordinator for the credentials that this machine needs to join the cluster.
-pub(crate) struct Asking {
+pub(crate) struct CredentialRequests {
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) clock: Arc<dyn Clock>,
@@ -69,7 +69,7 @@ pub(crate) struct Asking {
 }
 
 #[async_trait]
-impl Invitations for Asking {
+impl Invitations for CredentialRequests {
     async fn ask(&self, permit: &Permit, plan: &PlanId) -> HostResult<Invitation> {
         let token = permit.token();
         let deadline = self.clock.monotonic().saturating_add(LIMIT);

@@ -10,9 +10,9 @@ use liftlock::core::rollout::{Intent, NodeState};
 use liftlock_proto::plan::Purpose;
 use liftlock_proto::workers::{Canary, Share};
 
+use super::features::Alarm;
 use super::schedule::{Misfortune, Schedule};
-use super::surroundings::Alarm;
-use super::violation::{Law, Violation};
+use super::violation::{Invariant, Violation};
 use super::workload::{ends_inside, inside};
 
 /// The age at which an answer from Prometheus is too old for the coordinator to use.
@@ -56,10 +56,10 @@ struct Bound {
 
 /// The parts of the newest rollout's state that are needed to check the invariants.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Ledger {
+pub(super) struct LeaseInvariants {
     bounds: Bounds,
     /// The nodes, in the order of the plan.
-    lines: Vec<Line>,
+    entries: Vec<NodeEntry>,
     goes_on: bool,
     passed_over: BTreeSet<String>,
     /// The pools that are finished and have the setting `pause_after`. The rollout stays paused
@@ -79,7 +79,7 @@ pub(super) struct Ledger {
 }
 
 #[derive(Debug, Clone)]
-struct Line {
+struct NodeEntry {
     name: String,
     state: NodeState,
     raised_at: Option<Duration>,
@@ -157,7 +157,7 @@ impl Bounds {
     }
 }
 
-impl Ledger {
+impl LeaseInvariants {
     pub(super) fn new(bounds: Bounds, began: Duration) -> Self {
         Self { bounds, began, ..Self::default() }
     }
@@ -168,8 +168,8 @@ impl Ledger {
 
     /// Records the start of a rollout. `nodes` lists the rollout's nodes in the order of the plan.
     pub(super) fn begin(&mut self, nodes: Vec<String>) {
-        let line = |name| Line { name, state: NodeState::Pending, raised_at: None };
-        self.lines = nodes.into_iter().map(line).collect();
+        let entry = |name| NodeEntry { name, state: NodeState::Pending, raised_at: None };
+        self.entries = nodes.into_iter().map(entry).collect();
         (self.goes_on, self.passed_over, self.owed) = (true, BTreeSet::new(), BTreeSet::new());
         (self.edited, self.hooked) = (false, BTreeSet::new());
     }
@@ -187,14 +187,14 @@ impl Ledger {
         let done_before = self.done();
         let mut granted = Vec::new();
         for (position, state) in written.states {
-            let Some(line) = self.lines.get_mut(position) else { continue };
+            let Some(entry) = self.entries.get_mut(position) else { continue };
             let is_raised = |state: &NodeState| matches!(state, NodeState::Raised { .. });
-            if is_raised(&state) && !is_raised(&line.state) {
-                line.raised_at = Some(now);
-                self.known.extend(line.name.chars().next());
+            if is_raised(&state) && !is_raised(&entry.state) {
+                entry.raised_at = Some(now);
+                self.known.extend(entry.name.chars().next());
             }
-            let before = std::mem::replace(&mut line.state, state);
-            if let Some(lease) = line.state.lease()
+            let before = std::mem::replace(&mut entry.state, state);
+            if let Some(lease) = entry.state.lease()
                 && before.lease() != Some(lease)
             {
                 granted.push((position, matches!(before, NodeState::Prepared), lease.granted_at_ms));
@@ -231,127 +231,142 @@ impl Ledger {
 
     /// The workers that were skipped and rolled back.
     pub(super) fn passed_over(&self) -> impl Iterator<Item = &str> {
-        let back = |line: &&Line| matches!(line.state, NodeState::RolledBack { .. });
-        let passed_over = |line: &&Line| self.passed_over.contains(&line.name);
-        self.lines.iter().filter(back).filter(passed_over).map(|line| line.name.as_str())
+        let back = |entry: &&NodeEntry| matches!(entry.state, NodeState::RolledBack { .. });
+        let passed_over = |entry: &&NodeEntry| self.passed_over.contains(&entry.name);
+        self.entries.iter().filter(back).filter(passed_over).map(|entry| entry.name.as_str())
     }
 
     fn judge(&self, position: usize, fresh: bool, at_ms: u64, now: Duration, broken: &mut Vec<Violation>) {
-        let Some(line) = self.lines.get(position) else { return };
-        let node = &line.name;
-        let mut say =
-            |law, seen| broken.push(Violation { law, seen: format!("{node} is granted a lease, {seen}") });
-        let held: Vec<&Line> = self.lines.iter().filter(|line| line.state.lease().is_some()).collect();
+        let Some(entry) = self.entries.get(position) else { return };
+        let node = &entry.name;
+        let mut say = |invariant, seen| {
+            broken.push(Violation { invariant, seen: format!("{node} is granted a lease, {seen}") });
+        };
+        let held: Vec<&NodeEntry> =
+            self.entries.iter().filter(|entry| entry.state.lease().is_some()).collect();
         if held.len() > 1 && !self.may_be_together(&held) {
-            let names: Vec<&str> = held.iter().map(|line| line.name.as_str()).collect();
-            say(Law::OneLease, format!("and {names:?} have one at the same time"));
+            let names: Vec<&str> = held.iter().map(|entry| entry.name.as_str()).collect();
+            say(Invariant::OneLease, format!("and {names:?} have one at the same time"));
         }
-        if matches!(line.state, NodeState::Leased { purpose: Purpose::RollBack, .. }) {
+        if matches!(entry.state, NodeState::Leased { purpose: Purpose::RollBack, .. }) {
             return;
         }
-        if let Some(failed) = self.lines.iter().find(|line| self.is_beyond_the_failure_budget(line)) {
-            say(Law::FailuresBorne, format!("although {} has failed beyond the failure budget", failed.name));
+        if let Some(failed) = self.entries.iter().find(|entry| self.is_beyond_the_failure_budget(entry)) {
+            say(
+                Invariant::FailuresBorne,
+                format!("although {} has failed beyond the failure budget", failed.name),
+            );
         }
         if !fresh {
             return;
         }
-        let waits = |line: &&Line| self.passed_over.contains(&line.name) && !settled(&line.state);
-        if let Some(waits) = self.lines.iter().find(waits) {
+        let waits = |entry: &&NodeEntry| self.passed_over.contains(&entry.name) && !settled(&entry.state);
+        if let Some(waits) = self.entries.iter().find(waits) {
             say(
-                Law::PutBackFirst,
+                Invariant::PutBackFirst,
                 format!("but {} could not be drained and is not rolled back yet", waits.name),
             );
         }
         if self.bounds.windows || self.edited {
             if !inside(at_ms) {
-                say(Law::InWindow, format!("at {at_ms} ms, outside of every window"));
+                say(Invariant::InWindow, format!("at {at_ms} ms, outside of every window"));
             } else if !node.starts_with(|role| self.known.contains(&role)) && !ends_inside(at_ms) {
-                say(Law::InWindow, format!("at {at_ms} ms, and its window may end before the lease does"));
+                say(
+                    Invariant::InWindow,
+                    format!("at {at_ms} ms, and its window may end before the lease does"),
+                );
             }
         }
         let since = now.saturating_sub(self.began);
         let loud = |alarm: &&Alarm| alarm.from + ANSWER_COUNTS <= since && since < alarm.until;
         if let Some(alarm) = self.bounds.alarms.iter().find(loud) {
-            say(Law::AlertsHeard, format!("during this alarm: {alarm:?}"));
+            say(Invariant::AlertsHeard, format!("during this alarm: {alarm:?}"));
         }
         let hooks = ["before-plan".to_owned(), format!("before-node:{node}")];
         if let Some(hook) = hooks.iter().find(|hook| self.bounds.hooks && !self.hooked.contains(*hook)) {
-            say(Law::HookFirst, format!("but the hook {hook} has not succeeded"));
+            say(Invariant::HookFirst, format!("but the hook {hook} has not succeeded"));
         }
         let Some(worker) = self.bounds.workers.get(node) else { return };
-        let left = |line: &&Line| {
-            !self.bounds.workers.contains_key(&line.name) && !matches!(line.state, NodeState::Raised { .. })
+        let left = |entry: &&NodeEntry| {
+            !self.bounds.workers.contains_key(&entry.name) && !matches!(entry.state, NodeState::Raised { .. })
         };
-        if let Some(left) = self.lines.iter().find(left).filter(|_| !self.bounds.replaces) {
-            say(Law::ControlPlanesFirst, format!("but {} is not upgraded", left.name));
+        if let Some(left) = self.entries.iter().find(left).filter(|_| !self.bounds.replaces) {
+            say(Invariant::ControlPlanesFirst, format!("but {} is not upgraded", left.name));
         }
         for pool in self.owed.iter().filter(|pool| **pool != worker.pool) {
-            say(Law::PauseKept, format!("but no operator has resumed the rollout after pool {pool}"));
+            say(Invariant::PauseKept, format!("but no operator has resumed the rollout after pool {pool}"));
         }
         let Some(bound) = self.bounds.pools.get(worker.pool) else { return };
-        let away: Vec<&str> =
-            self.of(worker.pool).filter(|line| is_away(&line.state)).map(|line| line.name.as_str()).collect();
+        let away: Vec<&str> = self
+            .of(worker.pool)
+            .filter(|entry| is_away(&entry.state))
+            .map(|entry| entry.name.as_str())
+            .collect();
         if bound.limit.is_some_and(|limit| away.len() > limit) {
-            say(Law::Budget, format!("and {away:?} are unavailable, with a limit of {:?}", bound.limit));
+            say(
+                Invariant::Budget,
+                format!("and {away:?} are unavailable, with a limit of {:?}", bound.limit),
+            );
         }
-        let canaries: Vec<&Line> = self.canaries(worker.pool).collect();
+        let canaries: Vec<&NodeEntry> = self.canaries(worker.pool).collect();
         let Some(canary) = bound.canary.filter(|_| !canaries.iter().any(|canary| canary.name == *node))
         else {
             return;
         };
-        let is_raised = |line: &Line| matches!(line.state, NodeState::Raised { .. });
+        let is_raised = |entry: &NodeEntry| matches!(entry.state, NodeState::Raised { .. });
         if let Some(waits) = canaries.iter().find(|canary| !is_raised(canary)) {
-            return say(Law::CanaryFirst, format!("but the canary {} is not upgraded", waits.name));
+            return say(Invariant::CanaryFirst, format!("but the canary {} is not upgraded", waits.name));
         }
         let raised_at = canaries.iter().filter_map(|canary| canary.raised_at).max().unwrap_or_default();
         let soaked = now.saturating_sub(raised_at);
         if !self.bounds.clock_is_set && soaked < Duration::from_secs(canary.soak_seconds.into()) {
-            say(Law::CanaryFirst, format!("but its canaries have soaked for only {soaked:?}"));
+            say(Invariant::CanaryFirst, format!("but its canaries have soaked for only {soaked:?}"));
         }
     }
 
-    fn of(&self, pool: usize) -> impl Iterator<Item = &Line> {
-        let own =
-            move |line: &&Line| self.bounds.workers.get(&line.name).is_some_and(|worker| worker.pool == pool);
-        self.lines.iter().filter(own)
+    fn of(&self, pool: usize) -> impl Iterator<Item = &NodeEntry> {
+        let own = move |entry: &&NodeEntry| {
+            self.bounds.workers.get(&entry.name).is_some_and(|worker| worker.pool == pool)
+        };
+        self.entries.iter().filter(own)
     }
 
     /// The canaries of a pool: the pool's first workers, not counting skipped workers.
-    fn canaries(&self, pool: usize) -> impl Iterator<Item = &Line> {
+    fn canaries(&self, pool: usize) -> impl Iterator<Item = &NodeEntry> {
         let canary = self.bounds.pools.get(pool).and_then(|bound| bound.canary);
         let count = canary.map_or(0, |canary| usize::try_from(canary.nodes).unwrap_or(usize::MAX));
-        self.of(pool).filter(|line| !self.passed_over.contains(&line.name)).take(count)
+        self.of(pool).filter(|entry| !self.passed_over.contains(&entry.name)).take(count)
     }
 
-    fn is_canary(&self, line: &Line) -> bool {
-        let worker = self.bounds.workers.get(&line.name);
-        worker.is_some_and(|worker| self.canaries(worker.pool).any(|canary| canary.name == line.name))
+    fn is_canary(&self, entry: &NodeEntry) -> bool {
+        let worker = self.bounds.workers.get(&entry.name);
+        worker.is_some_and(|worker| self.canaries(worker.pool).any(|canary| canary.name == entry.name))
     }
 
-    fn may_be_together(&self, held: &[&Line]) -> bool {
-        held.iter().all(|line| {
-            let raised = matches!(line.state, NodeState::Leased { purpose: Purpose::Raise, .. });
-            let mut others = held.iter().filter(|other| other.name != line.name);
+    fn may_be_together(&self, held: &[&NodeEntry]) -> bool {
+        held.iter().all(|entry| {
+            let raised = matches!(entry.state, NodeState::Leased { purpose: Purpose::Raise, .. });
+            let mut others = held.iter().filter(|other| other.name != entry.name);
             raised
-                && !self.is_canary(line)
-                && held.len() <= self.bounds.at_once(&line.name)
-                && others.all(|other| self.bounds.side_by_side(&line.name, &other.name))
+                && !self.is_canary(entry)
+                && held.len() <= self.bounds.at_once(&entry.name)
+                && others.all(|other| self.bounds.side_by_side(&entry.name, &other.name))
         })
     }
 
     /// Returns whether this node has a failure that the failure budget does not cover. The budget
     /// covers only failed upgrades of workers that are not canaries. It covers at most
     /// `failure_budget` of these failures.
-    fn is_beyond_the_failure_budget(&self, line: &Line) -> bool {
-        let bearable = |line: &Line| {
-            matches!(line.state, NodeState::Failed { purpose: Purpose::Raise, .. })
-                && self.bounds.workers.contains_key(&line.name)
-                && !self.is_canary(line)
+    fn is_beyond_the_failure_budget(&self, entry: &NodeEntry) -> bool {
+        let bearable = |entry: &NodeEntry| {
+            matches!(entry.state, NodeState::Failed { purpose: Purpose::Raise, .. })
+                && self.bounds.workers.contains_key(&entry.name)
+                && !self.is_canary(entry)
         };
-        let failed = self.lines.iter().filter(|line| bearable(line)).count();
-        match line.state {
+        let failed = self.entries.iter().filter(|entry| bearable(entry)).count();
+        match entry.state {
             NodeState::Unprepared { .. } => true,
-            NodeState::Failed { .. } => !bearable(line) || failed > self.bounds.failure_budget,
+            NodeState::Failed { .. } => !bearable(entry) || failed > self.bounds.failure_budget,
             _ => false,
         }
     }
@@ -359,10 +374,10 @@ impl Ledger {
     /// Returns the pools that are finished and have the setting `pause_after`. After each such
     /// pool, the rollout must pause until an operator resumes it.
     fn done(&self) -> BTreeSet<usize> {
-        let is_done = |line: &Line| match line.state {
+        let is_done = |entry: &NodeEntry| match entry.state {
             NodeState::Raised { .. } => true,
-            NodeState::RolledBack { .. } => self.passed_over.contains(&line.name),
-            NodeState::Failed { purpose: Purpose::Raise, .. } => !self.is_canary(line),
+            NodeState::RolledBack { .. } => self.passed_over.contains(&entry.name),
+            NodeState::Failed { purpose: Purpose::Raise, .. } => !self.is_canary(entry),
             _ => false,
         };
         let pools = self.bounds.pools.iter().enumerate().filter(|(_, bound)| bound.pause_after);
@@ -374,9 +389,10 @@ impl Ledger {
 
     /// Whether a node outside of this pool still waits for its upgrade.
     fn waits_beside(&self, pool: usize) -> bool {
-        let waits = |line: &Line| matches!(line.state, NodeState::Prepared | NodeState::ToRetry { .. });
-        let of = |line: &Line| self.bounds.workers.get(&line.name).map(|worker| worker.pool);
-        self.lines.iter().any(|line| of(line) != Some(pool) && waits(line))
+        let waits =
+            |entry: &NodeEntry| matches!(entry.state, NodeState::Prepared | NodeState::ToRetry { .. });
+        let of = |entry: &NodeEntry| self.bounds.workers.get(&entry.name).map(|worker| worker.pool);
+        self.entries.iter().any(|entry| of(entry) != Some(pool) && waits(entry))
     }
 }
 

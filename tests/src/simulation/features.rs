@@ -9,7 +9,7 @@ use liftlock::core::rollout::hooks::{Hook, Hooks, Target};
 use liftlock_agent::twin::{Machine, World, redeploy};
 use serde_json::json;
 
-use super::dice::Dice;
+use super::random::Random;
 use super::schedule::{Misfortune, Schedule, Verb};
 use super::workload::Wanted;
 
@@ -31,7 +31,7 @@ const MANIFEST: &str = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: shop, 
 
 /// The optional features that a simulated rollout uses, such as add-ons, hooks and alerts.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Surroundings {
+pub struct Features {
     /// Whether there is a package repository for each minor version.
     pub split_repositories: bool,
     /// Whether the control planes have add-on manifests for the target version.
@@ -74,40 +74,40 @@ pub struct Alarm {
     pub away: bool,
 }
 
-impl Surroundings {
+impl Features {
     /// Adds optional features, such as add-ons or hooks, to a schedule. The schedule's seed
     /// determines which features are added. Most schedules get none.
     pub(super) fn draw(schedule: Schedule) -> Schedule {
         let windows = schedule.wanted.pools().is_some_and(|pools| pools.windows);
-        let clock_ahead = Dice::apart(schedule.seed, 14).time(0..OF_A_DAY);
+        let clock_ahead = Random::apart(schedule.seed, 14).time(0..OF_A_DAY);
         let schedule = if windows {
             Schedule { around: Self { clock_ahead, ..Self::default() }, ..schedule }
         } else {
             schedule
         };
-        let dice = &mut Dice::apart(schedule.seed, 12);
+        let random = &mut Random::apart(schedule.seed, 12);
         let plain = schedule.wanted == Wanted::Raise;
-        if !dice.percent(25) || !plain && schedule.wanted.pools().is_none() {
+        if !random.percent(25) || !plain && schedule.wanted.pools().is_none() {
             return schedule;
         }
-        let redeploy = plain && dice.percent(20);
-        let hooks = dice.percent(50).then(|| HookTerms {
-            takes: dice.time(100..20_000),
-            fails: u32::try_from(dice.within(0..3)).unwrap_or_default(),
-            hangs: dice.percent(30),
+        let redeploy = plain && random.percent(20);
+        let hooks = random.percent(50).then(|| HookTerms {
+            takes: random.time(100..20_000),
+            fails: u32::try_from(random.within(0..3)).unwrap_or_default(),
+            hangs: random.percent(30),
         });
         let span = 200_000;
-        let alarm = |dice: &mut Dice| {
-            let from = dice.time(0..span);
-            Alarm { from, until: from + dice.time(20_000..span), away: dice.percent(40) }
+        let alarm = |random: &mut Random| {
+            let from = random.time(0..span);
+            Alarm { from, until: from + random.time(20_000..span), away: random.percent(40) }
         };
-        let alarms = dice.percent(50).then(|| (0..dice.within(0..3)).map(|_| alarm(dice)).collect());
-        let edits = dice.percent(25);
+        let alarms = random.percent(50).then(|| (0..random.within(0..3)).map(|_| alarm(random)).collect());
+        let edits = random.percent(25);
         let clock_ahead = if windows || edits { clock_ahead } else { Duration::ZERO };
         let around = Self {
             clock_ahead,
-            split_repositories: plain && !redeploy && dice.percent(50),
-            add_ons: plain && dice.percent(50),
+            split_repositories: plain && !redeploy && random.percent(50),
+            add_ons: plain && random.percent(50),
             redeploy,
             hooks,
             alarms,
@@ -115,7 +115,7 @@ impl Surroundings {
         let mut schedule = Schedule { around, ..schedule };
         if edits {
             let verb = Verb::Edit;
-            schedule.misfortunes.push(Misfortune::Order { at: dice.time(0..span), verb });
+            schedule.misfortunes.push(Misfortune::Order { at: random.time(0..span), verb });
         }
         schedule
     }

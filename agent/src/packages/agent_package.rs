@@ -11,10 +11,10 @@ use liftlock_proto::argv::{self, PackageCommands as _};
 use liftlock_proto::packages::{PackageFormat, is_version};
 use liftlock_proto::v1::{AgentPackage, DescribeAgentPackage};
 
-use super::chosen::rpm_installer;
+use super::build_order::compare;
+use super::detect::rpm_installer;
 use super::locks::WaitingForLocks;
 use super::manager::{ASKING, INSTALL, REFRESH};
-use super::newer::compare;
 use super::output;
 use super::rpm::Installer;
 use crate::host::idle::Idle;

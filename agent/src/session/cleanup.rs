@@ -5,7 +5,7 @@ use crate::backup::inventory::Inventory;
 use crate::backup::prune::{Wish, prune};
 use crate::engine::recovery::Journals;
 use crate::host::idle::Idle;
-use crate::packages::surplus;
+use crate::packages::cleanup;
 use crate::redeploy::store;
 use crate::session::Workplace;
 
@@ -19,7 +19,7 @@ pub(crate) async fn tidy(place: &Workplace, journals: &Journals, idle: &Idle) {
     if let Err(error) = prune(host, node, idle, wish).await {
         tracing::warn!(%error, "cannot remove old backups");
     }
-    if let Err(error) = surplus::remove(host, node, idle).await {
+    if let Err(error) = cleanup::remove(host, node, idle).await {
         tracing::warn!(%error, "cannot remove packages that are no longer needed");
     }
     if let Some(replacement) = &resources.redeploy

@@ -19,8 +19,8 @@ use tonic::Status;
 
 use crate::host::Clock;
 use crate::session::duties::{Done, EngineFailed, Finished};
-use crate::session::line::{Heard, LineError};
 use crate::session::order::{self, Unreadable};
+use crate::session::transport::{Heard, TransportError};
 use crate::session::{Agent, StartError};
 
 /// How long to wait for the coordinator's `Welcome`.
@@ -175,9 +175,9 @@ impl Agent {
         let coordinator = self.enrolled.coordinator.clone();
         tokio::select! {
             biased;
-            opened = self.place.line.open(&self.enrolled.coordinator, &self.enrolled.identity, said) => opened.map_err(|error| match error {
-                LineError::Unreachable(why) => Broken::Unreachable { coordinator, why },
-                LineError::Refused(status) => self.ended(&status),
+            opened = self.place.transport.open(&self.enrolled.coordinator, &self.enrolled.identity, said) => opened.map_err(|error| match error {
+                TransportError::Unreachable(why) => Broken::Unreachable { coordinator, why },
+                TransportError::Refused(status) => self.ended(&status),
             }),
             () = self.place.host.clock.sleep(CONNECT_TIMEOUT.saturating_add(WELCOME)) => {
                 Err(Broken::NoWelcome(coordinator.clone()))

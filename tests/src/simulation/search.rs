@@ -21,7 +21,7 @@ use super::points::every_point;
 use super::run::{Ended, Outcome, run};
 use super::sabotage::Sabotage;
 use super::schedule::Schedule;
-use super::violation::{Law, Violation};
+use super::violation::{Invariant, Violation};
 
 /// Simulates rollouts with random faults.
 #[derive(Debug, Parser)]
@@ -144,7 +144,7 @@ pub(super) fn run_one(
     let ended = catch_unwind(AssertUnwindSafe(|| run(schedule, sabotage, authority, tells)));
     ended.unwrap_or_else(|_| Ended {
         violation: Some(Violation {
-            law: Law::NoPanic,
+            invariant: Invariant::NoPanic,
             seen: "the code panicked: see the message above".to_owned(),
         }),
         ..Ended::default()
@@ -174,10 +174,10 @@ pub fn simulate(
     })
 }
 
-/// Returns the schedule with only those faults that are necessary to break the invariant `law`.
+/// Returns the schedule with only those faults that are necessary to break the invariant `invariant`.
 pub fn shortest(
     schedule: &Schedule,
-    law: Law,
+    invariant: Invariant,
     sabotage: Option<Sabotage>,
     authority: &Arc<Authority>,
 ) -> Schedule {
@@ -185,7 +185,9 @@ pub fn shortest(
     loop {
         let mut shorter = (0..shortest.misfortunes.len()).map(|index| shortest.without(index));
         let still = shorter.find(|less| {
-            run_one(less, sabotage, authority, false).violation.is_some_and(|seen| seen.law == law)
+            run_one(less, sabotage, authority, false)
+                .violation
+                .is_some_and(|seen| seen.invariant == invariant)
         });
         match still {
             Some(less) => shortest = less,
@@ -211,7 +213,7 @@ pub fn main() -> Result<ExitCode> {
     };
     if let Some((schedule, violation)) = &report.broken {
         println!("{violation}\nwith {schedule}");
-        let shortest = shortest(schedule, violation.law, args.sabotage, &authority);
+        let shortest = shortest(schedule, violation.invariant, args.sabotage, &authority);
         println!("The shortest schedule that breaks the same invariant: {shortest}");
         for line in run_one(&shortest, args.sabotage, &authority, true).story {
             println!("{line}");

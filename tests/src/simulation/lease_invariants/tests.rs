@@ -1,4 +1,4 @@
-//! Uses invented rollout histories to test the ledger's rules about leases. Each rule must reject a
+//! Uses invented rollout histories to test the leases's rules about leases. Each rule must reject a
 //! history that violates it, and must accept a similar history without the violation.
 
 use liftlock::core::cluster::edits::RewrittenFiles;
@@ -59,7 +59,7 @@ fn failed() -> NodeState {
 }
 
 struct Forged {
-    ledger: Ledger,
+    leases: LeaseInvariants,
     now: Duration,
 }
 
@@ -67,32 +67,32 @@ impl Forged {
     /// Starts a rollout with these limits. Every worker is prepared, and the control plane is
     /// upgraded.
     fn under(bounds: Bounds) -> Self {
-        let mut forged = Self { ledger: Ledger::new(bounds, Duration::ZERO), now: Duration::ZERO };
-        forged.ledger.begin(NODES.map(str::to_owned).into());
+        let mut forged = Self { leases: LeaseInvariants::new(bounds, Duration::ZERO), now: Duration::ZERO };
+        forged.leases.begin(NODES.map(str::to_owned).into());
         let mut states: Vec<(usize, NodeState)> = (1..5).map(|node| (node, NodeState::Prepared)).collect();
         states.push((0, raised()));
         assert_eq!(forged.commit(states, None), []);
         forged
     }
 
-    fn commit(&mut self, states: Vec<(usize, NodeState)>, word: Option<Word>) -> Vec<Law> {
-        let broken = self.ledger.written(self.now, Written { states, word });
-        broken.into_iter().map(|violation| violation.law).collect()
+    fn commit(&mut self, states: Vec<(usize, NodeState)>, word: Option<Word>) -> Vec<Invariant> {
+        let broken = self.leases.written(self.now, Written { states, word });
+        broken.into_iter().map(|violation| violation.invariant).collect()
     }
 
     /// Sets the state of one node. Returns the invariants that the change violates.
-    fn then(&mut self, node: usize, state: NodeState) -> Vec<Law> {
+    fn then(&mut self, node: usize, state: NodeState) -> Vec<Invariant> {
         self.commit(vec![(node, state)], None)
     }
 
     /// Returns the invariants that would be broken if the node changed to `state`. The node keeps
     /// its current state.
-    fn would(&self, node: usize, state: NodeState) -> Vec<Law> {
-        let mut other = Self { ledger: self.ledger.clone(), now: self.now };
+    fn would(&self, node: usize, state: NodeState) -> Vec<Invariant> {
+        let mut other = Self { leases: self.leases.clone(), now: self.now };
         other.then(node, state)
     }
 
-    fn said(&mut self, intent: Intent, passed_over: &[&str]) -> Vec<Law> {
+    fn said(&mut self, intent: Intent, passed_over: &[&str]) -> Vec<Invariant> {
         let passed_over = passed_over.iter().map(|name| (*name).to_owned()).collect();
         self.commit(Vec::new(), Some(Word { intent, passed_over }))
     }
@@ -103,8 +103,8 @@ fn only_workers_in_the_same_pool_and_zone_may_hold_leases_together() {
     let mut forged = Forged::under(bounds());
     assert_eq!(forged.then(1, leased(2)), []);
     assert_eq!(forged.would(2, leased(3)), []);
-    assert_eq!(forged.would(3, leased(3)), [Law::OneLease], "w3 is in another zone");
-    assert_eq!(forged.would(4, leased(3)), [Law::OneLease], "w4 is in another pool");
+    assert_eq!(forged.would(3, leased(3)), [Invariant::OneLease], "w3 is in another zone");
+    assert_eq!(forged.would(4, leased(3)), [Invariant::OneLease], "w4 is in another pool");
 }
 
 /// No other node may have a lease during the upgrade of a control plane or a canary, or during the
@@ -113,18 +113,18 @@ fn only_workers_in_the_same_pool_and_zone_may_hold_leases_together() {
 fn control_plane_upgrade_must_not_overlap_with_another_lease() {
     let mut forged = Forged::under(bounds());
     assert_eq!(forged.then(1, going_back(2)), []);
-    assert_eq!(forged.would(2, leased(3)), [Law::OneLease]);
+    assert_eq!(forged.would(2, leased(3)), [Invariant::OneLease]);
 
     let mut canary = bounds();
     canary.pools[0].canary = Some(Canary { nodes: 2, soak_seconds: 60 });
     let mut forged = Forged::under(canary);
     assert_eq!(forged.then(1, leased(2)), []);
-    assert_eq!(forged.then(2, leased(3)), [Law::OneLease]);
+    assert_eq!(forged.then(2, leased(3)), [Invariant::OneLease]);
 
     let mut forged = Forged::under(bounds());
     assert_eq!(forged.then(0, leased(2)), []);
     let broken = forged.then(1, leased(3));
-    assert_eq!(broken, [Law::OneLease, Law::ControlPlanesFirst]);
+    assert_eq!(broken, [Invariant::OneLease, Invariant::ControlPlanesFirst]);
 }
 
 #[test]
@@ -133,7 +133,7 @@ fn failed_workers_count_as_unavailable() {
     assert_eq!(forged.then(1, failed()), []);
     assert_eq!(forged.would(2, leased(2)), []);
     assert_eq!(forged.then(2, failed()), []);
-    assert_eq!(forged.would(3, leased(2)), [Law::Budget]);
+    assert_eq!(forged.would(3, leased(2)), [Invariant::Budget]);
     let retried = NodeState::ToRetry { lease: lease(1), progress: Progress::default() };
     assert_eq!(forged.then(2, retried), []);
     assert_eq!(forged.then(2, leased(2)), [], "w2 is unavailable already");
@@ -144,10 +144,10 @@ fn simulation_reports_a_violation_if_a_lease_is_granted_during_the_soak_time() {
     let mut canary = bounds();
     canary.pools[0].canary = Some(Canary { nodes: 1, soak_seconds: 60 });
     let mut forged = Forged::under(canary);
-    assert_eq!(forged.would(2, leased(2)), [Law::CanaryFirst], "the canary is w1");
+    assert_eq!(forged.would(2, leased(2)), [Invariant::CanaryFirst], "the canary is w1");
     assert_eq!(forged.then(1, raised()), []);
     forged.now = Duration::from_secs(59);
-    assert_eq!(forged.would(2, leased(2)), [Law::CanaryFirst]);
+    assert_eq!(forged.would(2, leased(2)), [Invariant::CanaryFirst]);
     forged.now = Duration::from_mins(1);
     assert_eq!(forged.then(2, leased(2)), []);
 }
@@ -160,9 +160,9 @@ fn simulation_reports_a_violation_if_a_lease_is_granted_during_the_pause_between
     for worker in 1..4 {
         assert_eq!(forged.then(worker, raised()), []);
     }
-    assert_eq!(forged.would(4, leased(2)), [Law::PauseKept]);
+    assert_eq!(forged.would(4, leased(2)), [Invariant::PauseKept]);
     assert_eq!(forged.said(Intent::Pause, &[]), []);
-    assert_eq!(forged.would(4, leased(2)), [Law::PauseKept]);
+    assert_eq!(forged.would(4, leased(2)), [Invariant::PauseKept]);
     assert_eq!(forged.said(Intent::Run, &[]), []);
     assert_eq!(forged.then(4, leased(2)), []);
 }
@@ -171,17 +171,17 @@ fn simulation_reports_a_violation_if_a_lease_is_granted_during_the_pause_between
 fn granting_a_lease_after_too_many_failures_is_reported_as_a_violation() {
     let mut forged = Forged::under(bounds());
     assert_eq!(forged.then(3, failed()), []);
-    assert_eq!(forged.would(1, leased(2)), [Law::FailuresBorne], "the budget allows no failure");
+    assert_eq!(forged.would(1, leased(2)), [Invariant::FailuresBorne], "the budget allows no failure");
     let mut forged = Forged::under(Bounds { failure_budget: 1, ..bounds() });
     assert_eq!(forged.then(3, failed()), []);
     assert_eq!(forged.would(1, leased(2)), []);
     assert_eq!(forged.then(4, failed()), []);
-    assert_eq!(forged.would(1, leased(2)), [Law::FailuresBorne]);
+    assert_eq!(forged.would(1, leased(2)), [Invariant::FailuresBorne]);
     let mut forged = Forged::under(Bounds { failure_budget: 1, ..bounds() });
     assert_eq!(forged.then(0, failed()), []);
     assert_eq!(
         forged.then(1, leased(2)),
-        [Law::FailuresBorne, Law::ControlPlanesFirst],
+        [Invariant::FailuresBorne, Invariant::ControlPlanesFirst],
         "the budget never covers a control plane"
     );
 }
@@ -193,9 +193,9 @@ fn skipped_node_must_be_rolled_back_before_another_node_gets_a_lease() {
     let waits = NodeState::ToRollBack { lease: lease(2), progress: Progress::default() };
     assert_eq!(forged.then(1, waits), []);
     assert_eq!(forged.said(Intent::Run, &["w1"]), []);
-    assert_eq!(forged.would(2, leased(3)), [Law::PutBackFirst]);
+    assert_eq!(forged.would(2, leased(3)), [Invariant::PutBackFirst]);
     assert_eq!(forged.then(1, rolled_back()), []);
-    assert_eq!(forged.ledger.passed_over().collect::<Vec<_>>(), ["w1"]);
+    assert_eq!(forged.leases.passed_over().collect::<Vec<_>>(), ["w1"]);
     assert_eq!(forged.then(2, leased(3)), []);
 }
 
@@ -209,13 +209,13 @@ fn simulation_reports_a_violation_if_a_lease_could_outlast_its_maintenance_windo
     assert_eq!(forged.would(1, at(2, 59)), []);
     assert_eq!(
         forged.would(1, at(2, 60)),
-        [Law::InWindow],
+        [Invariant::InWindow],
         "the lease may take half an hour and end outside"
     );
-    let mut known = Forged { ledger: forged.ledger.clone(), now: forged.now };
+    let mut known = Forged { leases: forged.leases.clone(), now: forged.now };
     assert_eq!(known.then(2, raised()), []);
     assert_eq!(known.would(1, at(2, 89)), [], "the duration for a worker is known");
-    assert_eq!(known.would(1, at(2, 90)), [Law::InWindow]);
+    assert_eq!(known.would(1, at(2, 90)), [Invariant::InWindow]);
     let retried = NodeState::ToRetry { lease: lease(1), progress: Progress::default() };
     assert_eq!(forged.then(1, retried), []);
     assert_eq!(forged.then(1, at(2, 90)), []);

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 /// A sequence of random numbers.
 #[derive(Debug, Clone)]
-pub struct Dice(u64);
+pub struct Random(u64);
 
-impl Dice {
+impl Random {
     /// Creates the sequence of random numbers for this seed.
     pub fn new(seed: u64) -> Self {
         Self(seed)
@@ -17,9 +17,9 @@ impl Dice {
     /// Taking numbers from one sequence does not affect the other sequences.
     #[must_use]
     pub fn apart(seed: u64, from: u64) -> Self {
-        let mut dice = Self(seed ^ from.wrapping_mul(0xd6e8_feb8_6659_fd93));
-        dice.number();
-        dice
+        let mut random = Self(seed ^ from.wrapping_mul(0xd6e8_feb8_6659_fd93));
+        random.number();
+        random
     }
 
     /// A random number from the whole range of `u64`.

@@ -7,18 +7,18 @@ use std::time::Duration;
 use liftlock::core::rollout::alerts::Alert;
 use liftlock::keeper::{HookOrder, Keeper};
 
-use super::laws::Laws;
+use super::features::Features;
+use super::invariants::Invariants;
 use super::sabotage::Sabotage;
-use super::surroundings::Surroundings;
 
 /// How long Prometheus takes to answer.
 const ANSWER: Duration = Duration::from_millis(300);
 
 /// Simulates the hooks and Prometheus, and tracks the calls to them.
 pub(super) struct Outside {
-    around: Surroundings,
+    around: Features,
     sabotage: Option<Sabotage>,
-    laws: Laws,
+    invariants: Invariants,
     began: Duration,
     call: Option<Call>,
     /// Counts the finished calls of the hook. The key is the point in the rollout at which the hook
@@ -37,15 +37,15 @@ struct Call {
 
 impl Outside {
     pub(super) fn new(
-        around: &Surroundings,
+        around: &Features,
         sabotage: Option<Sabotage>,
-        laws: &Laws,
+        invariants: &Invariants,
         began: Duration,
     ) -> Self {
         Self {
             around: around.clone(),
             sabotage,
-            laws: laws.clone(),
+            invariants: invariants.clone(),
             began,
             call: None,
             called: BTreeMap::new(),
@@ -75,11 +75,11 @@ impl Outside {
             let about = String::from(call.order.call.moment.clone());
             *self.called.entry(about.clone()).or_default() += 1;
             if call.failure.is_none() {
-                self.laws.lock().ledger.hook_ended_well(&about);
+                self.invariants.lock().leases.hook_ended_well(&about);
             }
             let told = call.failure.filter(|_| self.sabotage != Some(Sabotage::HooksUnread));
             let result = keeper.hook_ended(&call.order, told);
-            self.laws.tell(|| format!("the hook {about} has ended: {told:?}, {result:?}"));
+            self.invariants.tell(|| format!("the hook {about} has ended: {told:?}, {result:?}"));
             return true;
         }
         let Some(terms) = self.around.hooks.as_ref().filter(|_| self.call.is_none()) else { return false };
@@ -92,7 +92,7 @@ impl Outside {
         let fails = self.called.get(&about).copied().unwrap_or_default() < terms.fails;
         let failure = fails.then_some(if terms.hangs { "it did not end" } else { "it ended with 1" });
         let takes = if fails && terms.hangs { order.limit() } else { terms.takes };
-        self.laws.tell(|| format!("the hook {about} is called"));
+        self.invariants.tell(|| format!("the hook {about} is called"));
         self.call = Some(Call { order, ends_at: now + takes, failure });
         true
     }
@@ -115,7 +115,7 @@ impl Outside {
             Some(alarm) if alarm.away => Err("connection refused".to_owned()),
             Some(_) => Ok(vec![alert()]),
         };
-        self.laws.tell(|| format!("Prometheus answers: {said:?}"));
+        self.invariants.tell(|| format!("Prometheus answers: {said:?}"));
         keeper.alerts_are(said);
         true
     }

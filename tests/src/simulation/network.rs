@@ -12,7 +12,7 @@ use futures::StreamExt;
 use liftlock::keeper::SessionId;
 use liftlock_agent::host::Clock;
 use liftlock_agent::identity::Issuer;
-use liftlock_agent::session::{Heard, Line, LineError};
+use liftlock_agent::session::{Heard, Transport, TransportError};
 use liftlock_proto::address::CoordinatorUrl;
 use liftlock_proto::enrollment::{DialError, EnrollmentError, Identity, Trust};
 use liftlock_proto::v1::agent_message::Message as Said;
@@ -22,9 +22,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Status;
 
-use super::dice::Dice;
-use super::laws::Laws;
+use super::invariants::Invariants;
 use super::lock;
+use super::random::Random;
 use super::sabotage::Sabotage;
 use super::schedule::Way;
 
@@ -36,15 +36,15 @@ const DIAL: Duration = Duration::from_secs(10);
 
 /// The network. Clones share its state.
 #[derive(Clone)]
-pub(super) struct Wire {
-    laws: Laws,
+pub(super) struct Network {
+    invariants: Invariants,
     sabotage: Option<Sabotage>,
     state: Arc<Mutex<State>>,
 }
 
 struct State {
     now: Duration,
-    dice: Dice,
+    random: Random,
     /// Whether the coordinator listens.
     listens: bool,
     partitions: Vec<Partition>,
@@ -105,8 +105,8 @@ pub(super) struct Arrived {
 }
 
 /// A node's side of the network.
-pub(super) struct NodeLine {
-    pub(super) wire: Wire,
+pub(super) struct NodeTransport {
+    pub(super) network: Network,
     pub(super) node: String,
     pub(super) clock: Arc<dyn Clock>,
 }
@@ -120,18 +120,18 @@ fn reset() -> Delivery {
     Delivery::Down(Err(Status::unavailable("the connection was reset")))
 }
 
-impl Wire {
-    pub(super) fn new(seed: u64, laws: &Laws, sabotage: Option<Sabotage>) -> Self {
+impl Network {
+    pub(super) fn new(seed: u64, invariants: &Invariants, sabotage: Option<Sabotage>) -> Self {
         let state = State {
             now: Duration::ZERO,
-            dice: Dice::apart(seed, 2),
+            random: Random::apart(seed, 2),
             listens: false,
             partitions: Vec::new(),
             connections: BTreeMap::new(),
             numbers: 0,
             under_way: BTreeMap::new(),
         };
-        Self { laws: laws.clone(), sabotage, state: Arc::new(Mutex::new(state)) }
+        Self { invariants: invariants.clone(), sabotage, state: Arc::new(Mutex::new(state)) }
     }
 
     pub(super) fn tick(&self, now: Duration) {
@@ -193,10 +193,10 @@ impl Wire {
         let give_up = state.now + KEEP_ALIVE;
         if until > give_up {
             for number in state.of(node) {
-                let late = state.dice.time(0..5_000);
+                let late = state.random.time(0..5_000);
                 let timeout = Err(Status::unavailable("keep-alive timed out"));
                 state.send_at(number, give_up + late, Delivery::Down(timeout));
-                let late = state.dice.time(0..60_000);
+                let late = state.random.time(0..60_000);
                 state.send_at(number, give_up + late, Delivery::Up(None));
             }
         }
@@ -227,7 +227,7 @@ impl Wire {
                 connection.hung_up = true;
             }
             let at = state.now + if silently { KEEP_ALIVE } else { Duration::ZERO };
-            let late = state.dice.time(1..50);
+            let late = state.random.time(1..50);
             state.send_at(number, at + late, Delivery::Up(None));
         }
     }
@@ -262,7 +262,7 @@ impl Wire {
                 if let Ok(Told::Grant(grant)) = &told
                     && let Some(connection) = state.connections.get(&number)
                 {
-                    self.laws.sends_lease(&connection.node, grant.fencing_token);
+                    self.invariants.sends_lease(&connection.node, grant.fencing_token);
                 }
                 state.send(number, Delivery::Down(told));
             }
@@ -280,7 +280,7 @@ impl Wire {
             }
             Said::LeaseEnd(ended)
             | Said::Hello(Hello { held: Some(HeldLease { ended: Some(ended), .. }), .. }) => {
-                self.laws.gives_up(&connection.node, ended.fencing_token);
+                self.invariants.gives_up(&connection.node, ended.fencing_token);
             }
             _ => {}
         }
@@ -315,7 +315,7 @@ impl Wire {
             let Some(connection) = state.connections.get(&number) else { continue };
             let node = connection.node.clone();
             if let Some(until) = state.cut_off_until(&node, Way::Up) {
-                let late = state.dice.time(1..2_000);
+                let late = state.random.time(1..2_000);
                 state.send_at(number, until + late, Delivery::Up(said));
                 continue;
             }
@@ -368,7 +368,7 @@ impl State {
 
     /// Returns a random delay for a message. Most delays are short, and a few are long.
     fn delay(&mut self) -> Duration {
-        if self.dice.percent(5) { self.dice.time(100..3_000) } else { self.dice.time(1..20) }
+        if self.random.percent(5) { self.random.time(100..3_000) } else { self.random.time(1..20) }
     }
 
     /// Sends a message, which arrives after a random delay.
@@ -398,7 +398,7 @@ impl State {
         if told.is_ok()
             && let Some(until) = self.cut_off_until(&node, Way::Down)
         {
-            let late = self.dice.time(1..2_000);
+            let late = self.random.time(1..2_000);
             return self.send_at(number, until + late, Delivery::Down(told));
         }
         let ends = told.is_err();
@@ -448,33 +448,33 @@ impl Connection {
 }
 
 #[async_trait]
-impl Line for NodeLine {
+impl Transport for NodeTransport {
     async fn open(
         &self,
         _: &CoordinatorUrl,
         _: &Identity,
         said: mpsc::Receiver<AgentMessage>,
-    ) -> Result<Heard, LineError> {
-        match self.wire.dial(&self.node, said) {
+    ) -> Result<Heard, TransportError> {
+        match self.network.dial(&self.node, said) {
             Ok((heard, renewals)) => {
-                let (laws, node) = (self.wire.laws.clone(), self.node.clone());
+                let (invariants, node) = (self.network.invariants.clone(), self.node.clone());
                 let heard = UnboundedReceiverStream::new(heard);
-                Ok(heard.inspect(move |heard| note_read(&laws, &node, &renewals, heard)).boxed())
+                Ok(heard.inspect(move |heard| note_read(&invariants, &node, &renewals, heard)).boxed())
             }
             Err((takes, why)) => {
                 self.clock.sleep(takes).await;
-                Err(LineError::Unreachable(why.to_owned()))
+                Err(TransportError::Unreachable(why.to_owned()))
             }
         }
     }
 
     fn jitter(&self) -> u32 {
-        u32::try_from(lock(&self.wire.state).dice.within(0..u64::from(u32::MAX))).unwrap_or_default()
+        u32::try_from(lock(&self.network.state).random.within(0..u64::from(u32::MAX))).unwrap_or_default()
     }
 }
 
 #[async_trait]
-impl Issuer for NodeLine {
+impl Issuer for NodeTransport {
     async fn request_certificate(
         &self,
         coordinator: &CoordinatorUrl,
@@ -487,18 +487,23 @@ impl Issuer for NodeLine {
 }
 
 /// Called when the agent reads a message from the coordinator. If the message grants or renews a
-/// lease, records this in `laws`.
-fn note_read(laws: &Laws, node: &str, renewals: &Renewals, heard: &Result<CoordinatorMessage, Status>) {
+/// lease, records this in `invariants`.
+fn note_read(
+    invariants: &Invariants,
+    node: &str,
+    renewals: &Renewals,
+    heard: &Result<CoordinatorMessage, Status>,
+) {
     let Ok(CoordinatorMessage { message: Some(told) }) = heard else { return };
     match told {
         Told::Grant(grant) => {
-            laws.granted(node, grant.fencing_token, Duration::from_millis(grant.ttl_ms.into()));
+            invariants.granted(node, grant.fencing_token, Duration::from_millis(grant.ttl_ms.into()));
         }
         Told::LeaseRenewed(renewed) => {
             let mut renewals = lock(renewals);
             while let Some((token, sent)) = renewals.pop_front() {
                 if token == renewed.fencing_token {
-                    laws.renewed(node, token, sent, Duration::from_millis(renewed.ttl_ms.into()));
+                    invariants.renewed(node, token, sent, Duration::from_millis(renewed.ttl_ms.into()));
                     break;
                 }
             }

@@ -2,7 +2,7 @@
 
 use liftlock_proto::name::NodeName;
 
-use super::reversal::why_not_the_cluster;
+use super::point_of_no_return::why_not_the_cluster;
 use super::{Event, Intent, NodeState, Phase, Rollout, TransitionError};
 
 /// The maximum number of failed nodes for which the coordinator checks whether a rollback is

@@ -15,7 +15,7 @@ use crate::session::tasks::Task;
 /// Handles the coordinator's requests for facts about this node. Stores the running task and at
 /// most one waiting request.
 #[derive(Default)]
-pub(crate) struct Inquiry {
+pub(crate) struct FactRequests {
     /// The number of the coordinator's current request for facts, and the task that is collecting
     /// these facts.
     under_way: Option<(u64, Task<NodeFacts>)>,
@@ -24,7 +24,7 @@ pub(crate) struct Inquiry {
     again: Option<FactsRequest>,
 }
 
-impl Inquiry {
+impl FactRequests {
     /// Collects the node's facts for the coordinator. If a collection is already running, queues
     /// another one, because the coordinator needs facts that were collected after its request.
     pub(crate) fn ask(&mut self, place: &Workplace, asked: FactsRequest) {

@@ -35,7 +35,7 @@ pub(super) fn owns(path: &Name, certificates: &Utf8Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::places::CERTIFICATES;
+    use crate::control_plane_folders::CERTIFICATES;
 
     #[test]
     fn kubeadm_may_change_its_own_files_but_not_ca_certificates_or_ca_keys() {

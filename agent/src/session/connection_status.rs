@@ -4,14 +4,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// The state of the connection to the coordinator.
 #[derive(Debug, Default)]
-pub struct Contact {
+pub struct ConnectionStatus {
     connected: AtomicBool,
     /// The time at which the last connection ended, in milliseconds since the Unix epoch; 0 if no
     /// connection has ended yet.
     ended_at_ms: AtomicU64,
 }
 
-impl Contact {
+impl ConnectionStatus {
     /// Whether the agent is connected.
     pub fn is_connected(&self) -> bool {
         self.connected.load(Ordering::Relaxed)
@@ -46,7 +46,7 @@ mod tests {
 
     #[test]
     fn failed_connection_attempt_does_not_count_as_contact_with_the_coordinator() {
-        let contact = Contact::default();
+        let contact = ConnectionStatus::default();
         contact.ends(5);
         assert_eq!(contact.last_ms(6), None);
         contact.begins();

@@ -10,16 +10,16 @@ use liftlock_agent::engine::transition::Event;
 use liftlock_agent::twin::{Fault, Watch, World};
 use liftlock_proto::step::Step;
 
-use super::ledger::{Bounds, Ledger, Written};
+use super::lease_invariants::{Bounds, LeaseInvariants, Written};
 use super::lock;
 use super::schedule::{Arrives, End, Misfortune, Moment, Schedule};
-use super::violation::{Law, Violation};
+use super::violation::{Invariant, Violation};
 use super::workload::{NEW, Wanted};
 use crate::standin::release::STATIC_PODS;
 
 /// Checks the invariants, and holds the state that these checks need. Clones share the state.
 #[derive(Clone, Default)]
-pub(super) struct Laws(Arc<Mutex<State>>);
+pub(super) struct Invariants(Arc<Mutex<State>>);
 
 #[derive(Default)]
 pub(super) struct State {
@@ -37,7 +37,7 @@ pub(super) struct State {
     /// For each node, the highest fencing token of any lease that has changed the node.
     acted: BTreeMap<String, u64>,
     /// The state of the newest rollout, as the coordinator's store has recorded it.
-    pub(super) ledger: Ledger,
+    pub(super) leases: LeaseInvariants,
     wanted: Option<Wanted>,
     /// How often each kind of fault has occurred.
     pub(super) struck: BTreeMap<&'static str, u64>,
@@ -54,7 +54,7 @@ struct NodeLaws {
     /// The time at which each lease of the agent expires, as far as the agent knows.
     held_until: BTreeMap<u64, Duration>,
     /// The last plan for which the node was backed up. Later leases of this plan reuse the backup,
-    /// so a change during their backup step does not violate `Law::BackupFirst`.
+    /// so a change during their backup step does not violate `Invariant::BackupFirst`.
     backed_up: Option<String>,
     /// True while the node imports the data that was saved before its system was replaced.
     imports: bool,
@@ -87,18 +87,18 @@ const REPLACES_SYSTEM: &str = "child: replace the system";
 /// How long a node takes to boot after its operating system is replaced.
 const STARTS_ANEW: Duration = Duration::from_secs(20);
 
-impl Laws {
+impl Invariants {
     /// Creates the invariant checks for one simulated run of `schedule`. The run starts at the time
     /// `began`. If `tells` is true, the checks keep a log of the run.
     pub(super) fn new(schedule: &Schedule, tells: bool, began: Duration) -> Self {
-        let laws = Self::default();
-        let mut state = laws.lock();
+        let invariants = Self::default();
+        let mut state = invariants.lock();
         state.misfortunes.clone_from(&schedule.misfortunes);
-        state.ledger = Ledger::new(Bounds::of(schedule), began);
+        state.leases = LeaseInvariants::new(Bounds::of(schedule), began);
         state.wanted = Some(schedule.wanted.clone());
         state.story = tells.then(Vec::new);
         drop(state);
-        laws
+        invariants
     }
 
     /// Locks the state that the invariant checks share. All other methods block until the returned
@@ -118,8 +118,8 @@ impl Laws {
     }
 
     /// Records the violation of an invariant.
-    pub(super) fn broken(&self, law: Law, seen: String) {
-        self.lock().broken(law, seen);
+    pub(super) fn broken(&self, invariant: Invariant, seen: String) {
+        self.lock().broken(invariant, seen);
     }
 
     /// The first violation of an invariant in this run.
@@ -167,7 +167,7 @@ impl Laws {
         state.tell(|| format!("the coordinator sends lease {token} to {node}"));
         if !state.committed.contains(&token) {
             let seen = format!("lease {token} of {node} was sent, but was never stored");
-            state.broken(Law::LeaseDurable, seen);
+            state.broken(Invariant::LeaseDurable, seen);
         }
     }
 
@@ -181,7 +181,7 @@ impl Laws {
             if let Some((highest, lease)) = state.begun.last_key_value().filter(|(at, _)| *at >= token) {
                 let seen =
                     format!("lease {token} is granted, although lease {highest} ({lease}) has started");
-                state.broken(Law::TokensRise, seen);
+                state.broken(Invariant::TokensRise, seen);
             }
             state.committed.insert(*token);
         }
@@ -191,15 +191,15 @@ impl Laws {
     pub(super) fn rollout_begun(&self, nodes: Vec<String>) {
         let mut state = self.lock();
         state.raised = false;
-        state.ledger.begin(nodes);
+        state.leases.begin(nodes);
     }
 
     /// Records and checks how one store commit changes the newest rollout.
     pub(super) fn written(&self, written: Written) {
         let mut state = self.lock();
         let now = state.now;
-        for Violation { law, seen } in state.ledger.written(now, written) {
-            state.broken(law, seen);
+        for Violation { invariant, seen } in state.leases.written(now, written) {
+            state.broken(invariant, seen);
         }
     }
 
@@ -214,13 +214,13 @@ impl Laws {
     pub(super) fn put_back(&self, nodes: Vec<String>, written: Written) {
         let mut state = self.lock();
         let now = state.now;
-        state.ledger.begin(nodes);
-        state.ledger.put_back(now, written);
+        state.leases.begin(nodes);
+        state.leases.put_back(now, written);
     }
 
     /// The workers that the newest rollout has skipped, according to the store.
     pub(super) fn passed_over(&self) -> Vec<String> {
-        self.lock().ledger.passed_over().map(str::to_owned).collect()
+        self.lock().leases.passed_over().map(str::to_owned).collect()
     }
 
     /// Records that an agent has started a new journal on its disk.
@@ -232,7 +232,7 @@ impl Laws {
         match state.begun.get(&token) {
             Some(earlier) if *earlier != lease => {
                 let seen = format!("token {token} belongs to two leases: {lease}, and {earlier}");
-                state.broken(Law::TokensRise, seen);
+                state.broken(Invariant::TokensRise, seen);
             }
             _ => {
                 state.begun.insert(token, lease);
@@ -327,9 +327,9 @@ impl State {
         }
     }
 
-    fn broken(&mut self, law: Law, seen: String) {
-        self.tell(|| format!("VIOLATION {law:?}: {seen}"));
-        self.violations.push(Violation { law, seen });
+    fn broken(&mut self, invariant: Invariant, seen: String) {
+        self.tell(|| format!("VIOLATION {invariant:?}: {seen}"));
+        self.violations.push(Violation { invariant, seen });
     }
 
     fn strikes(&mut self, misfortune: &Misfortune) {
@@ -357,10 +357,10 @@ impl State {
     /// Counts a change on a node. If a fault is planned just before this change, returns that
     /// fault. `child` is true if a child process of the agent makes the change.
     fn fault(&mut self, node: &str, child: bool) -> Option<Fault> {
-        let laws = self.node(node);
-        laws.changes += 1;
-        laws.child_changes += u64::from(child);
-        let (changes, child_changes) = (laws.changes, laws.child_changes);
+        let invariants = self.node(node);
+        invariants.changes += 1;
+        invariants.child_changes += u64::from(child);
+        let (changes, child_changes) = (invariants.changes, invariants.child_changes);
         if self.end_at(node, |at| *at == Moment::Change(changes)) {
             let power = self.ended.last().is_some_and(|(_, what, _)| what.cuts_power());
             return Some(if power { Fault::PowerFails } else { Fault::AgentDies });
@@ -378,25 +378,25 @@ impl State {
     fn check_change(&mut self, world: &World, node: &str, change: &str, child: bool) {
         let now = self.now;
         let raised = self.raised;
-        let laws = self.node(node);
-        if laws.imports {
+        let invariants = self.node(node);
+        if invariants.imports {
             return;
         }
-        let journal = laws.journal.as_ref().filter(|journal| !journal.ended);
+        let journal = invariants.journal.as_ref().filter(|journal| !journal.ended);
         let begun = journal.is_some_and(|journal| journal.open.is_some());
         if removes(change, BACKUPS) || removes(change, EXPORTS) && !begun {
             if journal.is_some() || !raised {
-                self.broken(Law::BackupsStay, format!("{node}: {change}"));
+                self.broken(Invariant::BackupsStay, format!("{node}: {change}"));
             }
             return;
         }
         let Some(journal) = journal else {
-            return self.broken(Law::IntentFirst, format!("{node}: {change}, without a lease"));
+            return self.broken(Invariant::IntentFirst, format!("{node}: {change}, without a lease"));
         };
         let (token, plan) = (journal.token, journal.plan.clone());
-        let until = laws.held_until.get(&token).copied().unwrap_or_default();
+        let until = invariants.held_until.get(&token).copied().unwrap_or_default();
         let Some(step) = journal.open.and_then(|index| journal.steps.get(index)).map(Step::name) else {
-            return self.broken(Law::IntentFirst, format!("{node}: {change}, but no step has started"));
+            return self.broken(Invariant::IntentFirst, format!("{node}: {change}, but no step has started"));
         };
         let newer = self
             .acted
@@ -404,34 +404,38 @@ impl State {
             .find(|(other, acted)| **acted > token && !self.bounds().side_by_side(node, other));
         if let Some((_, acted)) = newer {
             let seen = format!("{node}: {change} under lease {token}, after lease {acted} was used");
-            self.broken(Law::StaleLease, seen);
+            self.broken(Invariant::StaleLease, seen);
         }
         let acted = self.acted.entry(node.to_owned()).or_default();
         *acted = (*acted).max(token);
         if !child && now >= until {
             let seen = format!("{node}: {change} at {now:?} under lease {token}, which ended at {until:?}");
-            self.broken(Law::LapsedLease, seen);
+            self.broken(Invariant::LapsedLease, seen);
         }
-        let others = self.nodes.iter().filter(|(other, laws)| *other != node && laws.may_act(now));
+        let others =
+            self.nodes.iter().filter(|(other, invariants)| *other != node && invariants.may_act(now));
         let others: Vec<&String> = others.map(|(other, _)| other).collect();
         let bounds = self.bounds();
         let within = others.len() < bounds.at_once(node)
             && others.iter().all(|other| bounds.side_by_side(node, other));
         if let Some(other) = others.first().filter(|_| !within) {
             let seen = format!("{node}: {change} under lease {token}, while {other} has one too");
-            self.broken(Law::OneLease, seen);
+            self.broken(Invariant::OneLease, seen);
         }
         let saves = matches!(step, "etcd-quorum-gate" | "etcd-snapshot" | "back-up-node");
         let backed_up = self.node(node).backed_up.as_ref() == Some(&plan);
         if saves && !backed_up && !change.contains("/etc/kubernetes/tmp") {
-            self.broken(Law::BackupFirst, format!("{node}: {change}, in the step {step}, before the backup"));
+            self.broken(
+                Invariant::BackupFirst,
+                format!("{node}: {change}, in the step {step}, before the backup"),
+            );
         }
         self.check_kind(world, node, change);
         self.check_membership(world, node, change);
     }
 
     fn bounds(&self) -> &Bounds {
-        self.ledger.bounds()
+        self.leases.bounds()
     }
 
     /// Checks two invariants during the replacement of a node: etcd must have a quorum, and the new
@@ -447,12 +451,12 @@ impl State {
         if !self.struck.contains_key("power-cut")
             && let Some(seen) = membership_is_broken(members, runs)
         {
-            self.broken(Law::Quorum, format!("{node}: {change}: {seen}"));
+            self.broken(Invariant::Quorum, format!("{node}: {change}: {seen}"));
         }
         let leaves = node == old && change.starts_with("start `kubeadm reset");
         let there = world.cluster.nodes.get(NEW).is_some_and(|new| new.ready);
         if leaves && !there {
-            self.broken(Law::NewBeforeOld, format!("{node}: {change}, but {NEW} is not Ready"));
+            self.broken(Invariant::NewBeforeOld, format!("{node}: {change}, but {NEW} is not Ready"));
         }
     }
 
@@ -462,12 +466,12 @@ impl State {
         if change.starts_with("start `kubeadm upgrade") && object.is_some_and(|node| node.control_plane) {
             let missing = |component: &&&str| machine.manifest(component).is_none_or(<[u8]>::is_empty);
             if let Some(missing) = STATIC_PODS.iter().find(missing) {
-                self.broken(Law::ManifestsBack, format!("{node}: {change} without {missing}.yaml"));
+                self.broken(Invariant::ManifestsBack, format!("{node}: {change} without {missing}.yaml"));
             }
         }
         if change == "uncordon" && object.is_some_and(|node| node.unschedulable && node.cordoned_by.is_none())
         {
-            self.broken(Law::Cordons, format!("{node}: a cordon that Liftlock did not set is removed"));
+            self.broken(Invariant::Cordons, format!("{node}: a cordon that Liftlock did not set is removed"));
         }
     }
 }
@@ -499,7 +503,7 @@ impl NodeLaws {
     }
 }
 
-impl Watch for Laws {
+impl Watch for Invariants {
     fn before(&self, world: &World, node: &str, change: &str) -> Option<Fault> {
         // Do not check image pulls or changes to Liftlock's taint. These actions disrupt nothing
         // and need no lease.

@@ -31,12 +31,12 @@ pub(crate) struct Order {
 /// The coordinator's requests to taint Nodes. The agent carries out one request at a time, and at
 /// most one more request waits.
 #[derive(Default)]
-pub(crate) struct Marking {
+pub(crate) struct TaintRequests {
     under_way: Option<(u64, Task<HostResult<Marked>>)>,
     next: Option<Order>,
 }
 
-impl Marking {
+impl TaintRequests {
     /// Starts to set and remove taints as the coordinator requests. If an earlier request is still
     /// running, the new request waits until that request has finished. If another request is
     /// already waiting, the new request replaces it.
