@@ -605,7 +605,7 @@ pub struct EtcdPin {
     pub replaced_by: Option<String>,
 }
 
-/// The Nodes that [`Kube::mark_not_raised`] changed.
+/// The Nodes on which [`Kube::mark_not_raised`] set or removed the taint for "not upgraded yet".
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Marked {
     /// The Nodes that received the taint `liftlock.dev/not-raised`.

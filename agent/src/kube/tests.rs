@@ -373,7 +373,7 @@ fn pod(uid: &str) -> Value {
 
 /// `wait_for_pods_gone` returns the pods that still exist.
 #[tokio::test]
-async fn wait_for_pods_gone_returns_as_soon_as_one_pod_is_deleted() {
+async fn waiting_for_pod_deletions_ends_as_soon_as_one_pod_is_deleted() {
     let uids = ["a".to_owned(), "b".to_owned()];
     let changes = [("MODIFIED", pod("a")), ("DELETED", pod("c")), ("DELETED", pod("b"))];
     let server = Server::start([list(&["a", "b", "c"].map(pod)), events(&changes)]).await;

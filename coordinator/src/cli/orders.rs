@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn abort_works_if_the_coordinator_is_too_old_for_previews() {
+    fn abort_works_with_an_older_coordinator() {
         let preview = |status| preview_text(&Order::Abort(AbortRequest {}), Err(status), Paint::OFF);
         assert!(preview(Status::unimplemented("")).unwrap().contains("too old"));
         assert_eq!(preview(Status::permission_denied("no")).unwrap_err().exit(), Exit::NotPermitted);

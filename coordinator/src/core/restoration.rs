@@ -43,7 +43,7 @@ pub struct Situation {
 /// The settings with which a node starts its etcd member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// The node's name, which is also the member's name.
+    /// The node's name, which is also the name of its etcd member.
     pub node: NodeName,
     /// The URL at which the other members reach this member: `https://10.0.0.1:2380`
     pub peer_urls: String,

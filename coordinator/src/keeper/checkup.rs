@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn checkup_advises_a_restart_after_ca_rotate_only_if_both_cas_are_intact() {
+    fn checkup_does_not_advise_a_restart_if_a_ca_is_damaged() {
         for (damaged, result, fix) in [
             ("unrelated", CheckResult::Warning, "systemctl restart"),
             ("ca.pem", CheckResult::Failed, ""),

@@ -43,8 +43,8 @@ pub struct AddonChangeView {
     pub fields: Vec<String>,
     /// The number of changed fields that are not listed in `fields`.
     pub more_fields: u32,
-    /// The API server's message about this object, or the reason why the change is unknown. Null if
-    /// there is no message.
+    /// Why the API server refuses this object, or why Liftlock cannot tell how the object would
+    /// change. Otherwise null.
     pub message: Option<String>,
 }
 

@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn minor_version_cannot_have_both_removals_and_nothing_removed() {
+    fn version_that_lists_a_removal_is_not_also_marked_as_removing_nothing() {
         for row in read().rows {
             for what in row.nothing_removed.iter().flat_map(|nothing| &nothing.what) {
                 assert!(row.removed.iter().all(|removal| removal.what != *what), "1.{}: {what:?}", row.minor);
