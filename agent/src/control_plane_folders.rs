@@ -13,9 +13,9 @@ pub const CERTIFICATES: &str = "/etc/kubernetes/pki";
 /// kubeadm's default folder for etcd's data.
 const ETCD_DATA: &str = "/var/lib/etcd";
 
-/// The flags that reveal kubeadm's certificate folder. Each entry holds a static pod's name, a
-/// flag, and a certificate's file name. Two pods are listed because one manifest may be missing
-/// while kubeadm replaces it.
+/// The agent finds kubeadm's certificate folder through these flags. Each entry is (static pod,
+/// flag, certificate file name). Two pods are listed, because one manifest may be missing while
+/// kubeadm replaces it.
 const WITNESSES: [(&str, &str, &str); 2] = [
     ("kube-apiserver", "kubelet-client-certificate", "apiserver-kubelet-client.crt"),
     ("kube-controller-manager", "root-ca-file", "ca.crt"),

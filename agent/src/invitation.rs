@@ -88,7 +88,7 @@ impl Invitations for NoInvitations {
 /// Why a control plane did not create the credentials that a machine needs for `kubeadm join`.
 #[derive(Debug, thiserror::Error)]
 pub enum NotInvited {
-    /// The machine may not join now. The text says why, and what to do.
+    /// The machine is not allowed to join the cluster now. The text says why, and what to do.
     #[error("{0}")]
     Refused(String),
     /// The control plane failed to create the credentials that a machine needs to join the cluster.
@@ -159,9 +159,9 @@ impl Invitation {
         Ok(v1::Invitation { encrypted, ..v1::Invitation::default() })
     }
 
-    /// Reads the join credentials from a control plane's message. The joining machine's `key`
-    /// decrypts the message. `cluster_ca` lists the hashes of the allowed CAs. The credentials must
-    /// name one of these CAs, unless the list is empty.
+    /// Reads the join credentials from a control plane's message, and decrypts them with the
+    /// joining machine's `key`. `cluster_ca` lists the hashes of the allowed CAs. If the list is
+    /// not empty, the credentials must name one of these CAs.
     pub fn open(message: v1::Invitation, key: Option<&SecretKey>, cluster_ca: &[String]) -> HostResult<Self> {
         let refused = |why: String| HostError::Malformed {
             what: "this machine refuses the credentials that it received for joining the cluster".to_owned(),
@@ -257,7 +257,8 @@ async fn refusal(host: &Host, node: &NodeName, role: Role) -> HostResult<Option<
     )))
 }
 
-/// kubeadm's `controlPlaneEndpoint`, or else the address of this control plane.
+/// Returns kubeadm's `controlPlaneEndpoint`. If that is not set, returns the address of this
+/// control plane.
 async fn api_server(host: &Host) -> HostResult<String> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]

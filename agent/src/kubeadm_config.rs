@@ -81,7 +81,7 @@ struct Data {
     cluster_configuration: String,
 }
 
-/// Parses the configuration in the `ConfigMap`, which is YAML, into the fields that the caller
+/// Parses the YAML configuration inside the `ConfigMap`. `T` declares the fields that the caller
 /// needs.
 pub fn parse<T: DeserializeOwned>(config_map: &str) -> HostResult<T> {
     let map: ConfigMap = yaml::parse(NAME, config_map.as_bytes())?;

@@ -126,8 +126,8 @@ pub fn rollout(
     }
 }
 
-/// Makes a gRPC message that says which orders, such as pause or abort, the rollout currently
-/// accepts from an operator.
+/// Makes a gRPC message that lists the operator commands that are currently allowed for the
+/// rollout, such as pause or abort.
 pub fn accepted_orders(orders: AcceptedOrders) -> v1::AcceptedOrders {
     let AcceptedOrders { pause, resume, abort, rollback, rollback_of_all } = orders;
     let rollback = rollback.into_iter().map(String::from).collect();

@@ -56,7 +56,7 @@ fn open(kind: &str, folder: &Path) -> Box<dyn Fn(u32)> {
     Box::new(move |number| store.commit(&batch(number)).unwrap())
 }
 
-/// Not a test of its own: the tests below start it as a child process.
+/// This function tests nothing itself. The tests below run it as a child process.
 #[test]
 #[ignore = "the other tests start it as a child process"]
 fn not_a_test_but_a_child_process() {

@@ -82,10 +82,11 @@ pub struct ListenAddressError {
     pub text: String,
 }
 
-/// Reads the IP address and the port on which a server listens.
+/// Parses a server's listen address: an IP address and a port.
 ///
 /// # Errors
-/// If the text has a DNS name instead of the IP address, or no port.
+///
+/// Fails if the text has no port, or has a DNS name instead of an IP address.
 pub fn listen_address(text: &str) -> Result<SocketAddr, ListenAddressError> {
     text.trim().parse().map_err(|_| ListenAddressError { text: text.to_owned() })
 }
@@ -151,7 +152,7 @@ mod tests {
         }
 
         #[test]
-        fn printed_coordinator_address_parses_to_the_same_address(text in "https?://[-a-c0-9.:@/?#%\\[\\]]{0,12}") {
+        fn coordinator_address_is_unchanged_after_formatting_and_parsing(text in "https?://[-a-c0-9.:@/?#%\\[\\]]{0,12}") {
             if let Ok(url) = text.parse::<CoordinatorUrl>() {
                 prop_assert!(!url.host().contains(['@', '/', '?', '#']));
                 prop_assert_eq!(url.to_string().parse(), Ok(url));

@@ -1,4 +1,4 @@
-//! How control planes reach the target version: in place, or by replacement with other machines.
+//! Whether control planes are upgraded in place or replaced with other machines.
 
 use serde::{Deserialize, Serialize};
 

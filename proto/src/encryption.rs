@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn decryption_fails_with_another_key_or_with_changed_data() {
+    fn decryption_fails_if_the_key_is_wrong_or_the_data_was_changed() {
         for key in [SecretKey::generate(), SecretKey::PostQuantum(Box::new(pq::Identity::generate()))] {
             let file = format!("# created: today\r\n\r\n{}\r\n", key.text().expose_secret());
             let key: SecretKey = file.parse().unwrap();

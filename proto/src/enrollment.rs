@@ -56,7 +56,7 @@ pub fn new_key() -> Result<String, rcgen::Error> {
     Ok(KeyPair::generate()?.serialize_pem())
 }
 
-/// A private key and the request to certify it.
+/// A private key and its certificate signing request.
 pub struct CertificateRequest {
     /// The private key in PEM format. It never leaves the machine that requests the certificate.
     pub key_pem: String,
@@ -120,8 +120,8 @@ fn endpoint(coordinator: &CoordinatorUrl) -> Result<Endpoint, tonic::transport::
 /// Why a join token could not be exchanged for a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum EnrollmentError {
-    /// The key or the request could not be created, for example because the system returned no
-    /// random numbers.
+    /// The key or the certificate request could not be created, for example because the system
+    /// returned no random numbers.
     #[error("could not create a key and a certificate request: {0}")]
     Key(#[from] rcgen::Error),
     /// The coordinator does not answer, or TLS has failed.
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn enrolment_error_names_the_unreachable_coordinator_and_the_cause() {
+    async fn enrolment_error_says_which_coordinator_is_unreachable_and_why() {
         let token =
             format!("liftlock1.{}.{}.{}", "0".repeat(8), "0".repeat(64), "0".repeat(64)).parse().unwrap();
         let unused = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();

@@ -29,8 +29,8 @@ pub fn check_name(name: &str) -> Result<(), NoHookName> {
     if short && name.bytes().all(fine) { Ok(()) } else { Err(NoHookName) }
 }
 
-/// The hooks that each node calls before and after its upgrade. Each list is in the order in which
-/// its hooks are called.
+/// The hooks that each node calls before and after its upgrade. The hooks in each list are called
+/// in order.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct NodeHooks {

@@ -59,7 +59,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn printed_join_token_parses_to_the_same_token(id in "[0-9a-f]{8}", secret in "[0-9a-f]{64}", ca_sha256 in "[0-9a-f]{64}", end in "[ \r\n]{0,3}") {
+        fn formatting_and_then_parsing_a_join_token_returns_the_original_token(id in "[0-9a-f]{8}", secret in "[0-9a-f]{64}", ca_sha256 in "[0-9a-f]{64}", end in "[ \r\n]{0,3}") {
             let token = JoinToken { id, secret, ca_sha256 };
             let (text, debug) = (format!("{token}{end}"), format!("{token:?}"));
             prop_assert!(!debug.contains(&token.secret));

@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn error_for_a_setting_that_is_not_a_list_says_how_to_write_a_list() {
+    fn error_shows_the_list_syntax_if_a_setting_should_be_a_list() {
         let read = |text| toml::from_str::<File>(text).map(|file| file.command);
         assert_eq!(read("command = ['run', 'it']"), Ok(Some(vec!["run".to_owned(), "it".to_owned()])));
         assert_eq!(read(""), Ok(None));

@@ -139,11 +139,12 @@ pub struct Plan {
     pub id: PlanId,
     /// SHA-256 of all other fields, in lower-case hexadecimal.
     pub hash: String,
-    /// The version that the control plane runs now.
+    /// The version from which the upgrade starts. This is the lowest version of the control planes.
+    /// If the plan upgrades only workers, their versions count too.
     pub from_version: KubernetesVersion,
     /// The target version.
     pub to_version: KubernetesVersion,
-    /// The nodes in the order of their leases.
+    /// The nodes, in the order in which they get their leases.
     pub nodes: Vec<PlannedNode>,
     /// The operator's settings for this upgrade.
     pub policy: Policy,

@@ -31,7 +31,7 @@ pub struct Age(pub Duration);
 #[serde(try_from = "String", into = "String")]
 pub struct Size(pub u64);
 
-/// The text is not an age or a size.
+/// The error for a text that is not a valid age or size.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("\"{text}\" is not {what}")]
 pub struct AmountError {

@@ -30,7 +30,8 @@ const OUTPUT: &str = "last output: ";
 /// object.
 const JSON_WEB_TOKEN: &str = "eyJ";
 
-/// The start of a TOML error message. Such a message quotes lines of the configuration file.
+/// The text at the start of a TOML parse error. Such an error quotes lines of the configuration
+/// file.
 const QUOTES: &str = "TOML parse error at line ";
 
 /// Describes a configuration file for a bug report: its settings as JSON, without their secrets.

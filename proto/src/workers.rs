@@ -142,7 +142,7 @@ pub struct Place {
      \"1%\" to \"100%\""
 )]
 pub struct ShareError {
-    /// The invalid value, which was given as a number or percentage of workers.
+    /// The text that is not a valid number or percentage of workers.
     given: String,
 }
 

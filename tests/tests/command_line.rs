@@ -61,7 +61,7 @@ fn transcript(arguments: &[&str], output: &Output) -> String {
 }
 
 /// Compares the `--help` output of each subcommand in `verbs` with a golden file. An empty string
-/// in `verbs` selects the help of the program itself.
+/// in `verbs` stands for the top-level `--help`.
 async fn help(name: &str, program: &Utf8Path, verbs: &[&str]) {
     let mut text = String::new();
     for verb in verbs {

@@ -59,7 +59,7 @@ impl Followed {
 }
 
 #[tokio::test]
-async fn liftlock_apply_keeps_following_the_rollout_after_a_coordinator_restart() {
+async fn apply_command_keeps_showing_progress_after_the_coordinator_restarts() {
     let mut followed = Followed::until_the_first_lease().await.unwrap();
     followed.fleet.kill_coordinator().unwrap();
     followed.until_it_says("lost the connection to the coordinator").await.unwrap();

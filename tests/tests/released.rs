@@ -70,7 +70,7 @@ async fn agents_of_the_last_release_work_with_the_current_coordinator() -> Resul
 
 #[tokio::test]
 #[ignore = "it needs the programs of the last release: run tests/released/run"]
-async fn new_coordinator_continues_an_upgrade_started_by_the_last_release() -> Result<()> {
+async fn new_coordinator_continues_an_upgrade_that_the_previous_liftlock_release_started() -> Result<()> {
     let terms = Terms { coordinator: Some(released("liftlock")?), ..Terms::default() };
     let mut fleet = Fleet::start_on(&Shape::new(1, 2), terms).await?;
     let node = fleet.cluster.machine("w1")?.tree.clone();

@@ -495,7 +495,7 @@ async fn fake_zypper_handles_packages_like_the_real_one() {
 }
 
 #[tokio::test]
-async fn fake_apt_waits_for_locks_and_gives_up_like_the_real_one() {
+async fn fake_apt_handles_locks_like_the_real_apt() {
     let real = recorded_shape().await;
     let tree = real.cluster.machine("cp1").unwrap().tree.clone();
     let lock =

@@ -25,7 +25,8 @@ pub mod rollout;
 pub mod saved_objects;
 pub mod set;
 
-/// The label of all objects that Liftlock has applied. Objects without it are never deleted.
+/// The label that Liftlock puts on every object that it applies. Liftlock never deletes an object
+/// without this label.
 pub const LABEL: &str = "liftlock.dev/addons";
 
 /// Kinds of objects that Liftlock applies but never deletes. Deleting such an object would also

@@ -166,8 +166,7 @@ async fn file(host: &Host, path: &Utf8Path, room: &mut u64) -> HostResult<Result
     }
     let Some(left) = room.checked_sub(entry.stamp.size) else {
         return Ok(Err(format!(
-            "the add-on files for one version may have at most {LARGEST} bytes in total, and {path} \
-             brings the total above this limit"
+            "{path} makes the add-on files too large: the limit for one version is {LARGEST} bytes in total"
         )));
     };
     *room = left;

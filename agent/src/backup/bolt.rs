@@ -368,16 +368,15 @@ mod tests {
     /// counts 103 keys.
     const REAL: &[u8] = include_bytes!("../../../tests/fixtures/real/etcd/snapshot/snapshot.db");
 
-    /// A snapshot of etcd 3.6.8 after a revision bump. This etcd had revision 14 and 11 keys, and
-    /// was restored with `--bump-revision 1000000000 --mark-compacted`. Then one more key was
-    /// written. `etcdutl snapshot status` reports revision 1000000015, and the server counts 12
-    /// keys.
+    /// A snapshot of etcd 3.6.8 after a revision bump. A database with revision 14 and 11 keys was
+    /// restored with `--bump-revision 1000000000 --mark-compacted`. Then one more key was written.
+    /// `etcdutl snapshot status` reports revision 1000000015, and the server counts 12 keys.
     const RESTORED: &[u8] =
         include_bytes!("../../../tests/fixtures/real/etcd/snapshot-after-restore/snapshot.db");
 
     // Invariant: BACKUP-5
     #[test]
-    fn revision_and_number_of_keys_match_those_that_etcd_reports() {
+    fn snapshot_has_the_revision_and_key_count_that_etcd_reports() {
         let new = bolt::database(1, &[]);
         let restored = (RESTORED.to_vec(), 1_000_000_015, 12);
         for (mut snapshot, revision, keys) in [(REAL.to_vec(), 180, 103), restored, (new, 1, 0)] {

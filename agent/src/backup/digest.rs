@@ -38,7 +38,7 @@ impl FileDigest {
         Ok(host.files.stream(path, &mut hasher).await?.then(|| hasher.finish()))
     }
 
-    /// Describes how a file with this digest differs from its entry in the backup's index.
+    /// Describes how this digest of a file differs from `listed`, the digest in the backup's index.
     pub(super) fn unlike(&self, listed: &Self) -> String {
         format!(
             "it has {} bytes and SHA-256 {}, but the index lists {} bytes and SHA-256 {}",

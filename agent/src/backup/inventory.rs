@@ -37,7 +37,7 @@ pub struct Stored {
     pub folder: Folder,
     /// The size of all files in the backup, in bytes.
     pub bytes: u64,
-    /// The backup's index, or why the backup does not count as complete.
+    /// The backup's index. If the backup is incomplete, the error says why.
     pub index: Result<Index, String>,
     /// Whether the backup contains a snapshot of etcd.
     pub snapshot: bool,

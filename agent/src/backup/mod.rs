@@ -219,9 +219,9 @@ impl Backup {
         Self::find(cx).await?.ok_or_else(|| {
             StepFailure::Refused(format!(
                 "{0} has no complete backup for plan {1} in {2}, so the agent cannot run this step. \
-                 Restore the backup's folder, then run `liftlock retry {0}`. If you retry without this \
-                 folder, the agent makes a new backup, unless a rollback of {0} has started. \
-                 The new backup allows a rollback only if the upgrade has not changed {0} yet",
+                 Restore the backup's folder, then run `liftlock retry {0}`. If the folder is lost, a retry \
+                 makes a new backup, but that backup cannot undo what the upgrade has already changed. \
+                 Once a rollback of {0} has started, the agent makes no new backup",
                 cx.node,
                 cx.plan,
                 cx.host.layout.backups()

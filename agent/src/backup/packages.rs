@@ -44,7 +44,7 @@ impl PackageState {
         self.held.iter().filter(|held| packages.contains(&held.as_str())).cloned().collect()
     }
 
-    /// Returns those of `packages` that were installed, each with its version.
+    /// Returns the name and version of each package in `packages` that was installed.
     pub fn installed_of(&self, packages: &[&str]) -> Vec<(String, String)> {
         let of = self.installed.iter().filter(|(name, _)| packages.contains(&name.as_str()));
         of.map(|(name, version)| (name.clone(), version.clone())).collect()

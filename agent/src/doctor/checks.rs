@@ -206,7 +206,7 @@ mod tests {
     use crate::host::Space;
     use crate::twin::{Shape, Twin};
 
-    /// The names and fixes of the checks that did not pass.
+    /// The name and the suggested fix of each check that did not pass.
     fn problems(twin: &Twin, node: &str) -> Vec<(String, String)> {
         let host = twin.host(node);
         let checks = twin.drive(machine(&host, &node.parse().unwrap())).done().unwrap();
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn full_disk_and_missing_kubeadm_are_reported_with_their_fixes() {
+    fn doctor_suggests_fixes_for_a_full_disk_and_for_missing_kubeadm() {
         let version = KubernetesVersion::new(1, 30, 4);
         let twin = Twin::new(Shape { control_planes: 1, workers: 1, version, offered: version });
         for node in ["cp1", "w1"] {

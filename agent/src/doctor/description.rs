@@ -10,7 +10,7 @@ use liftlock_proto::v1::AgentDescription;
 use crate::disk::Disk;
 use crate::host::Host;
 
-/// The time limit of `journalctl`, which needs a long time for a large journal on a slow disk.
+/// The time limit for `journalctl`. Reading a large journal from a slow disk takes a long time.
 const READING: Duration = Duration::from_mins(1);
 
 /// The agent sends at most this many bytes of its log. The limit is needed because a coordinator

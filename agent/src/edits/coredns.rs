@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{Compared, Patch, PatchType, edit, pod};
 
-/// The first minor whose kubeadm can patch the Deployment of `CoreDNS`.
+/// The first Kubernetes minor version in which kubeadm can patch the `CoreDNS` Deployment.
 const PATCHED: u16 = 32;
 
 /// The fields of the `CoreDNS` pod template that the agent checks for manual edits. The agent skips

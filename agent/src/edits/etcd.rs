@@ -68,9 +68,9 @@ pub(super) async fn difference(host: &Host) -> HostResult<Option<Difference>> {
     Ok((!lines.is_empty()).then(|| Difference { path, lines, ..Difference::default() }))
 }
 
-/// Takes etcd's current manifest (`found`), and returns it as kubeadm would write it, without the
-/// operator's changes. `configured` contains the flags that kubeadm-config sets for etcd.
-/// `variables` contains the environment variables that kubeadm-config sets for etcd.
+/// Returns etcd's manifest as kubeadm would write it, without the operator's changes. `found` is
+/// the current manifest. `configured` and `variables` are the etcd flags and environment variables
+/// from kubeadm-config.
 fn made(found: &Value, configured: &[(String, String)], variables: &[&str]) -> Value {
     let mut made = found.clone();
     let is_ours = |item: &Value| VOLUMES.iter().any(|name| item["name"] == *name);
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn changed_etcd_flag_is_reported_unless_it_is_set_in_kubeadm_config() {
+    fn etcd_flag_does_not_count_as_a_manual_edit_if_kubeadm_config_sets_it() {
         let metrics = "http://127.0.0.1:2381,http://10.0.0.1:2381";
         let edited = REAL
             .replace("http://127.0.0.1:2381", metrics)

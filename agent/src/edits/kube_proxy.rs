@@ -52,13 +52,13 @@ mod tests {
     }
 
     #[test]
-    fn no_edit_is_found_in_an_unchanged_kube_proxy_daemon_set() {
+    fn unchanged_kube_proxy_daemonset_is_not_reported_as_edited() {
         let Compared { edits, .. } = compare(&real());
         assert!(edits.is_empty(), "{edits:?}");
     }
 
     #[test]
-    fn manual_edits_of_kube_proxy_are_reported_as_settings_that_the_upgrade_would_lose() {
+    fn upgrade_would_lose_manual_edits_to_kube_proxy() {
         let mut found = real();
         let own = &mut found["spec"]["template"]["spec"]["containers"][0];
         own["resources"] = json!({"requests": {"memory": "64Mi"}});

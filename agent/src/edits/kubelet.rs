@@ -111,7 +111,7 @@ mod tests {
     /// If the `ConfigMap` kubelet-config and a node's file both have a setting, the upgrade uses
     /// the value from the `ConfigMap`.
     #[test]
-    fn kubelet_setting_of_a_node_is_kept_unless_the_config_map_overrides_it() {
+    fn node_keeps_a_kubelet_setting_unless_the_config_map_overrides_it() {
         let (cluster, mut node) = real();
         node["maxPods"] = json!(250);
         node["evictionHard"]["memory.available"] = json!("500Mi");

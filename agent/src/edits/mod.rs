@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_manifest_causes_the_same_error_wherever_it_is_parsed() {
+    fn both_manifest_parsers_return_the_same_error_for_an_invalid_manifest() {
         let path = "/etc/kubernetes/manifests/kube-apiserver.yaml";
         for manifest in ["spec: {containers: [", "kind: Pod\nspec:\ncontainers: []\n", "kind\n"] {
             let found = parse_pod("kube-apiserver", path, manifest.as_bytes()).unwrap_err();

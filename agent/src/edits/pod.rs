@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn volumes_are_patched_by_name_and_volume_mounts_by_path() {
+    fn patch_matches_volumes_by_name_and_volume_mounts_by_path() {
         let mut found = real();
         let volumes = found["spec"]["volumes"].as_array_mut().unwrap();
         volumes.insert(0, json!({"name": "logs", "hostPath": {"path": "/var/log/kcm"}}));

@@ -13,7 +13,7 @@ use crate::host::lease::{Lease, LeaseLost, Permit};
 use crate::host::outputs::Origin;
 use crate::host::{Bounds, Host, HostResult, Lines};
 
-/// Receives the output of each step. Also receives how long the step ran commands or waited. In
+/// Receives each step's output, and the time that the step spent running commands or waiting. In
 /// production, the output goes to the coordinator.
 pub trait Reporter: Send + Sync {
     /// Reports a line of output. The line comes from a child process or from the step itself. For
@@ -66,8 +66,8 @@ pub struct Context {
     pub step: &'static str,
     /// The lease under which the step runs.
     pub lease: Arc<Lease>,
-    /// Each step of the plan captures this node's state before the step runs. This field holds
-    /// those states, one for each step that has started.
+    /// The state of this node before each step of the plan. There is one entry for each step that
+    /// has started.
     pub captured: Arc<Captured>,
     /// Receives the step's output, and how long its commands and waits took.
     pub reporter: Arc<dyn Reporter>,

@@ -140,7 +140,7 @@ mod tests {
 
     // Invariant: LEASE-3
     #[test]
-    fn fencing_token_that_cannot_be_stored_is_refused() {
+    fn agent_refuses_a_fencing_token_that_it_cannot_store() {
         let disk = MemoryDisk::default();
         let mut fence = fence(&disk).unwrap();
         disk.limit(Some(3));

@@ -236,8 +236,8 @@ impl Journals {
         if (&header.plan, header.token) != (&entry.plan, entry.token) {
             return Err(self.foreign(
                 entry,
-                "its file name and its content refer to different leases: restore the original \
-                 name of the file and restart liftlock-agent",
+                "its name does not match the lease recorded in it: restore the original name of the file \
+                 and restart liftlock-agent",
             ));
         }
         Ok(())

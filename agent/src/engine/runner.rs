@@ -27,7 +27,7 @@ const MAX_CUT_OFF: u32 = 5;
 
 /// Receives each event of a step after the engine has written the event to the journal.
 pub(crate) trait Observer: Send + Sync {
-    /// Receives an event. `attempt` says which attempt at the step this is, counted from 1. It is 0
+    /// Receives an event of a step. `attempt` is the number of the attempt, counted from 1. It is 0
     /// if the step never ran.
     fn journalled(&self, step: &str, attempt: u32, event: &Event);
 }
@@ -103,7 +103,8 @@ pub(crate) struct Engine {
     journal: Box<Journal>,
     gear: Gear,
     meter: Arc<Meter>,
-    /// The monotonic time and the lease's age, both measured when this engine was created.
+    /// Two values from the moment when this engine was created: the time on the monotonic clock,
+    /// and the age of the lease.
     began: (Duration, Duration),
 }
 
@@ -117,10 +118,9 @@ impl Engine {
         Self { journal, gear, meter, began }
     }
 
-    /// Runs the lease to its end. A lease that upgrades the node ends when every step is done, or
-    /// when one step fails. A lease that rolls the node back undoes every step that earlier leases
-    /// of the plan ran, the last step first. It ends when all of them are undone, or when one undo
-    /// fails.
+    /// Runs the lease to its end. An upgrade runs the steps in order. A rollback undoes the steps
+    /// that the plan's earlier leases ran, the last step first. In both cases, the lease ends when
+    /// no step is left, or when a step or an undo fails.
     pub(crate) async fn run(&mut self) -> Result<End, Stopped> {
         if let Some(end) = self.journal.state().end() {
             return Ok(end.clone());

@@ -52,7 +52,7 @@ pub enum Event {
     Undone {
         /// The step's position in the lease, counted from 0.
         index: usize,
-        /// How much time each kind of work took while the step was being undone.
+        /// The time spent on undoing the step, split by kind of work.
         spent: Spent,
     },
     /// The lease has ended on this node. This is the last event.
@@ -324,7 +324,7 @@ impl State {
     }
 
     /// Returns the state of the step at `index`, or an error if this step must not run now. A step
-    /// may run only if the lease upgrades the node and all earlier steps are done.
+    /// may run only after all earlier steps are done, and never during a rollback.
     fn going_forward(&self, index: usize) -> Result<StepState, Illegal> {
         let state = self.step(index)?.state;
         if self.purpose == Purpose::RollBack {

@@ -39,7 +39,7 @@ const COUNT: Duration = Duration::from_mins(1);
 /// The time limit for receiving the next chunk of a snapshot.
 const CHUNK: Duration = Duration::from_secs(30);
 
-/// The client for this node's etcd member and the other members.
+/// The etcd client. It talks to the member on this node and to the other members.
 pub struct RealEtcd {
     layout: Layout,
     files: Arc<dyn Files>,

@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kubeadm_health_check_job_cannot_run_if_every_schedulable_node_has_a_taint() {
+    fn kubeadm_cannot_run_its_health_check_if_every_schedulable_node_is_tainted() {
         let node = |unschedulable, dedicated| NodeState {
             ready: true,
             unschedulable,

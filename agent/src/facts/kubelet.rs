@@ -157,9 +157,9 @@ struct Layer {
 /// configuration file as kubeadm will write it, and the files in the `--config-dir` folder.
 async fn layers(host: &Host, path: &Utf8Path, folder: Option<&str>) -> HostResult<Vec<Layer>> {
     let mut layers = Vec::new();
-    // Ask the API server which configuration the kubelet will have after the upgrade. If no API
-    // server answers, ignore the error and use the kubelet's current configuration file instead. An
-    // unreachable API server is reported separately, by other gates.
+    // Ask the API server for the kubelet's post-upgrade configuration. If no API server answers,
+    // use the kubelet's current configuration file instead. Ignore the error, because other gates
+    // report an unreachable API server.
     let to_come =
         if path == KUBELET_CONFIGURATION { kubelet_to_come(host).await.ok().flatten() } else { None };
     if let Some((cluster, own)) = to_come {
@@ -276,7 +276,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn random_kubelet_flags_are_parsed_with_any_quoting_and_separator(
+        fn kubelet_flag_parser_accepts_every_quoting_style_and_separator(
             flags in prop::collection::vec(("--[a-z]{1,6}(-[a-z]{1,6})?", "[a-z0-9/][a-zA-Z0-9/=,.:]{0,12}", "[= ]"), 0..6),
             (before, after) in prop::sample::select(vec![("ARGS=\"", "\""), ("ARGS='", "'"), ("ARGS=", ""), ("Environment=\"ARGS=", "\"")]),
             line_end in "\r?\n",

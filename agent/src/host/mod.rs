@@ -174,8 +174,8 @@ pub trait Files: Send + Sync {
     async fn exists(&self, path: &Utf8Path) -> HostResult<bool>;
     /// The path with all symbolic links resolved; unchanged if it does not exist.
     async fn resolve(&self, path: &Utf8Path) -> HostResult<Utf8PathBuf>;
-    /// Free and total bytes of the path's file system, and its device. If the path does not exist,
-    /// the first existing folder above it is used.
+    /// Returns the free bytes, the total bytes and the device of the file system that contains
+    /// `path`. If `path` does not exist, uses its nearest existing ancestor.
     async fn space(&self, path: &Utf8Path) -> HostResult<Space>;
     /// The size of all regular files below a path, in bytes. Crosses no mount and follows no link.
     async fn size_of_tree(&self, path: &Utf8Path) -> HostResult<u64>;
@@ -262,7 +262,7 @@ pub async fn inspected<T: Send + 'static>(
     Ok(finding.try_recv().ok())
 }
 
-/// A file that is being written. It appears under its name when it is complete.
+/// A file that is being written. The file gets its final name only when it is complete.
 #[async_trait]
 pub trait NewFile: Send {
     /// Appends bytes to the file.
@@ -327,8 +327,9 @@ pub trait Commands: Send + Sync {
     /// restarts the agent. The command survives this restart, because it runs as a transient
     /// systemd unit.
     async fn upgrade_agent(&self, by: &Idle, argv: &Argv, limits: Limits) -> HostResult<()>;
-    /// Waits until every command that changes the node has ended. An earlier agent process may have
-    /// started such a command. If a command still runs, calls `waits` with the name of its unit.
+    /// Waits until no command is changing the node. This includes commands from an earlier agent
+    /// process. If a command is still running, calls the callback `waits` with the command's unit
+    /// name.
     async fn until_idle(&self, waits: &(dyn for<'a> Fn(&'a str) + Send + Sync)) -> HostResult<()>;
     /// Runs `kubeadm init phase upload-certs`. After that, a new control plane can join the cluster
     /// during the next two hours. Returns the key that encrypts the certificates. The key appears
@@ -551,10 +552,10 @@ pub trait Kube: Send + Sync {
     /// Asks this node's own API server whether it is ready. Sends one request, which does not go
     /// through the load balancer. Needs admin.conf.
     async fn own_api_server(&self) -> HostResult<OwnApiServer>;
-    /// The deprecated API versions that clients have requested from this node's API server since
-    /// the server started, such as `policy/v1beta1/podsecuritypolicies`. Each entry also has the
-    /// minor version of Kubernetes that removes the API, or 0 if the server does not report that
-    /// version. Needs admin.conf.
+    /// Lists the deprecated APIs that clients have used, such as
+    /// `policy/v1beta1/podsecuritypolicies`. Covers the requests to this node's API server since it
+    /// started. Each entry includes the Kubernetes minor version that removes the API, or 0 if the
+    /// server does not report it. Needs admin.conf.
     async fn deprecated_apis_in_use(&self) -> HostResult<Vec<(String, u16)>>;
     /// The Deployments and `DaemonSets` in kube-system that have fewer ready pods than desired,
     /// except for the cluster's DNS. Each name includes the kind, as in `DaemonSet kube-proxy`.
@@ -593,7 +594,7 @@ pub trait Kube: Send + Sync {
     async fn mark_not_raised(&self, nodes: &BTreeSet<NodeName>) -> HostResult<Marked>;
 }
 
-/// The release of etcd that kubeadm-config names (`etcd.local.imageTag`).
+/// The etcd release that is set in kubeadm-config (`etcd.local.imageTag`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EtcdPin {
     /// The registry of etcd's image: `registry.k8s.io`.
@@ -605,7 +606,8 @@ pub struct EtcdPin {
     pub replaced_by: Option<String>,
 }
 
-/// The Nodes on which [`Kube::mark_not_raised`] set or removed the taint for "not upgraded yet".
+/// The Nodes that [`Kube::mark_not_raised`] has tainted or untainted. The taint means "not upgraded
+/// yet".
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Marked {
     /// The Nodes that received the taint `liftlock.dev/not-raised`.
@@ -665,8 +667,8 @@ pub struct NodeState {
     /// Whether the Node has a `NoSchedule` or `NoExecute` taint. The taint that marks a cordoned
     /// Node does not count.
     pub tainted: bool,
-    /// Whether the Node has a `NoSchedule` or `NoExecute` taint. The taint of a cordon and
-    /// kubeadm's control-plane taint do not count.
+    /// Whether the Node has a `NoSchedule` or `NoExecute` taint. Two taints are ignored: the taint
+    /// that marks a cordoned node, and kubeadm's control-plane taint.
     pub dedicated: bool,
     /// Whether the Node has the label `node-role.kubernetes.io/control-plane`, or
     /// `node-role.kubernetes.io/master` as in Kubernetes before 1.20.
@@ -768,7 +770,7 @@ pub trait ChunkSink: Send {
 pub struct EtcdMember {
     /// The member's id.
     pub id: u64,
-    /// The member's name; empty until it has started for the first time.
+    /// The etcd member's name. Empty if the member has never started.
     pub name: String,
     /// The URLs at which other members reach this member: `https://10.0.0.1:2380`.
     pub peer_urls: Vec<String>,
@@ -776,11 +778,11 @@ pub struct EtcdMember {
     pub learner: bool,
     /// Whether the member runs on this node.
     pub local: bool,
-    /// The member's status, or why it did not answer.
+    /// The etcd member's status, or the reason why the member did not answer.
     pub status: Result<EtcdStatus, String>,
 }
 
-/// The version and revision of a member.
+/// The version and revision of an etcd member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EtcdHead {
     /// The member's version: `3.4.13`.
@@ -789,7 +791,7 @@ pub struct EtcdHead {
     pub revision: u64,
 }
 
-/// A member's answer to a status request.
+/// An etcd member's answer to a status request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EtcdStatus {
     /// The member's version: `3.4.13`.
@@ -805,7 +807,7 @@ pub struct EtcdStatus {
 /// The container runtime, over CRI.
 #[async_trait]
 pub trait ContainerRuntime: Send + Sync {
-    /// The runtime's socket, as the kubelet uses it.
+    /// The socket through which the kubelet reaches the container runtime.
     async fn endpoint(&self) -> HostResult<RuntimeEndpoint>;
     /// The running containers.
     async fn running(&self) -> HostResult<Vec<RunningContainer>>;

@@ -68,7 +68,7 @@ impl Resource {
     }
 }
 
-/// The API server's answer to an apply.
+/// The API server's response to a server-side apply request.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Applied {
     /// The object after the apply. For [`Objects::try_apply`], the object as it would be after the

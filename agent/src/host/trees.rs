@@ -45,7 +45,7 @@ pub trait Trees: Send + Sync {
     async fn set_aside(&self, by: &dyn Clearance, place: &Place, to: &Utf8Path) -> HostResult<()>;
 }
 
-/// The content of a file that is restored.
+/// The content that a file gets when it is restored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Content {
     /// The file keeps its current content. Only its metadata are restored.
@@ -61,7 +61,7 @@ pub enum Content {
         key: Option<SecretKey>,
         /// The start of the byte range, as an offset into the decrypted content of `file`.
         offset: u64,
-        /// The length of the part in bytes.
+        /// The length of the byte range.
         length: u64,
         /// The part's BLAKE3 digest.
         blake3: Hash,
@@ -453,7 +453,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn escaped_file_name_is_parsed_back_unchanged(bytes: Vec<u8>) {
+        fn escaping_and_then_parsing_a_file_name_returns_the_original_name(bytes: Vec<u8>) {
             let name = Name::from(bytes.as_slice());
             let text = name.to_string();
             prop_assert!(!text.chars().any(char::is_control));

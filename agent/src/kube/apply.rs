@@ -113,8 +113,8 @@ impl RealKube {
         let request = with_body(Method::PATCH, &path, "application/apply-patch+yaml", object)?;
         match self.admin.try_json(&request).await {
             Ok(object) => Ok(Applied::Is(object)),
-            // 429 means too many requests. All other 4xx codes mean that the API server refuses the
-            // object itself.
+            // A 4xx code means that the API server has rejected the object. The exception is 429
+            // (Too Many Requests).
             Err(Refusal::Status(status)) if (400..500).contains(&status.code) && status.code != 429 => {
                 Ok(Applied::Refused { code: status.code, why: in_words(&status) })
             }

@@ -251,8 +251,8 @@ struct Alike {
     claims: Vec<String>,
 }
 
-/// Collects the objects that a forecast of drains needs. Add them in this order: disruption
-/// budgets, Nodes, pods, volumes.
+/// Collects the objects needed to predict how drains will go. Add the objects in this order:
+/// disruption budgets, Nodes, pods, volumes.
 #[derive(Default)]
 pub(super) struct Evictable {
     budgets: Vec<(Option<Selector>, v1::DisruptionBudget)>,

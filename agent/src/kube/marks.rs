@@ -32,9 +32,9 @@ impl Taints {
     pub(super) fn patch(&self, marked: bool) -> Option<Value> {
         let mut taints = self.spec.taints.clone();
         if marked {
-            // If the Node already has a taint with Liftlock's key and effect, add nothing, because
-            // the API server refuses a duplicate. Such a taint serves the same purpose even if
-            // another client has set it.
+            // The API server refuses a second taint with the same key and effect. So add nothing if
+            // the Node already has such a taint. The existing taint works just as well, even if
+            // another client added it.
             if taints.iter().any(takes_our_place) {
                 return None;
             }
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_taint_with_the_same_key_as_the_liftlock_taint_is_kept() {
+    fn taint_from_another_tool_is_kept_even_if_it_uses_liftlocks_key() {
         let valued = json!({"key": KEY, "effect": EFFECT, "value": "theirs"});
         let stronger = json!({"key": KEY, "effect": "NoSchedule", "timeAdded": "2026-01-01T00:00:00Z"});
         assert_eq!(node(&json!([valued])).patch(true), None, "the API accepts one taint per key and effect");

@@ -6,9 +6,9 @@
 /// (<https://kubernetes.io/blog/2020/09/03/warnings/>).
 const REQUESTED: &str = "apiserver_requested_deprecated_apis{";
 
-/// Parses one line of the API server's metrics. Returns the deprecated API that the line names,
-/// such as `policy/v1beta1/podsecuritypolicies`, and the minor that removes this API. The minor is
-/// 0 if the removal is not announced yet. Returns `None` if the line names no deprecated API.
+/// Parses one line of the API server's metrics. If the line names a deprecated API, such as
+/// `policy/v1beta1/podsecuritypolicies`, returns that API and the Kubernetes minor version that
+/// removes it. The version is 0 if no removal is announced yet. Returns `None` for any other line.
 pub(super) fn deprecated_api(line: &str) -> Option<(String, u16)> {
     let labels = line.strip_prefix(REQUESTED)?.split_once('}')?.0;
     // Splitting at commas is safe, because the values of this metric's labels never contain a comma

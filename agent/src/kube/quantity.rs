@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn every_notation_of_quantities_is_parsed() {
+    fn kubernetes_quantities_are_parsed_in_every_notation() {
         for (text, expected) in [
             ("250m", 250),
             ("0.5", 500),

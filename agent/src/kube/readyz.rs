@@ -1,7 +1,7 @@
 //! Shortens the answer of an API server's /readyz.
 
-/// The failing checks in an answer of /readyz, in one line. If the answer names no failing check,
-/// returns the whole answer.
+/// Lists the failed checks of a `/readyz` response in one line. Returns the whole response if it
+/// names no failed check.
 pub(super) fn in_short(said: &str) -> String {
     let failing: Vec<&str> = said
         .lines()

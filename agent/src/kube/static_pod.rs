@@ -110,8 +110,7 @@ mod tests {
         assert!(pod.required("no-such-flag").is_err());
     }
 
-    /// The test also covers both ways to give a flag's value: after an equals sign, and as the next
-    /// argument.
+    /// The test covers both forms of a flag: `--flag=value` and `--flag value`.
     #[test]
     fn last_value_of_a_repeated_flag_is_used() {
         let manifest = b"spec: {containers: [{name: x, command: [x, --a, '1', --b], args: [--a=2, --c]}]}";

@@ -246,7 +246,7 @@ async fn eviction_request_contains_the_uid_of_the_pod() {
 }
 
 #[tokio::test]
-async fn old_api_server_gets_a_v1beta1_eviction() {
+async fn eviction_falls_back_to_v1beta1_on_an_old_api_server() {
     let answers =
         [replay(recorded!("api/eviction-policy-v1-on-1.19")), replay(recorded!("api/eviction-accepted"))];
     let (eviction, asked) = evict(answers).await;
@@ -339,7 +339,7 @@ fn node(version: &str, ready: &str) -> Value {
 const CONDITION: NodeCondition = NodeCondition { kubelet_version: Some(KubernetesVersion::new(1, 20, 2)) };
 
 #[tokio::test]
-async fn wait_for_node_keeps_waiting_if_its_watch_is_interrupted() {
+async fn agent_keeps_waiting_for_the_node_if_the_watch_is_interrupted() {
     let expired = json!({"kind": "Status", "status": "Failure", "code": 410, "reason": "Expired", "message": "too old resource version"});
     let server = Server::start([
         list(&[node("v1.19.7", "True")]),
@@ -395,7 +395,7 @@ async fn waiting_for_pod_deletions_returns_the_remaining_pods_on_timeout() {
 }
 
 #[tokio::test]
-async fn many_nodes_are_listed_page_by_page() {
+async fn long_list_of_nodes_is_fetched_in_pages() {
     let nodes = [node("v1.19.7", "True"), node("v1.19.7", "True")];
     let server = Server::start([page("token", &nodes), page("", &nodes)]).await;
     assert_eq!(server.kube().nodes().await.unwrap().len(), 4);
@@ -487,7 +487,7 @@ fn kube_proxies([generation, observed, desired, updated, available]: [i64; 5]) -
 
 // Invariant: DRAIN-4
 #[tokio::test]
-async fn waiting_for_kube_proxy_ends_when_all_its_pods_are_updated() {
+async fn agent_waits_until_all_kube_proxy_pods_are_updated() {
     let changes = [[2, 2, 2, 1, 2], [2, 2, 2, 2, 1], [2, 2, 2, 2, 2]]
         .map(|numbers| ("MODIFIED", kube_proxies(numbers)));
     let server = Server::of_admin([list(&[kube_proxies([2, 1, 2, 2, 2])]), events(&changes)]).await;

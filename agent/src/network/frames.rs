@@ -16,8 +16,8 @@ use tokio::time::timeout;
 /// from the coordinator fits within this limit.
 const LARGEST: usize = 5 << 20;
 
-/// If one half of the agent has sent nothing for this long, it sends an empty message as a
-/// heartbeat.
+/// Each of the agent's two processes sends an empty heartbeat message if it has sent nothing for
+/// this long.
 const HEARTBEAT: Duration = Duration::from_secs(5);
 
 /// If one half of the agent receives nothing for this long, it assumes that the other half hangs.
@@ -42,8 +42,8 @@ pub(super) async fn send<M: Message>(mut socket: impl AsyncWrite + Unpin, messag
     }
 }
 
-/// Returns the stream of messages from the agent's other half. The stream ends if that half closes
-/// the socket, hangs, or sends an invalid message.
+/// Returns the stream of messages from the agent's other process. The stream ends if that process
+/// closes the socket, hangs, or sends an invalid message.
 pub(super) fn receive<M: Message + Default + 'static>(
     socket: impl AsyncRead + Unpin + Send + 'static,
 ) -> BoxStream<'static, M> {

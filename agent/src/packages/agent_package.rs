@@ -62,7 +62,7 @@ pub async fn upgrade(host: &Host, idle: &Idle, version: &str) -> HostError {
 
 async fn install(host: &Host, idle: &Idle, version: &str) -> HostResult<()> {
     let own = Own::find(host).await?;
-    // Pass the version to a command only if the package manager itself lists this version.
+    // Use the version in a command only if the package manager offers that version.
     let Some(version) = own.offered(version).await? else {
         return Err(malformed(&format!("the package manager no longer offers version {version}")));
     };
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn allowed_versions_start_with_the_version_that_apt_prefers() {
+    fn version_that_apt_prefers_is_listed_first_among_the_allowed_versions() {
         let versions = allowed_by_apt(recorded!("apt/policy-kubeadm"));
         assert_eq!(versions, ["1.20.2-00", "1.20.2-00", "1.19.7-00"]);
         assert_eq!(allowed_by_apt("x:\n  Installed: 1\n  Candidate: (none)\n  Version table:\n"), [""; 0]);

@@ -39,8 +39,7 @@ impl Apt {
         Self { machine, directory, ahead }
     }
 
-    /// The path of a file with package names. The agent puts these packages back on hold after an
-    /// installation.
+    /// The path of the file that lists the packages to put back on hold after an installation.
     fn note(&self) -> Utf8PathBuf {
         self.machine.layout.state_dir.join("packages-to-hold.json")
     }

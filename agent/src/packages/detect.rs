@@ -121,8 +121,9 @@ impl NodePackages {
         Ok(self.plain.place("kubelet").await?.map(|_| PackageManager::Files))
     }
 
-    /// Whether the output of a package manager's query lists kubeadm or kubelet, in any state.
-    /// Returns false if the query fails, for example because this package manager is not installed.
+    /// Runs a package manager query, and returns whether its output lists kubeadm or kubelet, in
+    /// any state. Returns false if the query fails, for example because this package manager is not
+    /// installed.
     async fn lists_ours(&self, query: &Argv) -> bool {
         let answer = self.machine.ask(query).await.unwrap_or_default();
         answer.lines().any(|line| line.starts_with("kubeadm\t") || line.starts_with("kubelet\t"))

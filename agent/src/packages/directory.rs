@@ -88,8 +88,8 @@ impl Directory {
         Self { layout, files, trees, path, format }
     }
 
-    /// The path of the package folder, as it would be on a real node. The root folder of a
-    /// simulated node is left out.
+    /// The path of the package folder as a real node would see it, without a simulated node's root
+    /// prefix.
     pub(super) fn folder(&self) -> String {
         self.layout.on_node(&self.path).to_string()
     }

@@ -11,8 +11,8 @@ use camino::{Utf8Path, Utf8PathBuf};
 
 use crate::host::{Files, HostResult, Layout};
 
-/// A package server that has a separate repository for each Kubernetes minor. The agent treats
-/// every URL on this server as a repository for a single minor, whatever the URL's path is.
+/// This package server has a separate repository for each Kubernetes minor version. The agent
+/// treats every URL on the server as such a repository, regardless of the URL's path.
 const HOST: &str = "pkgs.k8s.io";
 
 /// apt's main source file. apt also reads the source files in `/etc/apt/sources.list.d` (see
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn repository_is_not_switched_if_the_new_minor_is_already_configured() {
+    fn package_repository_is_not_switched_if_the_node_already_has_one_for_the_target_version() {
         let files = [file("a", SOURCES), file("b", &SOURCES.replace("v1.30", "v1.29"))];
         assert_eq!(led_to(&files, 29), []);
         assert_eq!(led_to(&files, 30), []);

@@ -31,19 +31,20 @@ pub(super) struct Installer {
     pub(super) commands: &'static dyn RpmCommands,
     /// The folder with the package manager's repository files.
     pub(super) repositories: &'static str,
-    /// Whether all of the node's repositories are used to download a package of a later Kubernetes
-    /// minor version. If false, only the repositories that were switched to that version are used.
+    /// Which repositories are used to download a package for a later Kubernetes minor version. True
+    /// means all of the node's repositories. False means only those that were switched to that
+    /// version.
     ///
-    /// False for zypper, which would otherwise download the metadata of all other repositories
-    /// again.
+    /// The value is false for zypper. Otherwise zypper would download the metadata of all other
+    /// repositories again.
     pub(super) looks_at_all: bool,
     /// Refuses a version of the package manager that Liftlock does not support.
     pub(super) admit: fn(version: &str) -> HostResult<()>,
     /// Parses the names and versions of packages in the output of the command
     /// [`RpmCommands::query`].
     pub(super) rows: fn(answer: HostResult<String>) -> HostResult<Rows>,
-    /// Takes the result of a command that installed or changed packages. Returns this result, but
-    /// replaces a harmless error with `Ok`.
+    /// Converts a harmless error of a package command to `Ok`. Returns any other result unchanged.
+    /// It is called for commands that install or change packages.
     pub(super) end: fn(ended: HostResult<()>, lines: &dyn Lines) -> HostResult<()>,
 }
 

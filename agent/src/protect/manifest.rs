@@ -56,7 +56,7 @@ pub struct Protected {
     /// The path's protection class, such as `sealed`. The class defines what must be true of the
     /// path after an upgrade.
     pub class: Class,
-    /// Whether the agent has copied the contents of the files at this path.
+    /// Whether the agent has saved a copy of the files under this path.
     pub kept: bool,
     /// The files and folders at the path, with metadata and digests. If the path is a folder of the
     /// class `live`, the tree contains only that folder, without its content.

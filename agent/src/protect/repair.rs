@@ -25,8 +25,8 @@ use crate::host::trees::{Content, Kind, Place};
 use crate::host::{ChunkSink, HostResult, NewFile};
 
 /// The maximum number of rounds in a restore. Each round checks all protected paths and restores
-/// the changed ones. One round may not be enough: after a file is restored, the next round may find
-/// other paths that must be hard links to this file.
+/// the changed ones. One round may not be enough: after a file is restored, its hard links may need
+/// restoring too.
 const ROUNDS: usize = 3;
 
 /// The maximum number of paths that an error message lists. The log has the complete list.

@@ -329,7 +329,7 @@ mod tests {
     /// `/etc/default/kubelet`.
     // Invariant: PROTECT-5
     #[test]
-    fn kubeadm_cannot_write_to_protected_paths_that_must_not_change() {
+    fn kubeadm_cannot_write_to_read_only_protected_paths() {
         let rules = read(None, &[("a.conf", "/srv\nlive /srv/spool\n")]).unwrap();
         let layout = Layout { root: "/node".into(), state_dir: "/node/var/lib/liftlock".into() };
         let kubeadm = rules.bounds(Program::Kubeadm, &layout, limits());

@@ -33,7 +33,7 @@ pub struct Index {
     format: u32,
     /// The node whose system was exported.
     pub node: NodeName,
-    /// The plan under which the system is replaced.
+    /// The ID of the plan that replaces the node's operating system.
     pub plan: PlanId,
     /// The fencing token of the lease under which the data were exported.
     pub token: FencingToken,

@@ -192,12 +192,12 @@ async fn mount(host: &Host, path: Utf8PathBuf) -> HostResult<Option<Mount>> {
     Ok(host.trees.survey(Survey::at(path)).await?.mount)
 }
 
-/// Whether the source folder of the first mount (`mount`) is inside the source folder of the second
-/// (`of`). The caller must check that both mounts belong to the same file system.
+/// Whether the source folder of `mount` is inside the source folder of `of`. The caller must check
+/// that both mounts belong to the same file system.
 ///
-/// Two mounts can belong to the same file system although only one of them survives the replacement
-/// of the node's system. For example, a node in a container mounts many folders of its host's file
-/// system, and only some of these folders survive.
+/// Replacing a node's operating system can keep one mount and lose another mount of the same file
+/// system. For example, a node in a container mounts many folders of its host's file system, and
+/// only some of them survive.
 fn is_part(mount: &Mount, of: &Mount) -> bool {
     Utf8Path::new(&mount.root).starts_with(&of.root)
 }

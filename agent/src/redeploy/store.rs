@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn name_of_an_export_folder_consists_of_the_node_name_and_the_fencing_token() {
+    fn export_folder_is_named_after_the_node_and_the_fencing_token() {
         let store = Utf8Path::new("/mnt/store");
         let export = Export::of(store, &"ip-10-0-0-1.internal".parse().unwrap(), FencingToken(7));
         assert_eq!(Export::parse(store, export.folder.file_name().unwrap()), Some(export));

@@ -104,7 +104,8 @@ impl Bench {
         .await
     }
 
-    /// Adds a path to `keeps`, the paths that survive the replacement of the system.
+    /// Adds a path to the setting `keeps`. This setting lists the paths that survive when the
+    /// operating system is replaced.
     fn keep(&mut self, path: &str) {
         self.replacement.keeps.push(path.into());
     }
@@ -301,7 +302,7 @@ async fn import_ignores_unknown_files_and_incomplete_exports() {
 }
 
 #[tokio::test]
-async fn import_with_only_files_of_other_nodes_fails_only_on_a_newly_installed_system() {
+async fn import_fails_only_on_a_new_system_if_all_saved_files_belong_to_other_nodes() {
     let bench = Bench::new();
     bench.export().await;
     let store = bench.replacement.store(&bench.host.layout);

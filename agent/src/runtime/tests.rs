@@ -226,7 +226,7 @@ async fn error_for_an_unavailable_runtime_names_the_socket() {
 }
 
 #[tokio::test]
-async fn agent_finds_the_runtime_at_the_socket_that_the_kubelet_uses() {
+async fn agent_uses_the_same_container_runtime_socket_as_the_kubelet() {
     let folder = NodeFolder::new();
     let found = async || socket::find(&folder.layout, &*folder.files, None).await;
     assert!(found().await.unwrap_err().to_string().contains("set `runtime-endpoint`"));

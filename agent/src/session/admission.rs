@@ -159,9 +159,9 @@ pub(crate) fn succeeded(place: &Workplace, token: FencingToken) -> Result<(), Re
     }
 }
 
-/// Checks whether this control plane may invite a machine into the cluster. Returns the key with
-/// which the invitation must be encrypted. If this node requires signatures, the key comes from the
-/// signed plan. Otherwise it comes from `offered_key`.
+/// Checks whether this control plane may give join credentials to a machine. Returns the key for
+/// encrypting these credentials. If this node requires signatures, the key comes from the signed
+/// plan. Otherwise it is `offered_key`.
 pub(crate) async fn invitation(
     place: &Workplace,
     joining: &NodeName,
@@ -209,8 +209,8 @@ async fn signed_lease(
 /// Parses `approval`. Returns the signatures and this node's part of the signed plan. The caller
 /// must check the signatures.
 ///
-/// Fails if the part names a different node or cluster. Also fails if the part is outdated, because
-/// the node has already accepted a newer one.
+/// Fails if that part names a different node or cluster, or if the node has already accepted a
+/// newer plan.
 async fn open(
     place: &Workplace,
     node: &NodeName,
@@ -252,8 +252,7 @@ async fn refuse_bare_reset(place: &Workplace, journals: &Journals, lease: &Heade
     if before.iter().any(|step| matches!(step, Step::EtcdQuorumGate { .. }))
         || !host.files.exists(&host.layout.manifests().join("etcd.yaml")).await?
         // Skip the quorum check if the machine joined under this plan. A failed join can leave an
-        // unhealthy etcd member behind, which must not prevent the machine from leaving the
-        // cluster.
+        // unhealthy etcd member behind, and the machine must still be able to leave the cluster.
         || journals.joined_under(&lease.plan)?
     {
         return Ok(());
@@ -261,9 +260,8 @@ async fn refuse_bare_reset(place: &Workplace, journals: &Journals, lease: &Heade
     Err(Refused::BareReset("a check of etcd's quorum"))
 }
 
-/// Returns the hashes of the cluster CA that this machine knows. Looks in the agent's configuration
-/// first, then in the node's files, and last in [`PINNED_CA`]. The result is empty if the CA is
-/// unknown.
+/// Returns the hashes of the cluster's CA. Looks for them in the agent's configuration, then in the
+/// node's files, then in [`PINNED_CA`]. The result is empty if the CA is unknown.
 async fn own_cluster(place: &Workplace) -> Result<Vec<String>, Refused> {
     let configured = &place.resources.signing.cluster_ca;
     let own = if configured.is_empty() { cluster_ca::own(&place.host).await? } else { configured.clone() };

@@ -1,5 +1,5 @@
-//! Removes files that no upgrade and no rollback needs any more. This happens after a rollout has
-//! upgraded every node.
+//! Removes files that are no longer needed for an upgrade or a rollback. This cleanup runs after a
+//! rollout has upgraded every node.
 
 use crate::backup::inventory::Inventory;
 use crate::backup::prune::{Wish, prune};

@@ -1,4 +1,5 @@
-//! Records whether the agent is connected to the coordinator, for the agent's metrics.
+//! Records whether the agent is connected to the coordinator. The agent's metrics report this
+//! state.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -17,8 +18,9 @@ impl ConnectionStatus {
         self.connected.load(Ordering::Relaxed)
     }
 
-    /// The time at which the agent was last connected, in milliseconds since the Unix epoch. This
-    /// is `now_ms` if it is connected, and `None` if it was never connected since it started.
+    /// The time at which the agent was last connected, in milliseconds since the Unix epoch.
+    /// Returns `now_ms` if the agent is connected now. Returns `None` if the agent has not
+    /// connected since its start.
     pub fn last_ms(&self, now_ms: u64) -> Option<u64> {
         let ended_at_ms = self.ended_at_ms.load(Ordering::Relaxed);
         if self.is_connected() {

@@ -41,8 +41,8 @@ use crate::session::unchanged::is_unchanged;
 /// no lease, such as a download.
 pub type LeasedSteps = dyn Fn(&Step, &Resources) -> Option<Box<dyn StepRunner>> + Send + Sync;
 
-/// A function that looks up the implementation of a preparation step. Such a step, for example a
-/// download, needs no lease. The function returns `None` for all other steps.
+/// A function that returns the implementation of a preparation step, or `None` for any other step.
+/// A preparation step, such as a download, needs no lease.
 pub type PreparationTable = dyn Fn(&Step) -> Option<Box<dyn Preparation>> + Send + Sync;
 
 /// Everything that the agent's tasks need: the machine, the settings, and the code of the steps.
@@ -68,8 +68,8 @@ pub struct Workplace {
     pub retention: Retention,
 }
 
-/// How long the agent waits before it retries a failed check. The check finds out whether the
-/// commands of a revoked lease are still running.
+/// The agent checks whether the commands of a revoked lease are still running. If this check fails,
+/// the agent tries again after this time.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 /// All work in progress.
@@ -262,7 +262,7 @@ impl Duties {
         }
     }
 
-    /// Returns the request that renews the current lease, and the lease's time to live.
+    /// Returns a renewal request for the current lease, together with the lease's time to live.
     pub(crate) fn to_renew(&self) -> Option<(v1::RenewLease, Duration)> {
         let (held, running) = self.running()?;
         if running.taken_back {
@@ -290,8 +290,8 @@ impl Duties {
     /// Starts a new session with the coordinator. The agent resends its step reports, because the
     /// coordinator may have missed them.
     ///
-    /// If a request for facts is still open from the previous session, the agent sends the facts.
-    /// It does not mark them as the answer to that request.
+    /// The previous session may have left a request for facts unanswered. The agent still sends
+    /// those facts, but no longer marks them as a reply.
     pub(crate) fn of_another_session(&mut self) {
         self.inquiry.of_another_session();
         self.outbox.forget_what_facts_answer();

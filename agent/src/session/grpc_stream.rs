@@ -210,7 +210,8 @@ impl Agent {
                 let (known, approval) = (std::mem::take(&mut message.known), message.approval.take());
                 let (lease, ttl) = order::lease(message, &self.place.node)?;
                 self.duties.grant(lease, ttl, known, approval);
-                // Renew at once, so that the coordinator knows that the grant arrived.
+                // Renew the lease at once. This tells the coordinator that the agent has received
+                // the lease.
                 talk.renew_at = self.place.host.clock.monotonic();
             }
             Order::LeaseRenewed(renewed) => {
@@ -234,8 +235,9 @@ impl Agent {
             }
             Order::CertificatePem(pem) => {
                 if self.take_certificate(pem) {
-                    // Wait at least `CERTIFICATE_RETRY` before the next renewal. If this machine's
-                    // clock is ahead, every new certificate seems due for renewal at once.
+                    // Wait at least `CERTIFICATE_RETRY` before the next renewal. Otherwise an agent
+                    // whose clock is ahead could renew without pause, because every new certificate
+                    // would already seem due.
                     let wait = self.until_certificate_renewal().max(CERTIFICATE_RETRY);
                     talk.certificate_at = self.place.host.clock.monotonic().saturating_add(wait);
                 }

@@ -135,8 +135,8 @@ fn needs_idleness(kind: &Kind) -> bool {
     )
 }
 
-/// Answers a question. `idle` says whether the node is idle, which means that no lease runs on it.
-/// `idle` is `None` if this kind of question does not require an idle node.
+/// Answers a question. Some questions require an idle node, that is, a node with no running lease.
+/// For those, `idle` says whether the node is idle. For other questions, `idle` is `None`.
 async fn reply(
     place: &Workplace,
     kind: Kind,
@@ -208,8 +208,8 @@ async fn commands(
             _ => format!("these steps have output: {}", Vec::from_iter(steps).join(", ")),
         };
         return Err(NoReply::Refused(format!(
-            "{node} has no output of the step {step}: the step never ran a command there, or its output was removed to \
-             make room for newer output; {others}"
+            "{node} has no output for the step {step}. Either the step never ran a command on this node, \
+             or the output was removed to make room for newer output; {others}"
         )));
     }
     let commands = commands.into_iter().map(Into::into).collect();

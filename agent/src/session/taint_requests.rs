@@ -1,6 +1,6 @@
 //! Sets and removes the taint that marks Nodes as not upgraded yet. Each request from the
 //! coordinator lists the Nodes that must have the taint. The agent carries out one request at a
-//! time, so the newest request always takes effect last, even if the connection broke meanwhile.
+//! time. So an older request never overrides a newer one, even after a reconnect.
 
 use std::collections::BTreeSet;
 use std::pin::pin;

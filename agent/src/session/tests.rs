@@ -412,8 +412,8 @@ async fn connected() -> (Bench, Running, Stream) {
     (bench, agent, stream)
 }
 
-/// Starts an agent and grants it a lease with the token 7. The lease's step waits until the
-/// returned guard is dropped.
+/// Starts an agent and grants it a lease with fencing token 7. The agent then blocks in a step
+/// until the returned guard is dropped.
 async fn leased() -> (Bench, Running, Stream, OwnedMutexGuard<()>) {
     let (bench, agent, mut stream) = connected().await;
     let held = bench.hold().await;
@@ -482,7 +482,7 @@ async fn agent_keeps_reporting_the_end_of_a_lease_until_the_coordinator_records_
 }
 
 #[tokio::test]
-async fn agent_reports_its_steps_again_after_it_reconnects_or_restarts() {
+async fn agent_resends_its_step_reports_after_it_reconnects_or_restarts() {
     let (mut bench, mut agent, mut stream) = connected().await;
     stream.tell(long_grant(7)).await;
     let ended_ms = stream.step(v1::StepState::Succeeded).await.at_ms;
@@ -762,7 +762,7 @@ async fn facts_are_collected_again_if_a_request_arrives_during_collection() {
 
 // Invariant: PATH-1
 #[tokio::test]
-async fn facts_collected_for_an_old_session_are_not_reused_for_a_new_request() {
+async fn agent_does_not_answer_a_new_request_with_facts_from_an_old_session() {
     let (mut bench, agent, mut stream) = connected().await;
     stream.tell(facts_request(1_000_001, 1000)).await;
     stream.tell(facts_request(1_000_002, 0)).await;

@@ -131,8 +131,9 @@ mod tests {
         }
     }
 
-    /// A node without a journal also counts as changed if its lease installs neither kubeadm nor
-    /// the kubelet. The agent then cannot prove that the node is unchanged.
+    /// The test also covers a node without a journal. If its lease installs neither kubeadm nor the
+    /// kubelet, the agent cannot prove that the node is unchanged. So this node counts as changed
+    /// too.
     // Invariant: BACK-2
     #[test]
     fn node_with_a_journal_counts_as_changed() {

@@ -41,8 +41,8 @@ const DEFINED: Duration = Duration::from_mins(1);
 
 #[async_trait]
 impl StepRunner for ApplyAddons {
-    /// The step is done if the cluster has a complete record of the objects that this plan applied,
-    /// and if all these objects still exist.
+    /// The step is done if all of this plan's objects are recorded as applied and still exist. The
+    /// record is stored in the cluster.
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         let read = patiently(cx, || Record::read(cx.host.objects.as_ref())).await?;
         let Some(record) = read.filter(|record| record.plan == cx.plan.as_str()) else {
@@ -75,8 +75,7 @@ impl StepRunner for ApplyAddons {
             wait_for(cx, &manifest.name).await?;
         }
         // Delete the objects that Liftlock applied earlier and that are no longer in the manifests.
-        // An object that was applied again with another API version still has the same uid, so it
-        // is kept.
+        // An object is kept if only its API version has changed, because its uid is still the same.
         let (now, before) = (set.names(), earlier.record.into_iter().flat_map(|record| record.objects));
         let mut known = union(record.objects, before);
         known.sort_by_key(|name| Reverse(order::rank(&name.kind)));
@@ -156,8 +155,8 @@ async fn write(cx: &Context, record: &Record) -> Result<(), StepFailure> {
     Ok(patiently(cx, || record.write(cx)).await?)
 }
 
-/// Returns the API path for the kind of the object `name`, or `None` if the API server does not
-/// know this kind.
+/// Looks up the API path for objects of the same kind as `name`. Returns `None` if the API server
+/// does not know this kind.
 async fn resource(cx: &Context, name: &ObjectName) -> HostResult<Option<Resource>> {
     patiently(cx, || cx.host.objects.resource(&name.api_version, &name.kind)).await
 }

@@ -1,4 +1,5 @@
-//! Backs up everything on the node that the upgrade may change, with an index of checksums.
+//! Backs up everything on the node that the upgrade may change. The backup includes an index of
+//! checksums.
 
 use async_trait::async_trait;
 use camino::{Utf8Path, Utf8PathBuf};
@@ -47,8 +48,8 @@ pub(super) async fn choose_folder(cx: &Context) -> Result<PreState, StepFailure>
     Ok(serde_json::to_value(Chosen { folder: Folder::choose(cx).await? })?)
 }
 
-/// Returns the backup folder that is named in `pre`, the state that the step captured before it
-/// ran.
+/// Reads the name of the backup folder from `pre`, and returns that folder. `pre` is the state that
+/// the step saved before it ran.
 pub(super) fn chosen_folder(cx: &Context, pre: &PreState) -> Result<Folder, StepFailure> {
     let Chosen { folder } = serde_json::from_value(pre.clone())?;
     Ok(Folder::named(cx, &folder)?)

@@ -335,9 +335,8 @@ fn remaining(left: &[String], blocked: &[Blocked]) -> String {
     parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
 }
 
-/// Whether this machine can have pods. A new machine has no pods if `kubeadm join` never started,
-/// or was interrupted before the kubelet got its credentials. If such a join is rolled back, there
-/// is nothing to drain.
+/// Whether this machine can have pods. A new machine has none until `kubeadm join` has given the
+/// kubelet its credentials. So if the join never got that far, its rollback has nothing to drain.
 async fn is_a_node(cx: &Context) -> HostResult<bool> {
     if cx.host.files.exists(&cx.host.layout.kubelet_kubeconfig()).await? {
         return Ok(true);

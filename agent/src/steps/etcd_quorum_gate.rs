@@ -63,9 +63,9 @@ impl EtcdQuorumGate {
         }
     }
 
-    /// Decides from etcd's answers whether the gate is open. The members' versions may be one minor
-    /// apart, as they are during an upgrade of etcd. `etcdctl` is the command line that error
-    /// messages tell operators to run.
+    /// Decides from etcd's answers whether the gate is open. The etcd members may differ by one
+    /// minor version, as they do during an etcd upgrade. `etcdctl` is the command that error
+    /// messages suggest to operators.
     fn judge(&self, members: &[EtcdMember], alarms: &[String], etcdctl: &str) -> Result<(), StepFailure> {
         if !alarms.is_empty() {
             return Err(StepFailure::Refused(format!(
@@ -227,7 +227,7 @@ pub(super) mod tests {
 
     // Invariant: ETCD-1
     #[test]
-    fn closed_quorum_gate_names_the_unhealthy_etcd_member() {
+    fn quorum_gate_reports_which_etcd_member_is_unhealthy() {
         let breaks: [fn(&mut EtcdMember); 3] = [
             |member| member.status = Err("connection refused".to_owned()),
             |member| member.status.as_mut().unwrap().leader = 0,

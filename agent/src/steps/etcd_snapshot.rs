@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn full_disk_during_a_trial_restore_is_not_blamed_on_the_snapshot() {
+    fn snapshot_does_not_count_as_damaged_if_the_disk_fills_up_while_it_is_tested() {
         let failed = |output: &str| HostError::Command {
             argv: liftlock_proto::argv::etcd_rehearse("etcdutl", "snapshot.db", "rehearsal"),
             status: "exit status 1".to_owned(),

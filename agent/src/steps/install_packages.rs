@@ -23,8 +23,8 @@ pub(super) fn kubernetes_version(package_version: &str) -> Option<KubernetesVers
 /// The step that installs one or more packages at once, such as kubelet and kubectl.
 pub(super) struct InstallPackages {
     pub(super) names: &'static [&'static str],
-    /// A program from one of the packages. After the installation, this program must report that
-    /// its version is `version`.
+    /// A program from one of the packages. After the installation, it must report the target
+    /// version.
     pub(super) program: &'static str,
     pub(super) version: KubernetesVersion,
     /// The signed plan allows only packages with these SHA-256 digests. If the list is empty, any

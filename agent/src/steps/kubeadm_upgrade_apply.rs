@@ -112,10 +112,10 @@ impl StepRunner for KubeadmUpgradeApply {
             && (going_back(cx, earlier).await?
                 || patiently(cx, || cx.host.kube.kubeadm_config_version()).await? != earlier)
         {
-            // Write a mark to record that the cluster's rollback has started. If this undo is
-            // interrupted, the mark tells the next undo to run kubeadm again. The version in
-            // kubeadm-config does not show whether kubeadm has finished, because kubeadm changes
-            // that version first.
+            // Write a marker file to record that the cluster's rollback has started. If the
+            // rollback is interrupted, this file tells the next attempt to run kubeadm again. The
+            // version in kubeadm-config cannot show whether kubeadm has finished, because kubeadm
+            // changes the version first.
             Mark { version: earlier, seen: [].into() }.write(cx).await?;
             let before = PackageState::before(cx, &backup).await?;
             install_packages::put_back(cx, &before, &["kubeadm"]).await?;

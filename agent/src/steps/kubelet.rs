@@ -1,4 +1,4 @@
-//! Handles the kubelet's files, its service and its Node.
+//! Handles the kubelet's files, its systemd service and its Node object.
 
 use std::time::Duration;
 
@@ -69,9 +69,9 @@ struct KeptNode {
 
 const KEPT_NODE: &str = "node.json";
 
-/// Reads the path of the container runtime's socket from this node's Node object, and saves the
-/// path in the backup. The copy is needed because kubeadm may remove the path from the Node object.
-/// Does nothing if the machine has not joined yet.
+/// Copies the path of the container runtime's socket from the Node object into the backup, because
+/// kubeadm may remove the path from the Node. Does nothing if the machine has not joined the
+/// cluster yet.
 pub(super) async fn keep_node(cx: &Context, folder: &Folder) -> HostResult<Option<Entry>> {
     if !cx.host.files.exists(&cx.host.layout.kubelet_kubeconfig()).await? {
         return Ok(None);

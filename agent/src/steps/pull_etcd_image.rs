@@ -1,4 +1,5 @@
-//! Pulls etcd's image before the node's lease, for a plan that upgrades only etcd.
+//! Pulls etcd's image before the node gets its lease. This step is used in plans that upgrade only
+//! etcd.
 
 use async_trait::async_trait;
 use liftlock_proto::etcd_release::EtcdRelease;

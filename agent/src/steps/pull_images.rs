@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn worker_needs_no_images_of_static_pods() {
+    fn worker_does_not_pull_control_plane_images() {
         let worker = PullImages { version: KubernetesVersion::new(1, 20, 2), role: Role::Worker };
         let images = include_str!("../../../tests/fixtures/real/kubeadm/images-list-target/stdout");
         let wanted: Vec<&str> = images.lines().filter(|image| worker.wanted(image)).collect();

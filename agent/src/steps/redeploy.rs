@@ -39,8 +39,8 @@ const UNIT: &str = "replace";
 /// The programs that the new system must contain.
 const PROGRAMS: [&str; 2] = ["kubeadm", "kubelet"];
 
-/// How long the agent waits for a reboot after the command that replaces the operating system has
-/// succeeded. If the old system still runs after this time, the step fails.
+/// How long the agent waits for the reboot into the new operating system. The wait starts when the
+/// replacement command succeeds. If the old system still runs after this time, the step fails.
 const LEAVES_WITHIN: Duration = Duration::from_mins(10);
 
 /// Keys in the step's [`Mark`]. They describe the command that replaces the operating system:
@@ -53,8 +53,8 @@ const ENDED: &str = "ended";
 
 #[async_trait]
 impl StepRunner for Redeploy {
-    /// The step is done if this plan has replaced the host's operating system, and kubeadm and the
-    /// kubelet in the new system have the target version.
+    /// The step is done if this plan has replaced the host's operating system. In addition, kubeadm
+    /// and the kubelet on the new system must have the target version.
     async fn check(&self, cx: &Context) -> Result<Observed, StepFailure> {
         if !is_replaced(cx).await? {
             return Ok(Observed::Absent);

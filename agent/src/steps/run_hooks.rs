@@ -15,7 +15,7 @@ use crate::engine::step::{Observed, PreState, StepFailure, StepPolicy, StepRunne
 use crate::host::{Bounds, HostError, Limits};
 use crate::node_hooks::Hooks;
 
-/// The value in the [`Mark`] for a hook that has succeeded.
+/// The step's [`Mark`] stores this value for each successful hook.
 const WELL: &str = "well";
 
 /// Calls the hooks of a plan. The step cannot tell from the machine's state which hooks have

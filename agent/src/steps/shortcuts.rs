@@ -52,7 +52,8 @@ pub(super) async fn taken_during<T>(
             && let Err(error) = pending_mirror_pods::report_each(cx).await
         {
             let text = format!(
-                "cannot set the phase of a mirror pod to Running; this only makes kubeadm slower: {error}"
+                "cannot set the phase of a mirror pod to Running (harmless, but kubeadm will take \
+                 longer): {error}"
             );
             cx.reporter.line(cx.step, &text);
         }

@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn full_image_name_matches_the_short_name_in_a_manifest() {
+    fn short_and_fully_qualified_names_of_an_image_count_as_the_same_image() {
         assert!(same_image("docker.io/library/etcd:3", "etcd:3"));
         assert!(same_image("k8s.gcr.io/etcd:3.4.13-0", "k8s.gcr.io/etcd:3.4.13-0@sha256:abc"));
         assert!(!same_image("k8s.gcr.io/not-etcd:3", "etcd:3"));

@@ -56,7 +56,7 @@ enum Useless {
     /// kubeadm has replaced etcd's manifest. The old etcd has stopped, and the new one has not
     /// started.
     WithoutEtcd,
-    /// kubeadm has replaced the API server's own manifest.
+    /// kubeadm has replaced the API server's manifest.
     Replaced,
 }
 

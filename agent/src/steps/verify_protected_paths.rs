@@ -1,5 +1,5 @@
-//! Checks the protected paths after the upgrade. The class of a path, such as `sealed`, says which
-//! changes are allowed. The step undoes any forbidden change that the upgrade may have caused.
+//! Checks the protected paths after the upgrade. Each path has a protection class that defines
+//! which changes are allowed. The step undoes a forbidden change if the upgrade may have caused it.
 
 use async_trait::async_trait;
 

@@ -1,4 +1,4 @@
-//! A simulated node with backups of earlier plans, for tests.
+//! A simulated node for tests. It has backups from earlier plans.
 
 use camino::Utf8PathBuf;
 use liftlock_proto::plan::Role;

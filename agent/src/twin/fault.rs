@@ -52,7 +52,7 @@ pub(super) struct Faults {
 #[derive(Debug, Clone)]
 struct Armed {
     node: String,
-    /// Which of the node's future changes triggers the fault. 1 means the next change.
+    /// The fault occurs at the node's `nth` change from now. 1 means the next change.
     nth: usize,
     fault: Fault,
 }
@@ -67,8 +67,8 @@ impl Faults {
         self.struck.clone()
     }
 
-    /// Counts a change that is about to be made. If a fault is planned for this change, returns the
-    /// fault, which then happens instead of the change.
+    /// Counts a change that is about to be made. Returns the fault planned for this change, if any.
+    /// The fault then happens instead of the change.
     pub(super) fn before(&mut self, node: &str, change: &str) -> Option<Fault> {
         if let Some(armed) = &mut self.armed
             && armed.node == node

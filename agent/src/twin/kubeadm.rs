@@ -304,8 +304,8 @@ mod tests {
         said
     }
 
-    /// A cluster like the one in which the output of the real kubeadm was recorded. All nodes
-    /// except w2 have the new kubeadm.
+    /// Simulates the cluster in which the real kubeadm's output was recorded. All nodes except w2
+    /// have the new kubeadm.
     fn cluster() -> Twin {
         let twin = Twin::new(Shape { control_planes: 3, workers: 2, version: FROM, offered: TO });
         for node in ["cp1", "cp2", "cp3", "w1"] {

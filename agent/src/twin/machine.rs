@@ -23,7 +23,7 @@ pub(super) const BACK_OFF: Duration = Duration::from_secs(30);
 pub struct Package {
     /// The version of the unpacked files.
     pub version: String,
-    /// Whether dpkg has configured the package. `false` after an interruption.
+    /// Whether dpkg has configured the package. `false` if the installation was interrupted.
     pub configured: bool,
     /// Whether the package is held, as by `apt-mark hold`.
     pub held: bool,

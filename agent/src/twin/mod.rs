@@ -64,7 +64,8 @@ use node::NodeTwin;
 /// The size and the versions of a simulated cluster.
 #[derive(Debug, Clone, Copy)]
 pub struct Shape {
-    /// The number of control planes: `cp1`, `cp2`, …, each with a member of etcd.
+    /// The number of control planes. They are named `cp1`, `cp2` and so on, and each runs an etcd
+    /// member.
     pub control_planes: usize,
     /// The number of workers. They are named `w1`, `w2`, …
     pub workers: usize,

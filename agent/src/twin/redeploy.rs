@@ -29,8 +29,8 @@ pub enum Replacing {
     DoesNothing,
 }
 
-/// Returns the settings for replacing a node's operating system. They use [`PERSISTENT`] as the
-/// folder for the saved files.
+/// Returns the settings for replacing a node's operating system. The saved files are stored under
+/// [`PERSISTENT`].
 pub fn replacement() -> Replacement {
     let time = Duration::from_hours(1);
     Replacement {

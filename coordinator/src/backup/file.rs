@@ -20,7 +20,7 @@ const FORMAT: u32 = 1;
 /// The first bytes of every backup.
 const START: &[u8] = b"{\"liftlockBackup\":";
 
-/// The number of bytes that are read to recognize a backup.
+/// How many bytes are read from the start of a file to check whether it is a backup.
 const FIRST: u64 = 64;
 
 /// The size of the checksum in the file, in bytes: 64 hexadecimal digits, with a line break before

@@ -17,7 +17,7 @@ pub use settle::Stopped;
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// The backup file does not exist.
-    #[error("there is no file {}: give a file that `liftlock backup --output FILE` has made", .0.display())]
+    #[error("there is no file {}: specify a file created by `liftlock backup --output FILE`", .0.display())]
     Missing(PathBuf),
     /// The file is not a backup of a coordinator.
     #[error(

@@ -50,8 +50,8 @@ pub fn restore(
     exchange_state(backup, state_dir, replace, clock).map_err(|error| explain_full_disk(error, state_dir))
 }
 
-/// The original error of a full disk names the folder of the new store. The failed restore has
-/// removed that folder, so name the state folder instead.
+/// Makes a "disk full" error refer to the state folder. The original error refers to the new
+/// store's folder, which the failed restore has removed.
 fn explain_full_disk(error: BackupError, state_dir: &Path) -> BackupError {
     match &error {
         BackupError::NotRestored(StoreError::Io { source, .. })
@@ -110,12 +110,14 @@ struct Authorities {
 }
 
 impl Authorities {
-    /// Chooses the active CA and the next CA for the restored state. A next CA exists only during a
-    /// CA rotation. Normally both come from the backup.
+    /// Chooses the active CA and the next CA for the restored state. (A next CA exists only during
+    /// a CA rotation.) Normally both come from the backup.
     ///
-    /// The folder `present` holds the CAs from before the restore. If the backup also contains the
-    /// active CA of `present`, that CA stays active, so a rotation keeps its progress. The next CA
-    /// then comes from `present`, or from the backup if `present` has none.
+    /// There is one exception, so that a rotation keeps its progress. If the backup contains the
+    /// currently active CA, that CA stays active. The current next CA is then kept too; if there is
+    /// none, the backup's next CA is used.
+    ///
+    /// `present` is the folder with the current CAs.
     fn choose(backup: &Backup, present: &Path, clock: &dyn Clock) -> Result<Self, FileError> {
         let (in_use, present_next) = (ca_fingerprint(present)?, rotation::intact_next_ca(present, clock)?);
         let used = [in_use.clone(), present_next.as_ref().and_then(KeyAndCertificate::fingerprint)];
@@ -257,13 +259,13 @@ mod tests {
         rotation::finish(&folder).unwrap();
         started(state.path());
         assert!(restored(&during, 4_000) == (new, None, false));
-        // This backup is older than the CA rotation. So the restore cannot know that the current CA
-        // replaced the backup's CA, and it reinstalls the old CA.
+        // This backup was made before the CA rotation and has no record of it. So restoring this
+        // backup reinstalls the old CA.
         assert!(restored(&before, 5_000) == (old, None, true));
     }
 
     #[test]
-    fn full_disk_is_reported_with_the_state_folder() {
+    fn disk_full_error_mentions_the_state_folder() {
         let message = |variant: fn(StoreError) -> BackupError, kind: ErrorKind| {
             let error = StoreError::Io { path: "/state/new".into(), what: "written", source: kind.into() };
             explain_full_disk(variant(error), Path::new("/state")).to_string()

@@ -65,8 +65,8 @@ pub(super) fn settle(store: &dyn Store, now_ms: u64) -> Result<Option<Stopped>, 
         change.rollouts.insert(number, after);
         stopped = Some(how);
     }
-    // Revoke the join tokens that are still usable according to the backup. A token may be used
-    // only once, and somebody may have used it since the backup was made.
+    // Revoke all join tokens that the backup lists as usable. Tokens are single-use, and somebody
+    // may have used them since the backup was made.
     let usable =
         |token: &TokenRecord| token.used_for.is_none() && !token.revoked && token.expires_at_ms > now_ms;
     let tokens = saved.tokens.iter().filter(|(_, token)| usable(token));

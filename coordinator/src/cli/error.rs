@@ -119,7 +119,7 @@ pub enum CliError {
     CertificateEnded {
         /// The identity's folder.
         folder: PathBuf,
-        /// The time of expiry in RFC 3339.
+        /// The expiry time, in RFC 3339 format.
         ended: String,
     },
     /// The user's certificate does not permit this command.

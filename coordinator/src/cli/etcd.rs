@@ -240,7 +240,7 @@ async fn situation(client: &mut Client) -> Result<Situation, CliError> {
     }
     if situation.members.is_empty() {
         return Err(CliError::NotFound(
-            "the coordinator knows no control plane: see `liftlock nodes`".to_owned(),
+            "the coordinator does not know of any control-plane node: see `liftlock nodes`".to_owned(),
         ));
     }
     Ok(situation)

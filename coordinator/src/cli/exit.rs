@@ -17,8 +17,8 @@ pub enum Exit {
     Usage,
     /// The command is refused, for example because a gate is closed; or `doctor` found a problem.
     Refused,
-    /// The rollout halted, was aborted or was rolled back; or `backups verify` or `protect verify`
-    /// found damage or changes.
+    /// The rollout halted, was aborted or was rolled back. Also used if `backups verify` or
+    /// `protect verify` found damage or changes.
     NotRaised,
     /// The coordinator does not answer.
     Unreachable,

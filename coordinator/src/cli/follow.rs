@@ -106,8 +106,8 @@ enum Ended {
 }
 
 impl<'a> Following<'a> {
-    /// Prepares to follow the rollout of the plan with this id. If the plan belongs to a path, this
-    /// also follows the rollouts of the path's later stops.
+    /// Prepares to follow the rollout of the plan with this id. In an upgrade with several stops,
+    /// the rollouts of the later stops are followed too.
     pub(super) fn new(desk: &'a Desk, plan: &str, display: &'a mut dyn Display) -> Self {
         Self { desk, plan: plan.to_owned(), phase: RolloutPhase::Unspecified, display, away_since: None }
     }

@@ -42,7 +42,7 @@ const FOLLOWS: &str = "`liftlock apply` already shows the progress until the upg
 /// The hint for a user who has put the option for the output format before the subcommand.
 const FORMAT_FIRST: &str = "give the output format after the command, such as `liftlock nodes -o json`";
 
-/// The prefix with which the name of every kubectl plug-in starts.
+/// The name of every kubectl plug-in starts with this prefix.
 const PLUGIN: &str = "kubectl-";
 
 /// Reads the program's arguments. If they are invalid, this prints the error and ends the program.

@@ -143,9 +143,9 @@ impl Following<'_> {
         let view = self.source.commands().await?;
         let first = self.read.is_none();
         let newest = view.commands.last().map(|command| command.name.clone());
-        // A command with no end time may still be running, or the agent may have failed to record
-        // its end. A command under a lease cannot outlast that lease, so `is_at_work` checks the
-        // lease instead. `runs` covers only commands that started without a lease.
+        // A missing end time does not prove that a command still runs: the agent may have failed to
+        // record the end. A command cannot outlast its lease, so `is_at_work` checks the lease
+        // instead. `runs` covers only commands that started without a lease.
         let runs = |command: &CommandView| command.ended_at.is_none() && command.fencing_token.is_none();
         let is_at_work = view.fencing_token.is_some() || view.commands.last().is_some_and(runs);
         let more = is_at_work || self.is_unfinished().await?;

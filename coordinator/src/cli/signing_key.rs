@@ -75,7 +75,8 @@ impl SigningKey {
         signature.to_pem(LineEnding::LF).map_err(|why| self.failed(why))
     }
 
-    /// Runs `request` with the socket of ssh-agent, and adds advice to its error.
+    /// Calls `request` with the socket of ssh-agent. If the request fails, adds advice to the
+    /// error.
     async fn with_agent<T>(
         &self,
         agent: Option<&Path>,

@@ -145,7 +145,7 @@ impl Etcd {
 /// One member of etcd.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EtcdMember {
-    /// The member's name, or its ID if it has not started yet.
+    /// The etcd member's name. If the member has not started yet, this is its ID.
     pub name: String,
     /// The etcd release that the member runs: `3.5.12`. Empty if the member did not answer.
     pub version: String,
@@ -158,7 +158,7 @@ pub struct EtcdMember {
 /// The etcd release that kubeadm-config sets (`etcd.local.imageTag`).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct EtcdPin {
-    /// The tag that the operator set; empty if kubeadm chooses the release.
+    /// The etcd image tag that the operator has set. Empty if kubeadm chooses the etcd release.
     pub image_tag: String,
     /// The etcd release that Liftlock has set in kubeadm-config for the duration of an etcd
     /// upgrade. `None` after Liftlock has removed this temporary setting.
@@ -373,7 +373,7 @@ impl Default for NodeFindings {
 /// How a kubelet is started: its flags and its configuration file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Kubelet {
-    /// The flags of the command line, each with the file that sets it.
+    /// The kubelet's command-line flags. Each entry also names the file that sets the flag.
     pub flags: Vec<Setting>,
     /// The feature gates that are explicitly enabled or disabled, each with the file that sets it.
     pub feature_gates: Vec<Setting>,

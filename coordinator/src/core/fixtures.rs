@@ -166,8 +166,8 @@ impl ClusterReport {
         cluster.findings.etcd = unsaid();
     }
 
-    /// Upgrades these nodes to a version. If one of them is a control plane, kubeadm-config gets
-    /// the version too.
+    /// Upgrades these nodes to `version`. If one of them is a control plane, also sets `version` in
+    /// kubeadm-config.
     pub(super) fn run(&mut self, nodes: &[&str], version: KubernetesVersion) {
         for node in nodes {
             self.object_mut(node).kubelet_version = Some(version);

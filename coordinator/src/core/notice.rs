@@ -4,8 +4,8 @@
 use liftlock_proto::named;
 use serde::{Deserialize, Serialize};
 
-/// How long after the end of a rollout the coordinator still sends notifications about it, in
-/// milliseconds. This limit matters only if the coordinator was down for a long time.
+/// The coordinator stops sending notifications about a rollout this many milliseconds after the
+/// rollout has ended. This limit matters only if the coordinator was down for a long time.
 const OLD_MS: u64 = 24 * 3_600_000;
 
 /// The pause after the first failed attempt to send a notification, in milliseconds. Each further
@@ -53,7 +53,7 @@ pub enum State {
     /// The rollout is blocked. An intentional wait, such as an operator's pause, does not count as
     /// blocked.
     Blocked {
-        /// The time since which the rollout has been blocked, in milliseconds since the Unix epoch.
+        /// When the rollout became blocked, in milliseconds since the Unix epoch.
         since_ms: u64,
     },
     /// The rollout has halted.
@@ -81,8 +81,8 @@ pub struct Known {
 }
 
 impl Known {
-    /// Creates the notification record for a new destination. The destination is notified only of
-    /// changes that happen from now on.
+    /// Creates the initial state for a new notification destination. The destination is notified
+    /// only of future changes.
     pub fn from_now_on(situation: Option<&Situation>, patience_ms: u64, now_ms: u64) -> Self {
         let mut known = Self::default();
         if let Some(situation) = situation {

@@ -47,7 +47,7 @@ pub struct Member {
     pub node: NodeName,
     /// The URL at which the other members reach this member: `https://10.0.0.1:2380`
     pub peer_urls: String,
-    /// The URL for clients on the node: `https://127.0.0.1:2379`
+    /// The URL that clients on this node use to reach etcd: `https://127.0.0.1:2379`
     pub client_url: String,
     /// The folder with the member's data, such as `/var/lib/etcd`.
     pub data_dir: String,
@@ -74,7 +74,7 @@ pub struct Running {
 pub struct RunningMember {
     /// The member's ID.
     pub id: u64,
-    /// The member's name; empty until it has started for the first time.
+    /// The etcd member's name. Empty if the member has never started.
     pub name: String,
     /// The URLs at which the other members reach this member: `https://10.0.0.1:2380`
     pub peer_urls: Vec<String>,
@@ -146,7 +146,7 @@ pub enum Loss {
 }
 
 impl Situation {
-    /// What is lost if the cluster is restored to this revision.
+    /// Returns what would be lost by restoring the cluster to this etcd revision.
     pub fn loss(&self, revision: u64) -> Loss {
         match self.running.as_ref().map(|running| running.revision) {
             None => Loss::Unknown,
@@ -157,8 +157,8 @@ impl Situation {
         }
     }
 
-    /// Whether etcd has a quorum without the member on this node. If so, that member can be
-    /// replaced without a snapshot.
+    /// Whether etcd still has a quorum without this node's member. If so, the member can be
+    /// replaced without restoring a snapshot.
     pub fn others_are_a_quorum(&self, node: &NodeName) -> bool {
         let Some(running) = &self.running else { return false };
         let healthy = running.members.iter().filter(|member| member.healthy && member.name != node.as_str());
@@ -581,7 +581,7 @@ mod tests {
     }
 
     #[test]
-    fn etcd_restore_uses_bump_revision_only_if_all_nodes_support_this_flag() {
+    fn etcd_restore_bumps_the_revision_only_if_every_node_supports_that_option() {
         let mut situation = situation(3, &[]);
         let flags = "--bump-revision=1000000000 --mark-compacted";
         let of_restores = |situation: &Situation| {

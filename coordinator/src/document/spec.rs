@@ -89,9 +89,9 @@ impl Default for PolicySpec {
     }
 }
 
-// The keyword `elsewhere` lists four fields that exist in `Policy` but not in `PolicySpec`. An
-// `UpgradePlan` document sets three of them in its sections `workers`, `controlPlanes` and `hooks`.
-// A document cannot set the fourth, `replacement`, because replacing a machine is a one-time
+// Four fields of `Policy` are not in `PolicySpec`; they are listed after `elsewhere`. Three of them
+// have their own sections in an `UpgradePlan` document: `workers`, `controlPlanes` and `hooks`. The
+// fourth, `replacement`, cannot be set in a document, because replacing a machine is a one-time
 // action.
 same_fields! {
     PolicySpec = Policy {

@@ -515,7 +515,7 @@ proptest! {
     }
 
     #[test]
-    fn documents_match_the_schema(version in versions(), policy in policies()) {
+    fn serialized_upgrade_plan_is_valid_against_the_json_schema(version in versions(), policy in policies()) {
         let value = serde_json::to_value(UpgradePlan::new(version, policy.clone())).unwrap();
         prop_assert!(satisfies(schema().as_value(), &value), "{value}");
         prop_assert!(policy.ignore_preflight_errors.iter().all(|name| argv::preflight_check_name(name)));

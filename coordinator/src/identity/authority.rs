@@ -75,7 +75,7 @@ pub enum IdentityError {
     /// The operating system returned no random numbers.
     #[error("the operating system of the coordinator's machine could not provide random numbers: {0}")]
     Random(getrandom::Error),
-    /// This machine's clock shows a time that an X.509 certificate cannot contain.
+    /// The time on the coordinator's clock cannot be represented in an X.509 certificate.
     #[error("the clock of the coordinator's machine is wrong: set it, then try again")]
     Clock,
 }
@@ -471,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_ca_is_refused_and_not_changed() {
+    fn damaged_ca_is_refused_and_a_missing_certificate_is_not_recreated() {
         let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         Authority::open(one.path(), &NOW).unwrap();
         Authority::open(other.path(), &NOW).unwrap();

@@ -47,8 +47,8 @@ pub fn make_folder(path: &Path) -> Result<(), FileError> {
     })
 }
 
-/// Converts the result of a file operation: returns `None` if the file does not exist. Any other
-/// error becomes a [`FileError`], with `what` as its [`FileError::what`].
+/// Converts the result of a file operation. Returns `None` if the file does not exist. Any other
+/// error becomes a [`FileError`]. The argument `what` is stored in [`FileError::what`].
 fn if_exists<T>(path: &Path, what: &'static str, result: io::Result<T>) -> Result<Option<T>, FileError> {
     match result {
         Ok(found) => Ok(Some(found)),

@@ -26,11 +26,10 @@ use crate::view::time::{clock, moment};
 /// without an operator after a node or the coordinator was off for a while.
 const REPLACEABLE_FOR: i64 = 30 * 24 * 3600;
 
-/// A new certificate must become valid within this many seconds. Otherwise the coordinator does not
-/// issue it.
+/// The coordinator issues a certificate only if it becomes valid within this many seconds.
 ///
-/// The limit exists because a TLS server refuses a not-yet-valid certificate without telling the
-/// client why.
+/// The reason is that a TLS server refuses a not-yet-valid certificate without telling the client
+/// why.
 const LONGEST_WAIT: i64 = 60;
 
 /// The certificates that a client gets.

@@ -237,7 +237,7 @@ mod tests {
     use crate::identity::authority::Authority;
 
     #[test]
-    fn checkup_warns_of_a_server_certificate_that_expires_soon() {
+    fn doctor_warns_if_the_server_certificate_expires_soon() {
         let folder = tempfile::tempdir().unwrap();
         let authority = Authority::open(&folder.path().join("ca"), &SystemClock).unwrap();
         authority.server(&folder.path().join("server"), &["localhost".to_owned()], &SystemClock).unwrap();

@@ -1,5 +1,5 @@
-//! Converts findings, the results of agents' checks, from gRPC messages to the types of the module
-//! `core`. If a part of a message is missing, the finding counts as unknown.
+//! Converts the results of agents' checks from gRPC messages to the types in `core`. A result
+//! counts as unknown if part of its message is missing.
 
 use std::collections::BTreeMap;
 

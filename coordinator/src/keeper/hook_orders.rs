@@ -87,8 +87,8 @@ impl Keeper {
         (!pauses).then(|| HookOrder { rollout, id, call, plan: Plan::clone(&present.plan), outcome })
     }
 
-    /// Records the start of a hook call in the store. Call this function before you call the hook.
-    /// Returns false if the hook must no longer be called.
+    /// Records in the store that a hook is about to run. Call this before you run the hook. Returns
+    /// false if the hook must no longer run.
     pub fn hook_begins(&self, order: &HookOrder) -> Result<bool> {
         let mut state = self.lock();
         let wanted = state.hook.as_ref() == Some(&order.call);

@@ -35,12 +35,12 @@ pub(super) struct Marks {
     /// Whether Liftlock's taint is enabled. If true, a node should have the taint during a rollout
     /// until the node is upgraded. If false, no node should have the taint.
     wished: bool,
-    /// The pending request for an agent to update the taint. `None` if there was no request, or if
-    /// the agent has answered the last one.
+    /// The pending request that tells an agent to update the taint. `None` if no request is waiting
+    /// for an answer.
     told: Option<Order>,
     last_id: u64,
-    /// The nodes that have the taint, as confirmed by the last update. `None` if that update
-    /// failed, or if there was no update since the coordinator started.
+    /// The nodes that have Liftlock's taint, according to the last taint update. `None` if that
+    /// update failed, or if no update has run since the coordinator started.
     confirmed: Option<BTreeSet<NodeName>>,
     /// Agents that may still be carrying out an earlier order to update the taint. An agent enters
     /// this set when it connects or gets such an order. It leaves the set when it answers.
@@ -211,8 +211,8 @@ impl State {
     fn to_be_told_marks(&self, now_ms: u64) -> Option<NodeName> {
         let marks = self.marks.as_ref()?;
         let rollout = self.rollout();
-        // The roles in a plan from `liftlock replace` do not show the current control planes. For
-        // such a plan, rely only on the agents' reports.
+        // In a plan from `liftlock replace`, the node roles do not say which nodes are control
+        // planes now. So ignore these roles and use only the agents' reports.
         let planned: BTreeSet<&NodeName> = rollout
             .into_iter()
             .filter(|rollout| rollout.plan.policy.replacement.is_none())

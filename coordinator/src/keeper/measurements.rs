@@ -27,8 +27,8 @@ pub struct Health {
     pub can_store: bool,
     /// The number of connected agents.
     pub connected: usize,
-    /// How long the agent of each disconnected node has been disconnected, in milliseconds. Does
-    /// not include nodes that have left the cluster or whose certificate was revoked.
+    /// For each disconnected node, the time since its agent disconnected, in milliseconds. Excludes
+    /// nodes that have left the cluster or have a revoked certificate.
     pub disconnected_ms: BTreeMap<NodeName, u64>,
     /// The time at which the last rollout ended, in milliseconds since the Unix epoch. `None` if no
     /// rollout has ended yet.

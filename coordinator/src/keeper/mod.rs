@@ -274,9 +274,9 @@ impl Keeper {
         self
     }
 
-    /// Enables the management of Liftlock's taint, which the agents on the control planes set and
-    /// remove. If `wished` is true, a rollout keeps each node tainted until it is upgraded. If
-    /// false, the taint is removed from every node.
+    /// Enables Liftlock's taint management. The control plane agents set and remove the taint. If
+    /// `wished` is true, each node stays tainted until the rollout has upgraded it. Otherwise the
+    /// taint is removed from every node.
     #[must_use]
     pub fn marking_nodes(self, wished: bool) -> Self {
         self.lock().marks = Some(marks::Marks::new(wished));
@@ -289,7 +289,7 @@ impl Keeper {
         self.revision.subscribe()
     }
 
-    /// Returns the reason why the keeper can no longer store changes. `None` while it can.
+    /// Returns why the coordinator can no longer store changes, or `None` if it still can.
     pub fn failure(&self) -> Option<String> {
         self.lock().failure.clone()
     }
@@ -376,9 +376,9 @@ impl Keeper {
         Ok(self.commit(state, change)?)
     }
 
-    /// Sends all messages that are due; each session gets each message only once. Grants the leases
-    /// that the core allows, one after the other. If a stop of a path is complete, starts the
-    /// rollout to the next stop.
+    /// Sends each pending message, at most once per session. Grants the leases that the rollout's
+    /// rules allow, one after the other. If a stop of a path is complete, starts the rollout to the
+    /// next stop.
     fn advance(&self, state: &mut State) {
         let seen = |state: &State| {
             (state.held.clone(), state.wants_alerts(), state.hook.clone(), state.unsigned.clone())

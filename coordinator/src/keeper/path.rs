@@ -31,7 +31,7 @@ use crate::store::records::Change;
 pub const LOOK_AGAIN: Duration = Duration::from_secs(5);
 
 /// How long the coordinator keeps trying to start the next rollout of an upgrade path, in
-/// milliseconds. After that, the upgrade halts. Evicted pods need some of this time to become ready
+/// milliseconds. After that, the upgrade halts. This period gives evicted pods time to become ready
 /// on other nodes.
 const PATIENCE_MS: u64 = 5 * 60 * 1000;
 
@@ -207,7 +207,7 @@ impl State {
     }
 
     /// Returns a node that has not sent new facts since the upgrade reached its current stop.
-    /// Ignores nodes that no remaining stop includes.
+    /// Considers only the nodes in the remaining stops.
     fn not_looked_at(&self, path: &PathProgress) -> Option<NodeName> {
         let look = self.look.as_ref()?;
         let fresh =

@@ -92,8 +92,8 @@ impl Keeper {
         self.lock().report().raised_by_hand().map(ToString::to_string).collect()
     }
 
-    /// Returns the manual settings that kubeadm would overwrite during the upgrade `path`. Maps
-    /// each setting to the nodes that have it.
+    /// Returns the settings that were changed by hand and that kubeadm would overwrite on this
+    /// upgrade path. Each setting maps to the nodes that have it.
     pub fn edits_on(&self, path: &Path) -> BTreeMap<Edit, Vec<NodeName>> {
         path.edits(&self.lock().report())
     }
@@ -194,10 +194,9 @@ impl State {
         newest_first.find(|(_, rollout)| rollout.plan.id == *id).map(|(number, rollout)| (*number, rollout))
     }
 
-    /// Returns a message that tells the operator to plan again when the active rollout has ended.
-    /// Until then, the gates would mistake its unfinished changes for cluster problems. Returns
-    /// `None` if no rollout is active, or if the rollout has upgraded every node to its current
-    /// stop.
+    /// Returns a message for the operator: wait until the active rollout has ended, then plan
+    /// again. During a rollout, the gates would mistake unfinished changes for cluster problems.
+    /// Returns `None` if no rollout is active, or if every node has reached the current stop.
     pub(super) fn under_way(&self) -> Option<String> {
         let rollout = self.rollout().filter(|rollout| !rollout.is_final() && !rollout.is_raised())?;
         let now = match rollout.phase() {

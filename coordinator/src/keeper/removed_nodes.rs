@@ -59,9 +59,10 @@ impl State {
         move |node| !self.sessions.contains_key(node) && is_no_node(node)
     }
 
-    /// Returns a function that tells whether a Node is missing from the newest cluster facts. If
-    /// these facts list no Nodes, they are incomplete, and no Node counts as missing. Complete
-    /// facts list at least the control plane that sent them.
+    /// Returns a function that checks whether a Node is missing from the newest cluster facts.
+    ///
+    /// If the facts list no Nodes at all, no Node counts as missing. Such facts are incomplete,
+    /// because they should list at least the control plane that sent them.
     fn is_no_node(&self) -> impl Fn(&NodeName) -> bool {
         let nodes = self.cluster().map(|cluster| &cluster.nodes).filter(|nodes| !nodes.is_empty());
         let names = |nodes: &Vec<v1::ClusterNode>| nodes.iter().map(|node| node.name.clone()).collect();

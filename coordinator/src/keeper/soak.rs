@@ -1,7 +1,9 @@
-//! Measures soak times. A soak time is the period for which new or upgraded nodes are observed
-//! before the rollout continues. It starts when a lease ends, and the store records the system time
-//! of that moment. The keeper reads this start time once, and from then on uses the steady clock.
-//! So a change of the system time does not change the length of a soak time.
+//! Measures soak times. During a soak time, the rollout waits and observes the new or upgraded
+//! nodes.
+//!
+//! A soak time starts when a lease ends. The start is stored as a system time. The coordinator
+//! reads it once, and then measures with the monotonic clock. So changing the system time does not
+//! shorten or extend a soak time.
 
 use super::State;
 use crate::clock::Clock;

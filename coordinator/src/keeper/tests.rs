@@ -826,7 +826,7 @@ fn rolling_back_the_failed_node_ends_the_rollout() {
 }
 
 #[test]
-fn command_for_a_missing_rollout_or_node_is_refused() {
+fn command_is_refused_if_its_rollout_or_node_does_not_exist() {
     let none = Coordinator::new().keeper.order(&Order::Pause, "alice").unwrap_err();
     assert!(matches!(none, KeeperError::NotFound(_)), "{none}");
     let (coordinator, _agents) = running();
@@ -1144,7 +1144,8 @@ fn join_token_expires_after_at_most_seven_days() {
     assert!(create(7 * 24 * 3600 + 1).is_err());
 }
 
-/// The revocation does not affect a certificate that the node gets later with a new join token.
+/// The node can later enrol with a new join token. The revocation does not affect its new
+/// certificate.
 #[test]
 fn revoking_a_used_join_token_revokes_the_issued_certificate() {
     let coordinator = Coordinator::new();
@@ -1334,7 +1335,7 @@ impl Coordinator {
     }
 }
 
-/// Returns whether the agent got the message that allows it to remove old backups.
+/// Whether the agent has received permission to remove old backups.
 fn may_tidy(agent: &mut Agent) -> bool {
     agent.received().iter().any(|told| matches!(told, Told::TidyBackups(_)))
 }
@@ -1363,7 +1364,7 @@ fn backups_are_not_pruned_until_the_rollout_has_succeeded() {
 
 // Invariant: BACKUP-3
 #[test]
-fn no_backup_is_pruned_after_a_rollout_that_failed() {
+fn backups_are_not_pruned_after_a_failed_rollout() {
     let (coordinator, mut agents) = running();
     agents[0].ends(&coordinator, 1, "the disk is full");
     coordinator.order(&Order::Abort);

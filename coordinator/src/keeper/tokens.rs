@@ -221,7 +221,8 @@ impl Keeper {
         revoked.into_iter().chain(valid).reduce(|first, second| format!("{first} {second}"))
     }
 
-    /// Adds the revocation of an unused token to `change`, which the caller must store.
+    /// Revokes an unused token by adding the revocation to `change`. The caller must store
+    /// `change`.
     fn revoke_unused(&self, change: &mut Change, id: &str, token: &TokenRecord, operator: &str) {
         let text = format!("revoked the join token of {}", token.subject);
         let record = about(token, self.record(HistoryKind::TokenRevoked, text));

@@ -1,4 +1,4 @@
-//! Conversion of edits to and from messages. An edit is a setting that an operator has changed on a
+//! Converts edits to and from gRPC messages. An edit is a setting that an operator has changed on a
 //! node.
 
 use liftlock_proto::v1;

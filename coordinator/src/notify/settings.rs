@@ -78,7 +78,9 @@ pub(crate) fn checked(tables: Vec<Table>) -> Result<Vec<Destination>, String> {
         let name = table.name.clone();
         let failed = |why: String| format!("[[notify]] with the name \"{name}\": {why}");
         if !names.insert(name.clone()) {
-            return Err(failed("another destination has this name: each needs its own name".to_owned()));
+            return Err(failed(
+                "another destination has this name: give each destination a unique name".to_owned(),
+            ));
         }
         table.check().map_err(failed)
     };
@@ -136,7 +138,7 @@ impl Table {
             );
         }
         let (Some(smtp), Some(from), Some(to)) = (smtp, from, to) else {
-            return Err("the type email needs the settings `smtp`, `from` and `to`".to_owned());
+            return Err("an email destination needs the settings `smtp`, `from` and `to`".to_owned());
         };
         let login = match (user, password_file) {
             (None, None) => None,

@@ -32,8 +32,8 @@ pub(super) struct Webhook {
     /// The file with the secret key for signing requests. Without this file, requests are not
     /// signed.
     pub(super) secret_file: Option<PathBuf>,
-    /// The file with the CAs that may sign the server's certificate. Without this file, the
-    /// coordinator trusts the machine's CAs.
+    /// The file with the CA certificates used to verify the server's certificate. If this is not
+    /// set, the coordinator uses the system's CA certificates.
     pub(super) ca_file: Option<PathBuf>,
 }
 

@@ -31,8 +31,8 @@ pub(crate) struct Page {
     pub(crate) title: String,
     /// Whether the page's script updates the content whenever something changes.
     pub(crate) live: bool,
-    /// Whether an upgrade is running. If so, and if the coordinator becomes unreachable, the page
-    /// says that the upgrade will continue later.
+    /// Whether an upgrade is running. If the coordinator becomes unreachable during an upgrade, the
+    /// page says that the upgrade will continue later.
     pub(crate) upgrades: bool,
     /// The content of the page, without its header.
     pub(crate) content: Markup,
@@ -78,7 +78,7 @@ pub(crate) fn public(heading: &str, content: &Markup) -> String {
     document(heading, &body).into_string()
 }
 
-/// A report: one file that needs no other file and runs no script.
+/// Renders a report as one self-contained HTML file without scripts.
 pub(crate) fn report(title: &str, content: &Markup) -> String {
     let markup = html! {
         (DOCTYPE)

@@ -149,7 +149,7 @@ pub(super) async fn ask(
     Ok(still(&visitor, &question, content))
 }
 
-/// Carries out an order that the operator has confirmed.
+/// Runs the operator's command after the operator has confirmed it.
 pub(super) async fn give(
     State(site): State<Arc<Site>>,
     visitor: Visitor,

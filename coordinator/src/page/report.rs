@@ -1,4 +1,4 @@
-//! The report of one upgrade: an HTML file that needs no other file.
+//! The report of one upgrade, as a self-contained HTML file.
 
 use maud::{Markup, html};
 

@@ -1,4 +1,4 @@
-//! Tests of the page as a browser sees it, but without a network.
+//! Tests the web page with a simulated browser. The tests use no network.
 
 use axum::body::{Body, to_bytes};
 use axum::response::Response;
@@ -368,7 +368,7 @@ fn report_leaves_out_an_earlier_rollout_of_the_same_plan() {
 }
 
 #[test]
-fn page_shows_whether_an_upgrade_runs_waits_or_is_complete() {
+fn page_shows_whether_an_upgrade_is_running_paused_or_complete() {
     let shown = |phase| {
         let upgrade = upgrade(phase);
         (upgrade.state(Medium::Report), upgrade.runs())

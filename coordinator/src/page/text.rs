@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn html_and_hidden_characters_in_a_text_are_escaped() {
+    fn html_markup_and_invisible_characters_are_escaped() {
         let shown = prose("<script>alert(\"1\")</script> & w\u{202e}1\nnext").into_string();
         assert_eq!(shown, "&lt;script&gt;alert(&quot;1&quot;)&lt;/script&gt; &amp; w\\u{202e}1\nnext");
         assert_eq!(output("a\tb\n\u{1b}[2J"), "a\tb\n\\u{1b}[2J");

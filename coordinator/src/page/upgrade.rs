@@ -50,7 +50,7 @@ pub(crate) enum Medium {
         /// Whether the page also has links for operators' commands, such as `pause`.
         may_order: bool,
     },
-    /// A report, which is a single file.
+    /// The output is a report in a single file.
     Report,
 }
 
@@ -327,7 +327,8 @@ fn name(node: &RolloutNodeView, medium: Medium) -> Markup {
     }
 }
 
-/// The current step and, while the node holds a lease, the last line that a command printed.
+/// Shows the node's current step. While the node holds a lease, also shows the last line of command
+/// output.
 fn step(node: &RolloutNodeView) -> Markup {
     let output = node.last_output.as_ref().filter(|_| node.phase == NodePhase::Leased);
     html! {

@@ -28,7 +28,7 @@ mod tests;
 use attempt::Attempts;
 use select_document::Wanted;
 
-/// The pause between two checks for `UpgradePlan` documents, in the watched folder or in the
+/// How often the coordinator looks for `UpgradePlan` documents in the watched folder or in the
 /// cluster.
 const LOOK: Duration = Duration::from_secs(2);
 

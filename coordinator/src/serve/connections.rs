@@ -154,8 +154,8 @@ impl Connections {
         stranger.is_none_or(|stranger| stranger.calls.fetch_add(1, Ordering::Relaxed) < STRANGER_CALLS)
     }
 
-    /// Closes each connection whose certificate is revoked. This also ends all streams on that
-    /// connection. Runs until the task is stopped.
+    /// Closes each connection with a revoked certificate or an expired user certificate. This also
+    /// ends all streams on that connection. Runs until the task is stopped.
     pub(super) async fn close_revoked(self, keeper: Arc<Keeper>) {
         loop {
             let revoked: Vec<Arc<Connection>> = (self.open().certified.values())

@@ -397,8 +397,8 @@ async fn call_one(keeper: &Arc<Keeper>, hooks: &Hooks, order: HookOrder) -> Resu
 }
 
 /// `liftlock run-hook`: runs the hook command that the coordinator sends. If the coordinator closes
-/// the connection, only the command itself is killed. Its child processes are killed when the
-/// coordinator calls the hook again.
+/// the connection, the command is killed, but its child processes keep running. They are killed
+/// when the coordinator calls the hook again.
 pub(crate) async fn run_hook() -> io::Result<()> {
     hook_socket::serve(hook_socket::of_standard_input()?, run).await
 }

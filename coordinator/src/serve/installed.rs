@@ -10,8 +10,8 @@ use super::settings::{ServeOptions, Settings};
 pub(crate) struct Installed {
     /// The URL at which agents reach the coordinator.
     pub(crate) url: String,
-    /// The folder that holds the operator certificate for the user root. The coordinator creates
-    /// this local folder at startup.
+    /// The local folder with the root user's operator certificate. The coordinator creates this
+    /// folder at startup.
     pub(crate) operator: PathBuf,
 }
 

@@ -219,13 +219,13 @@ fn compare(folder: &Path, db: &sled::Db, witness: &Witness) -> Result<u64, Store
     let known = number(folder, db, COMMITS)?.unwrap_or(0);
     match witness.read().map_err(|error| corrupt(format!("{}: {error}", folder.join("witness").display())))? {
         None if known == 0 => Ok(0),
-        None => Err(corrupt("the file \"witness\" is missing".to_owned())),
+        None => Err(corrupt("its counter file \"witness\" is missing".to_owned())),
         Some(seen) if known == seen || known == seen + 1 => Ok(known),
         Some(seen) if known < seen => {
             Err(corrupt(format!("{} of {seen} stored changes cannot be read", seen - known)))
         }
         Some(seen) => Err(corrupt(format!(
-            "the file \"witness\" is outdated: it counts {seen} changes, but the database has {known}"
+            "the database has {known} changes, but its counter file \"witness\" counts only {seen}"
         ))),
     }
 }
@@ -499,8 +499,8 @@ mod tests {
     fn commit_survives_a_crash_before_the_commit_count_is_updated() {
         let folder = filled(3);
         Witness::open(&folder.path().join("witness")).unwrap().write(2).unwrap();
-        // The witness file keeps the last two commit counts that were written, here 3 and 2.
-        // Overwrite the 3 with zeros, as if it had never been written.
+        // The store keeps its last two commit counts in a separate file, here 3 and 2. Overwrite
+        // the 3 with zeros to simulate a crash before it was written.
         let file = OpenOptions::new().write(true).open(folder.path().join("witness")).unwrap();
         file.write_all_at(&[0; 16], 4096).unwrap();
         assert_eq!(SledStore::open(folder.path()).unwrap().load().unwrap()["fence"], b"3");
@@ -590,7 +590,7 @@ mod tests {
     }
 
     #[test]
-    fn error_names_the_folder_that_cannot_be_written() {
+    fn error_says_which_folder_is_not_writable() {
         let error = open_error(Path::new("/proc/liftlock"));
         assert!(error.to_string().contains("/proc/liftlock"), "{error}");
     }

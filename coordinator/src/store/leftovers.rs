@@ -19,8 +19,8 @@ use std::path::Path;
 /// The suffix of a file that sled has not finished.
 const UNFINISHED: &str = ".generating";
 
-/// The size in bytes of the length field in a snapshot file of sled. The file ends with this field
-/// and a checksum.
+/// sled's snapshot files end with a length field and a checksum. This is the size of the length
+/// field, in bytes.
 const LENGTH: usize = 8;
 const CHECKSUM: usize = 4;
 

@@ -33,8 +33,8 @@ const MARK: char = '\0';
 /// many of these writes must still be copied to their real keys.
 pub(super) const TO_TAKE_UP: &[u8] = b"\xffto-take-up";
 
-/// The prefix of the temporary keys that hold a large batch. Its first byte is not valid UTF-8, so
-/// no record's key starts with this prefix.
+/// The prefix of the temporary keys that hold a large batch. No record's key can start with this
+/// prefix, because the prefix is not valid UTF-8.
 const ASIDE: &[u8] = b"\xffset-aside/";
 
 /// A key in sled and its new value.

@@ -89,13 +89,13 @@ pub struct Saved {
     /// The `UpgradePlan` objects that the coordinator has handled, by uid. Each of them has started
     /// a rollout or needed no upgrade.
     pub objects: BTreeMap<String, ActedOnObject>,
-    /// The newest proposal and its signatures. A proposal contains the plans and related values for
-    /// operators to sign.
+    /// The newest proposal and its signatures. A proposal is what operators sign: the plans and
+    /// their related values.
     pub approved: Option<Approved>,
 }
 
-/// A handled document from the folder that `liftlock serve --plans` watches. The coordinator has
-/// either started a rollout for it, or found that no upgrade was needed.
+/// A plan document that the coordinator has already processed: it started a rollout, or found that
+/// no upgrade was needed. The document comes from the folder given to `liftlock serve --plans`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ActedOn {
@@ -333,8 +333,8 @@ pub struct Change {
     /// An `UpgradePlan` document to mark as handled in this commit. A handled document starts no
     /// further rollout.
     pub acted_on: Option<ActedOn>,
-    /// The uid and the record of an `UpgradePlan` object to mark as handled in this commit. A
-    /// handled object starts no further rollout.
+    /// An `UpgradePlan` object that this commit marks as handled: its uid and its record. A handled
+    /// object starts no further rollout.
     pub object: Option<(String, ActedOnObject)>,
 }
 

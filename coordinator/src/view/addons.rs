@@ -39,12 +39,12 @@ pub struct AddonChangeView {
     pub object: String,
     /// The manifest that contains the object; null if the object was removed from the manifests.
     pub file: Option<String>,
-    /// The fields that change, without their values.
+    /// The names of the fields that would change. Their values are not included.
     pub fields: Vec<String>,
     /// The number of changed fields that are not listed in `fields`.
     pub more_fields: u32,
-    /// Why the API server refuses this object, or why Liftlock cannot tell how the object would
-    /// change. Otherwise null.
+    /// Why the API server refuses this object, or why Liftlock cannot predict the object's changes.
+    /// Null if there is no such problem.
     pub message: Option<String>,
 }
 

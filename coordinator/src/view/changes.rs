@@ -36,8 +36,8 @@ impl Change {
 /// Lists the changes since `before`. If `before` is `None`, describes the whole current state.
 pub fn changes(before: Option<&RolloutView>, now: &RolloutView) -> Vec<Change> {
     let mut changes = Vec::new();
-    // Ignore `before` if it belongs to another plan. This happens on a path, where each stop has
-    // its own rollout.
+    // Ignore `before` if it belongs to another plan. This happens on an upgrade path, where each
+    // stop has its own rollout.
     let before = before.filter(|before| before.plan == now.plan);
     if before.is_none() {
         let RolloutView { plan, from_version, to_version, nodes, .. } = now;
@@ -55,7 +55,8 @@ pub fn changes(before: Option<&RolloutView>, now: &RolloutView) -> Vec<Change> {
         changes.extend(lease(earlier, node));
         changes.extend(outcome(earlier, node));
     }
-    // The phase changes twice between two stops. Report the end of the earlier stop only once.
+    // Between two stops of a path, the rollout's phase changes twice. Report the end of the earlier
+    // stop only once.
     if before.is_none_or(|before| before.phase != now.phase && !(reached(before) && reached(now))) {
         changes.push(phase(now));
     } else if let Some(waits) = now.waits()

@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn doctor_json_contains_the_node_that_was_checked() {
+    fn json_output_of_the_doctor_command_includes_the_node_name() {
         let view = view(vec![(Place::Node("w1".to_owned()), Check::passed("disk", "there is space"))]);
         let json: serde_json::Value =
             serde_json::from_str(&render(&view, Format::Json, Paint::OFF).unwrap()).unwrap();

@@ -52,7 +52,8 @@ pub struct FindingView {
     pub kind: String,
     /// The node that is drained.
     pub node: String,
-    /// The target version of the stop during which the node is drained.
+    /// The node is drained during one stop of the upgrade path. This is the target version of that
+    /// stop.
     pub to_version: String,
     /// The affected workload, such as `Deployment shop/cart`.
     pub workload: String,

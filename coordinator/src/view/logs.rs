@@ -56,9 +56,9 @@ pub struct CommandView {
 }
 
 impl LogsView {
-    /// Creates the view. By default, it shows only the output of the newest command. If the user
-    /// asked for one step (`of_step`), it shows the output of all of that step's commands. It then
-    /// lists only commands from the newest plan.
+    /// Creates the view. By default, it shows only the output of the newest command. `of_step`
+    /// means that the user asked for one step. In that case, the view lists only the step's
+    /// commands from the newest plan, and shows the output of each.
     pub fn new(node: &NodeName, message: v1::Commands, of_step: bool) -> Self {
         let mut commands: Vec<CommandView> = message.commands.into_iter().map(Into::into).collect();
         if of_step && let Some(plan) = commands.last().map(|newest| newest.plan.clone()) {

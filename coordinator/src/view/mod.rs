@@ -40,7 +40,7 @@ use crate::view::paint::Paint;
 /// The output of a subcommand. The fields of the JSON and YAML formats must stay stable, because
 /// other programs rely on them. The table format may change between releases.
 pub trait View: Serialize {
-    /// The output for people. Each line ends with a newline.
+    /// The human-readable output. Each line ends with a newline.
     fn table(&self, paint: Paint) -> String;
 }
 

@@ -38,7 +38,8 @@ impl RolloutNodeDetails {
         Some(Self { plan: rollout.plan.clone(), node, events, rollout })
     }
 
-    /// Describes the node for people. The duration of an active lease is counted up to `now`.
+    /// Describes the node in human-readable text. For an active lease, the duration runs until
+    /// `now`.
     pub(super) fn text(&self, now: Timestamp, paint: Paint) -> String {
         let node = &self.node;
         let standstill = self.rollout.standstill(now);
@@ -79,9 +80,9 @@ impl RolloutNodeDetails {
 }
 
 impl RolloutView {
-    /// Returns the reason why a node failed; `None` if it did not fail. For a node that is rolled
-    /// back, the coordinator no longer reports the failure. This function then finds the reason in
-    /// `events`, the events of this rollout.
+    /// Returns why a node failed, or `None` if it did not fail. The coordinator no longer reports
+    /// the failure of a rolled-back node. For such a node, the reason comes from this rollout's
+    /// `events`.
     pub(crate) fn failure_of(&self, node: &RolloutNodeView, events: &[HistoryEventView]) -> Option<String> {
         let is_rolled_back = match node.phase {
             NodePhase::ToRollBack | NodePhase::RolledBack => true,

@@ -47,7 +47,7 @@ impl From<NotifyDestination> for DestinationView {
 }
 
 impl NotifyView {
-    /// Whether at least one destination failed to accept its last notification or its test message.
+    /// Whether the last notification or test message failed for at least one destination.
     pub fn any_failed(&self) -> bool {
         self.destinations.iter().any(|destination| destination.failure.is_some())
     }

@@ -1,4 +1,4 @@
-//! How output for people looks on a terminal: its colours and its width.
+//! The colours and the width of human-readable terminal output.
 
 use clap::ColorChoice;
 use clap::builder::styling::{AnsiColor, Style};

@@ -78,13 +78,13 @@ pub struct PlanView {
     pub id: String,
     /// The SHA-256 of the plan's content.
     pub hash: String,
-    /// The current version of the control plane.
+    /// The version from which the upgrade starts.
     pub from_version: KubernetesVersion,
     /// The target version.
     pub to_version: KubernetesVersion,
     /// The options of the upgrade.
     pub policy: PolicyView,
-    /// The nodes, in the order of their leases.
+    /// The nodes, in the order in which they get their leases.
     pub nodes: Vec<PlannedNodeView>,
     /// The pools of workers, in the order in which they are upgraded. Omitted if workers are
     /// upgraded one at a time, in the order of their names.

@@ -42,7 +42,7 @@ pub(super) fn is_none(number: &u32) -> bool {
     *number == 0
 }
 
-/// Adds one line for each pool to the text, in the order of the upgrade.
+/// Appends one line per pool to `text`. The pools are listed in upgrade order.
 pub(super) fn write_pools(text: &mut String, plan: &PlanView) {
     for pool in &plan.pools {
         let nodes: Vec<&PlannedNodeView> =

@@ -242,7 +242,7 @@ impl Preview {
     }
 }
 
-/// One line for each node, with its position and role.
+/// Returns a numbered list with one line for each node. Each line shows the node's name and role.
 fn numbered(nodes: &[&PlannedNode]) -> String {
     let mut text = String::new();
     for (position, node) in (1..).zip(nodes) {
@@ -259,7 +259,8 @@ mod tests {
     use crate::core::plan::sequence::under_lease;
     use crate::testing::{plan, planned};
 
-    /// A rollout of cp1, w1 and w2 from v1.30.4 to v1.31.2 with the nodes in these phases.
+    /// Returns a rollout from v1.30.4 to v1.31.2. `phases` gives the phases of the nodes cp1, w1
+    /// and w2.
     fn preview(phase: RolloutPhase, phases: [NodePhase; 3]) -> Preview {
         let roles = [("cp1", Role::FirstControlPlane), ("w1", Role::Worker), ("w2", Role::Worker)];
         let to = KubernetesVersion::new(1, 31, 2);

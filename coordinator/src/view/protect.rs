@@ -31,8 +31,8 @@ pub struct ProtectedPathsView {
 pub struct ProtectedPathView {
     /// The absolute path.
     pub path: String,
-    /// The class of the path, which decides what may change: `sealed`, `managed`, `live` or
-    /// `except`.
+    /// The path's class: `sealed`, `managed`, `live` or `except`. The class decides which changes
+    /// are allowed.
     pub class: String,
     /// The place that declares this path as protected, for example a file name and a line number.
     pub source: String,

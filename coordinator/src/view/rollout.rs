@@ -47,8 +47,8 @@ pub struct RolloutView {
     pub stops: u32,
     /// The next stops, in order.
     pub onward: Vec<StopView>,
-    /// The reason why the coordinator has not applied the `UpgradePlan` document that it watches;
-    /// null if there is no such reason.
+    /// Why the coordinator has not applied the watched `UpgradePlan` document. Null if there is no
+    /// problem.
     pub plans: Option<String>,
     /// A text that says which nodes join the cluster and which leave it; omitted if all nodes stay.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -75,8 +75,8 @@ pub struct RolloutView {
     /// `None` if this time is unknown.
     #[serde(skip)]
     pub progressed_at: Option<Timestamp>,
-    /// What the rollout waits for; `None` if it does not wait, or if an older coordinator does not
-    /// report it.
+    /// What the rollout waits for. `None` if the rollout is not waiting, or if the coordinator is
+    /// too old to report this.
     #[serde(skip)]
     pub waits_for: Option<Cause>,
     /// When all nodes are expected to have the version of the current stop. `None` if this time is
@@ -391,8 +391,8 @@ impl RolloutView {
     /// would overwrite an operator's changes.
     pub fn can_retry(&self, node: &RolloutNodeView) -> bool {
         use NodePhase::{Failed, Quarantined, RolledBack};
-        // A rollback of the cluster counts as ended only if no node is in the phase `Failed`,
-        // because that phase can mean that the node's rollback failed.
+        // A node in the phase `Failed` may have failed during its rollback. So the cluster's
+        // rollback counts as ended only if no node is in that phase.
         let has_rollback_ended = || !self.nodes.iter().any(|other| other.phase == Failed);
         let has_failed = self.phase != RolloutPhase::RollingBack
             && (matches!(node.phase, Failed | Quarantined)
@@ -545,7 +545,7 @@ impl RolloutNodeView {
         self.failure.as_ref().map(|failure| format!("{who} {failure}"))
     }
 
-    /// Whether the agent is not connected although the rollout still needs it.
+    /// Whether the rollout still needs this node's agent, but the agent is disconnected.
     pub fn lacks_agent(&self) -> bool {
         !self.connected && !self.is_done() && self.phase != NodePhase::Gone
     }

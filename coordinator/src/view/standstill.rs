@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn drain_is_stuck_if_pods_cannot_be_evicted() {
+    fn drain_is_reported_as_stuck_if_evictions_stay_blocked() {
         let drain = |minutes, output: &str| {
             let node = v1::RolloutNode { last_output: output.to_owned(), ..at("drain", minutes) };
             line(v1::RolloutPhase::Running, "", node)

@@ -346,8 +346,8 @@ fn plan_says_that_microsoft_windows_nodes_must_be_upgraded_by_hand() {
     assert!(text.contains(excluded), "{text}");
 }
 
-/// Returns a forecast with a blocked drain, workloads that have downtime, and a pod that fits on no
-/// node.
+/// Returns a forecast with three kinds of problems: a blocked drain, workload downtime, and a pod
+/// that fits on no node.
 fn forecast() -> v1::Forecast {
     let finding = |kind: v1::ForecastKind, node: &str, message: &str| v1::ForecastFinding {
         kind: kind.into(),
@@ -612,7 +612,7 @@ fn rollout_view_shows_liftlocks_overhead_for_each_finished_lease() {
 }
 
 #[test]
-fn each_change_of_a_watched_rollout_is_one_line_of_json() {
+fn watching_a_rollout_prints_each_update_as_one_line_of_json() {
     let line = render_one_of_many(&RolloutView::from(running()), Format::Json, Paint::OFF).unwrap();
     assert_eq!(line.matches('\n').count(), 1);
     let value: serde_json::Value = serde_json::from_str(&line).unwrap();
@@ -739,7 +739,7 @@ fn progress_log_lists_each_change_of_the_rollout_once() {
 }
 
 #[test]
-fn progress_log_shows_why_the_rollout_halted_if_no_node_failed() {
+fn progress_output_explains_a_halt_that_was_not_caused_by_a_node() {
     let reason = "the hook `silence-alerts` failed".to_owned();
     let pending = node("cp2", v1::Role::ControlPlane, v1::NodePhase::Prepared);
     let log = texts(None, &v1::Rollout { reason, ..rollout(v1::RolloutPhase::Halted, pending) }.into());
@@ -821,7 +821,7 @@ fn node_table_fits_into_a_terminal_of_80_columns() {
 }
 
 #[test]
-fn long_lines_are_wrapped_at_words_on_a_terminal() {
+fn terminal_output_wraps_long_lines_between_words() {
     let text = |paint| render(&path(), Format::Table, paint).unwrap();
     let (whole, wrapped) = (text(Paint::OFF), text(Paint::OFF.within(Some(80))));
     assert!(wrapped.lines().all(|line| line.chars().count() <= 80), "{wrapped}");

@@ -6,8 +6,8 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::core::rollout::window::minutes;
 
-/// Converts a time from a gRPC message, in milliseconds since the Unix epoch. 0 means never and
-/// becomes `None`.
+/// Converts milliseconds since the Unix epoch, as used in gRPC messages, to a timestamp. Returns
+/// `None` for 0, which means "never".
 pub fn moment(unix_ms: u64) -> Option<Timestamp> {
     let ms = i64::try_from(unix_ms).ok().filter(|&ms| ms > 0)?;
     Timestamp::from_millisecond(ms).ok()

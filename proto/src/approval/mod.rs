@@ -1,9 +1,9 @@
-//! Signed plans. An agent that knows operators' keys runs only steps that these operators have
-//! signed, so whoever controls the coordinator cannot invent steps.
+//! Signed plans. An agent can be configured with operators' keys. It then runs only steps that
+//! these operators have signed. So whoever controls the coordinator cannot invent steps.
 //!
-//! Each node has a [`Share`] in each plan of a path. The hashes of all shares form a [`Tree`], and
-//! operators sign its root. So an agent needs only its own share and a few hashes to check a
-//! signature, even in a cluster with thousands of nodes.
+//! A [`Share`] is one node's part of a plan. The hashes of all shares in an upgrade path form a
+//! [`Tree`], and operators sign its root. So an agent needs only its own share and a few hashes to
+//! check a signature, even in a cluster with thousands of nodes.
 
 mod signature;
 mod tree;
@@ -43,8 +43,8 @@ pub struct Share {
     pub rolls_back_on_failure: bool,
     /// The hashes of the cluster's CA certificates: `sha256:…`.
     pub cluster_ca: Vec<String>,
-    /// The public key to which the node's credentials for `kubeadm join` are encrypted. `None`
-    /// unless the node joins.
+    /// The public key for encrypting the node's `kubeadm join` credentials. `None` if the node does
+    /// not join the cluster.
     pub invitation_key: Option<String>,
     /// The SHA-256 of each Kubernetes package that the node may install. If the list is empty, all
     /// packages are allowed.

@@ -46,7 +46,7 @@ pub fn in_etcds_pod(node: &str, command: Argv) -> Argv {
     argv
 }
 
-/// A member of etcd that is restored from a snapshot.
+/// An etcd member to restore from a snapshot.
 #[derive(Debug, Clone, Copy)]
 pub struct RestoredMember<'a> {
     /// The member's name, which is the name of its node.

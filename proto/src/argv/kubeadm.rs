@@ -55,9 +55,9 @@ pub fn kubeadm_upgrade_apply_back(version: KubernetesVersion, ignored: &[String]
 }
 
 /// The kubeadm command to run after etcd is restored. It updates kubeadm-config, kubelet-config and
-/// kube-proxy to the nodes' version. From Kubernetes 1.32 on, it changes neither `CoreDNS` nor the
-/// node's files. This preserves the operator's settings there. `ignored` lists the preflight checks
-/// that may fail.
+/// kube-proxy to the nodes' version. From Kubernetes 1.32 on, the command skips `CoreDNS` and the
+/// node's files, so they keep the operator's settings. kubeadm ignores failures of the preflight
+/// checks in `ignored`.
 pub fn kubeadm_upgrade_objects(version: KubernetesVersion, ignored: &[String]) -> Argv {
     let mut argv = kubeadm_upgrade_apply_force(version, ignored);
     if version.minor >= PHASES {
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn letter_case_of_preflight_check_names_does_not_matter() {
+    fn preflight_check_names_are_case_insensitive() {
         let force = |ignored: &[&str]| {
             let ignored: Vec<String> = ignored.iter().map(|&name| name.to_owned()).collect();
             let argv = kubeadm_upgrade_apply_force(KubernetesVersion::new(1, 31, 3), &ignored);

@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_preflight_check_names_never_reach_a_command() {
+    fn invalid_preflight_check_names_are_not_passed_to_kubeadm() {
         let names = ["Swap", "", "a,b", "--config=/etc/shadow", "NumCPU"].map(str::to_owned);
         let argv = kubeadm_upgrade_node(&names);
         assert_eq!(argv.last().map(String::as_str), Some("--ignore-preflight-errors=Swap,NumCPU"));

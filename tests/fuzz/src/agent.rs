@@ -36,7 +36,8 @@ pub const CLUSTER_CA: &str = "sha256:0000000000000000000000000000000000000000000
 /// advances between two polls.
 const POLLS: usize = 2000;
 
-/// A busy agent gets the next message after this number of polls. An idle agent gets it at once.
+/// If the agent is busy, it is polled this many times before it gets the next message. An idle
+/// agent gets the message at once.
 const POLLS_BETWEEN_MESSAGES: usize = 100;
 
 /// Sends a series of messages to an agent's root half, as the network half would. Each message is

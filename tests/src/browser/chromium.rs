@@ -31,7 +31,7 @@ const LIMIT: Duration = Duration::from_mins(1);
 /// How many times a test may press Tab to reach an element.
 const TABS: usize = 100;
 
-/// The options that stop Chromium from contacting any server except the one that serves the page.
+/// With these options, Chromium opens no window and contacts only the page's server.
 const QUIET: [&str; 7] = [
     "--headless",
     "--disable-gpu",

@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn error_names_the_port_that_another_program_uses() {
+    fn error_shows_the_port_number_if_the_port_is_already_in_use() {
         let other = TcpListener::bind((SPARE, 0)).unwrap();
         let port = other.local_addr().unwrap().port();
         let error = must_be_free(port).unwrap_err().to_string();

@@ -36,12 +36,12 @@ const API_TIMEOUT: u32 = 20;
 /// The folder that keeps a node's data while the node's system is replaced.
 pub const STORE: &str = "/mnt/persistent/liftlock";
 
-/// The file with the key that encrypts a node's export ([`Terms::export_key`]). The export is the
-/// data that an agent saves before its node's system is replaced. The key file survives the
-/// replacement.
+/// The path of the encryption key for a node's saved data ([`Terms::export_key`]). The agent saves
+/// this data before the node's operating system is replaced. The key file survives the replacement.
 pub const EXPORT_KEY: &str = "/mnt/persistent/export.key";
 
-/// The time limit for starting a fleet. It allows for a machine that is busy with other tests.
+/// How long a fleet may take to start. The limit is generous, because other tests may keep the test
+/// machine busy.
 const START_LIMIT: Duration = Duration::from_mins(1);
 
 /// The agent's systemd unit. The agents get the environment variables that this unit sets.

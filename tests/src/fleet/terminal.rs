@@ -64,7 +64,7 @@ impl OnTerminal {
         Ok(self.keyboard.write_all(keys.as_bytes())?)
     }
 
-    /// Waits until the terminal shows a text.
+    /// Waits until `text` appears on the terminal.
     pub async fn until_it_shows(&mut self, text: &str, limit: Duration) -> Result<()> {
         let end = Instant::now() + limit;
         while !self.text().contains(text) {

@@ -26,8 +26,8 @@ pub fn acknowledgements(folder: &Path) -> PathBuf {
     folder.with_extension("acknowledged")
 }
 
-/// Stops this process until [`record`] traces it. The child process must call this function before
-/// it changes any file.
+/// Suspends the calling process until [`record`] starts to trace it. The child process must call
+/// this function before it changes any file.
 pub fn wait_to_be_followed() -> Result<()> {
     ptrace::traceme()?;
     raise(Signal::SIGSTOP)?;
@@ -64,7 +64,8 @@ pub fn record(command: &mut Command, folder: &Path) -> Result<Recording> {
             WaitStatus::PtraceSyscall(thread) => {
                 let call = ptrace::syscall_info(thread)?;
                 if call.op == libc::PTRACE_SYSCALL_INFO_ENTRY {
-                    // SAFETY: `op` says that the kernel has filled this part of the union.
+                    // SAFETY: the kernel fills the union's field `entry` if `op` is
+                    // `PTRACE_SYSCALL_INFO_ENTRY`.
                     let entry = unsafe { call.u.entry };
                     if let Some(entered) = tracer.enter(thread, entry.nr, entry.args)?
                         && let Some(result) = alone(thread)?

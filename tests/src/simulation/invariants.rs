@@ -81,8 +81,8 @@ const BACKUPS: &str = "/etc/kubernetes/tmp/liftlock-";
 /// new one.
 const EXPORTS: &str = "/mnt/persistent/liftlock/";
 
-/// The entry that the simulated cluster writes to its log of changes when a node's whole system is
-/// replaced.
+/// When a node's operating system is replaced, the simulated cluster writes this entry to its
+/// change log.
 const REPLACES_SYSTEM: &str = "child: replace the system";
 /// How long a node takes to boot after its operating system is replaced.
 const STARTS_ANEW: Duration = Duration::from_secs(20);

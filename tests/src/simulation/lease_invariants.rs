@@ -18,7 +18,8 @@ use super::workload::{ends_inside, inside};
 /// The age at which an answer from Prometheus is too old for the coordinator to use.
 const ANSWER_COUNTS: Duration = Duration::from_secs(16);
 
-/// The limits that the simulated rollout must respect. They are derived from its schedule.
+/// The limits that the simulated rollout must respect. They are derived from the simulation's
+/// schedule.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Bounds {
     workers: BTreeMap<String, Worker>,
@@ -85,7 +86,7 @@ struct NodeEntry {
     raised_at: Option<Duration>,
 }
 
-/// How the newest rollout changes in one commit to the store.
+/// The changes that one store commit makes to the newest rollout.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Written {
     /// The new states of nodes, each with the node's position in the plan.
@@ -146,8 +147,8 @@ impl Bounds {
         node != other && worker.is_some() && worker == beside && self.at_once(node) > 1
     }
 
-    /// The maximum number of simultaneous leases while `node` holds a lease. The number includes
-    /// the lease of `node`.
+    /// How many nodes may hold a lease at once while `node` holds one. The number includes `node`
+    /// itself.
     pub(super) fn at_once(&self, node: &str) -> usize {
         self.pool(node).and_then(|pool| pool.limit).unwrap_or(1)
     }

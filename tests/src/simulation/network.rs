@@ -377,8 +377,7 @@ impl State {
         self.send_at(number, at, delivery);
     }
 
-    /// Sends a message that arrives at the time `at`, or later if it would otherwise overtake an
-    /// earlier message.
+    /// Sends a message. It arrives at the time `at`, unless it must wait for an earlier message.
     fn send_at(&mut self, number: u64, at: Duration, delivery: Delivery) {
         let Some(connection) = self.connections.get_mut(&number) else { return };
         let last = match delivery {

@@ -52,8 +52,8 @@ fn faults() -> Vec<Misfortune> {
     faults
 }
 
-/// Schedules `fault` for its `n`th opportunity, such as the `n`th commit to the store. `n` starts
-/// at 1.
+/// Makes `fault` occur at the `n`th possible point, such as the `n`th commit to the store. `n`
+/// starts at 1.
 fn at_point(mut fault: Misfortune, n: u64) -> Misfortune {
     match &mut fault {
         Misfortune::Ends { at: Moment::Change(nth) | Moment::Append(nth, _), .. }

@@ -111,8 +111,8 @@ struct Simulation<'a> {
     events: u64,
     /// The state of each node at the start.
     pictures: BTreeMap<String, Picture>,
-    /// The state of the nodes at the start of each stop's rollout, except for the first stop. The
-    /// key is the rollout's number.
+    /// The state of the nodes at the start of each stop after the first. The key is the number of
+    /// the stop's rollout.
     at_stops: BTreeMap<u64, AtStop>,
     seen_commits: u64,
 }
@@ -404,9 +404,8 @@ impl<'a> Simulation<'a> {
         self.invariants.tell(|| format!("{name}: {what:?} has ended, and starts again after {away:?}"));
     }
 
-    /// Returns the most recently written or moved static pod manifest on the node `name`, if a
-    /// power cut can still undo that change. Returns `None` if all changes to manifests would
-    /// already survive a power cut.
+    /// Returns the last static pod manifest that was written or moved on the node `name`. Only
+    /// changes that a power cut could still undo count. Returns `None` if there is no such change.
     fn manifest_in_flight(&self, name: &str) -> Option<String> {
         let world = self.twin.world();
         let unsynced = world.machine(name)?.unsynced.iter();
@@ -823,8 +822,8 @@ impl<'a> Simulation<'a> {
         result.is_ok()
     }
 
-    /// Lets the simulated operator act: the operator applies a plan, or makes the decision for
-    /// which the rollout waits.
+    /// Lets the simulated operator act. The operator either applies a plan, or decides how a
+    /// waiting rollout continues.
     fn operator(&mut self) -> bool {
         if self.now < self.operator.looks_at || self.operator.ended_at.is_some() {
             return false;
@@ -852,10 +851,10 @@ impl<'a> Simulation<'a> {
                     let why: Vec<&str> = refusals.iter().map(|refusal| refusal.message.as_str()).collect();
                     self.operator.refused = why.join("; ");
                     self.invariants.tell(|| format!("no plan is made: {}", self.operator.refused));
-                    // If the facts were collected during an outage, every plan is refused. So
-                    // request new facts if there is still no plan after 30 minutes. Until then, the
-                    // simulation uses the facts that the agents sent when they started. (The real
-                    // `liftlock plan` always requests new facts.)
+                    // The simulation first uses the facts that the agents sent at startup. If an
+                    // outage affected these facts, every plan is refused. So request new facts
+                    // after 30 minutes without a plan. (The real `liftlock plan` always requests
+                    // new facts.)
                     if self.now > self.began + Duration::from_mins(30) {
                         keeper.request_facts();
                     }

@@ -170,7 +170,8 @@ pub enum End {
     /// The agent's process ends. The commands that it started make no progress until the agent
     /// starts again.
     Agent,
-    /// The agent ends. Its commands finish before the agent starts again.
+    /// The agent's process ends, but its commands keep running. They finish before the agent starts
+    /// again.
     AgentOnly,
     /// The machine loses its power.
     Power,
@@ -324,12 +325,12 @@ impl Schedule {
         control_planes.chain(workers).chain(self.wanted.joins().map(str::to_owned)).collect()
     }
 
-    /// Returns whether the rollout is expected to succeed without an operator's help. Success is
-    /// expected if every fault is a temporary failure of a process, a machine or a network. Even
-    /// then, the result is false in these three cases:
-    /// - The plan itself needs an operator's decision.
-    /// - More than one command is killed.
-    /// - The power fails in a rollout that replaces the nodes' operating systems.
+    /// Returns whether the rollout should succeed without an operator's help. This requires all of
+    /// the following:
+    /// - Every fault is a temporary failure of a process, a machine or a network.
+    /// - The plan needs no decision from an operator.
+    /// - At most one command is killed.
+    /// - If the rollout replaces operating systems, the power never fails.
     pub fn needs_nobody(&self) -> bool {
         let children =
             self.misfortunes.iter().filter(|one| matches!(one, Misfortune::ChildDies { .. })).count();

@@ -174,7 +174,7 @@ pub fn simulate(
     })
 }
 
-/// Returns the schedule with only those faults that are necessary to break the invariant `invariant`.
+/// Returns the schedule with only those faults that are necessary to violate `invariant`.
 pub fn shortest(
     schedule: &Schedule,
     invariant: Invariant,

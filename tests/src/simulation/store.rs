@@ -74,8 +74,8 @@ impl SimulatedStore {
         state.full = None;
     }
 
-    /// Restores the copy of the store that was made after the commit with the number `copy`.
-    /// Returns whether this copy exists.
+    /// Restores the store to the copy taken after commit number `copy`. Returns false if there is
+    /// no such copy.
     pub(super) fn put_back(&self, copy: u64) -> bool {
         let mut state = lock(&self.state);
         let Some(entries) = state.copies.get(&copy).cloned() else { return false };
@@ -192,7 +192,7 @@ impl State {
         Some(struck)
     }
 
-    /// Crashes the coordinator if the schedule plans a crash at this commit. Returns whether the
+    /// Crashes the coordinator if a crash is scheduled for this commit. Returns whether the
     /// coordinator is down.
     fn ends_at(&mut self, invariants: &Invariants, commit: Commit) -> bool {
         let ends = |one: &Misfortune| matches!(one, Misfortune::CoordinatorEnds { at, .. } if *at == commit);

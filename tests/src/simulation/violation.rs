@@ -14,8 +14,8 @@ pub struct Violation {
 /// The invariants. The comment on each variant describes a violation of that invariant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Invariant {
-    /// Several nodes hold leases at once when this is not allowed. Only workers of the same pool
-    /// and zone may do so, up to the pool's limit.
+    /// Several nodes hold leases at once without being allowed to. Simultaneous leases are allowed
+    /// only for workers of the same pool and zone, up to the pool's limit.
     OneLease,
     /// A worker gets a lease although its pool has too many unavailable workers.
     Budget,
@@ -24,8 +24,8 @@ pub enum Invariant {
     CanaryFirst,
     /// A worker gets a lease although some control plane is not upgraded yet.
     ControlPlanesFirst,
-    /// A worker gets a lease during a planned pause between pools, before an operator has resumed
-    /// the rollout.
+    /// Violated if a worker gets a lease during a planned pause between pools. The pause lasts
+    /// until an operator resumes the rollout.
     PauseKept,
     /// Violated if a node gets a lease while the failure budget is exceeded.
     FailuresBorne,

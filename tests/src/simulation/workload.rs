@@ -131,9 +131,9 @@ pub(super) fn ends_inside(unix_ms: u64) -> bool {
 }
 
 impl Wanted {
-    /// Chooses a kind of rollout at random, and returns its schedule. For most seeds, the result is
-    /// `raise`, the schedule of a plain upgrade. For the other seeds, the function adapts `raise`
-    /// to the chosen kind, and may also change the simulated cluster.
+    /// Chooses a kind of rollout at random, and returns its schedule. The argument `raise` is the
+    /// schedule of a plain upgrade. For most seeds, it is returned unchanged. For the other seeds,
+    /// it is adapted to the chosen kind, which may also change the simulated cluster.
     pub(super) fn draw(raise: Schedule) -> Schedule {
         let random = &mut Random::apart(raise.seed, 7);
         match random.within(0..100) {
@@ -225,9 +225,9 @@ fn pools(raise: Schedule, random: &mut Random) -> Schedule {
     Schedule { control_planes: 1, workers, wanted, on_failure, cordoned, max_unavailable: 1, ..raise }
 }
 
-/// Gives each empty named pool a worker from another pool, because the coordinator refuses a named
-/// pool without workers. `named` is the number of named pools. The default pool comes after the
-/// named pools and may stay empty.
+/// Moves one worker from another pool into each named pool that is empty. The coordinator would
+/// refuse an empty named pool. `named` is the number of named pools. The default pool comes after
+/// them and may stay empty.
 fn leave_no_pool_empty(standings: &mut [Standing], named: usize) {
     let standing_in = |standings: &[Standing], pool| standings.iter().filter(|one| one.pool == pool).count();
     for pool in 0..named {

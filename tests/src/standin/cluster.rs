@@ -389,8 +389,8 @@ impl Cluster {
         self.machines.get(node).map(|machine| machine.runtime.containers()).unwrap_or_default()
     }
 
-    /// The lowest number of ready pods that a workload has had since all of its pods were first
-    /// ready.
+    /// The lowest number of ready pods that a workload has had. Counting starts when all of its
+    /// pods are ready for the first time.
     pub fn lowest_ready(&self, workload: &str) -> Option<usize> {
         self.lock().controllers.lowest_ready(workload)
     }

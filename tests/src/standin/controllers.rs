@@ -12,8 +12,8 @@ use crate::standin::objects::{Key, Objects, text};
 /// A Deployment, reduced to what a drain needs.
 #[derive(Debug, Clone)]
 pub struct Workload {
-    /// The workload's name. The pods use the same name for their label `app` and for their
-    /// container.
+    /// The workload's name. It is also the value of each pod's `app` label, and the name of each
+    /// pod's container.
     pub name: String,
     /// The workload's namespace.
     pub namespace: String,
@@ -57,8 +57,8 @@ impl Controllers {
         self.workloads.push(workload);
     }
 
-    /// The lowest number of ready pods that a workload has had since all of its pods were first
-    /// ready.
+    /// The lowest number of ready pods that a workload has had. Counting starts when all of its
+    /// pods are ready for the first time.
     pub fn lowest_ready(&self, workload: &str) -> Option<usize> {
         self.lowest.iter().find(|(name, _)| name == workload).map(|(_, lowest)| *lowest)
     }

@@ -131,8 +131,8 @@ impl Kubelet {
         }
     }
 
-    /// Returns a flag that a test can set. While the flag is true, the kubelet does not report its
-    /// version after a start.
+    /// Returns a flag that a test can set. While the flag is true, a newly started kubelet does not
+    /// report its version.
     pub fn hold_report(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.held)
     }
@@ -224,9 +224,9 @@ impl Kubelet {
 
     /// Returns the minor version of the kubelet that started the current static pods.
     ///
-    /// A kubelet with a new minor version replaces every static pod. But it first reports its
-    /// Node's status, and only then stops the old containers. Until it stops them, this function
-    /// returns the old version.
+    /// After an upgrade to a new minor version, the kubelet first reports its Node's status and
+    /// then replaces every static pod. This function returns the old version until the old
+    /// containers are stopped.
     fn minor(&mut self, now: Instant) -> u16 {
         let service = self.systemd.kubelet();
         let own = service.running.as_deref().and_then(version_of_package).map_or(0, |version| version.minor);

@@ -329,7 +329,7 @@ async fn etcd_snapshot_with_a_wrong_checksum_stops_the_upgrade_before_any_change
 
 // Invariant: BACKUP-5
 #[tokio::test]
-async fn etcd_snapshot_that_cannot_be_restored_stops_the_upgrade_before_any_change() {
+async fn upgrade_halts_before_changing_the_node_if_the_etcd_snapshot_cannot_be_restored() {
     let why = ["cannot be restored", "Nothing on cp1 was changed"];
     let fleet = damage_stops_the_upgrade_early(Ensemble::corrupt_database, &why).await;
     let backup = proofs::backups_of(&fleet, "cp1").unwrap().remove(0);

@@ -93,7 +93,7 @@ async fn plan_setting_for_blocked_drains_overrides_the_node_annotation() {
 
 // Invariant: DRAIN-3
 #[tokio::test]
-async fn pool_setting_for_blocked_drains_overrides_the_plan_setting() {
+async fn pool_can_override_how_the_plan_handles_a_blocked_drain() {
     let fleet = protected_on_w1().await;
     fleet.cluster.objects.update(&Key::new("nodes", "", "w1"), |node| {
         node["metadata"]["labels"]["kind"] = json!("shop");

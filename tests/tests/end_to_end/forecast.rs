@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use crate::{APPLY, PLAN, Printed, add_shop, ends, fleet_between, node, run, run_json, small_fleet};
 
-/// Runs a workload with all its pods on the worker named by `on`. To achieve this, cordons the
-/// other worker (`beside`) until the pods are ready.
+/// Starts a workload and makes all its pods run on one worker (`on`). The other worker (`beside`)
+/// is cordoned until the pods are ready.
 async fn workload_on(fleet: &Fleet, on: &str, beside: &str, replicas: usize) {
     fleet.cluster.cordon(beside, true);
     add_shop(fleet, replicas).await;

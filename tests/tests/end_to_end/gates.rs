@@ -40,7 +40,7 @@ async fn manual_edits_to_manifests_and_kubelet_configuration_survive_an_upgrade(
 
 // Invariant: NODE-6
 #[tokio::test]
-async fn plan_is_refused_until_the_operator_accepts_the_loss_of_a_manifest_edit() {
+async fn operator_must_accept_that_the_upgrade_overwrites_an_edited_manifest() {
     let fleet = small_fleet().await;
     let manifest = tree(&fleet, "cp1").manifest("kube-scheduler");
     let made = fs::read_to_string(&manifest).unwrap();
@@ -119,9 +119,9 @@ async fn gates_command_reports_the_same_refusals_as_the_plan_command() {
     }
 }
 
-/// Both `liftlock gates` and `liftlock plan` must report the gate.
+/// Both `liftlock gates` and `liftlock plan` must report that the gate `rollout-active` is closed.
 #[tokio::test]
-async fn second_upgrade_is_refused_by_a_gate_while_a_rollout_is_active() {
+async fn active_rollout_blocks_a_second_upgrade() {
     let fleet = small_fleet().await;
     // The maintenance window opens in two hours, so this rollout stays active but upgrades no node
     // during the test.

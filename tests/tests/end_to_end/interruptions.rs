@@ -65,7 +65,7 @@ async fn upgrade_survives_an_agent_crash_while_dpkg_installs_the_kubelet() {
 }
 
 #[tokio::test]
-async fn restarted_coordinator_continues_the_same_lease() {
+async fn node_keeps_its_lease_when_the_coordinator_restarts() {
     let mut fleet = small_fleet().await;
     let point = Point::KubeadmBetweenRenames("etcd".to_owned());
     let fault = upgrade_until(&fleet, "cp1", &point).await;
@@ -249,7 +249,7 @@ async fn blocked_drain_continues_when_the_disruption_budget_allows_evictions() {
 }
 
 #[tokio::test]
-async fn upgrade_that_failed_because_the_api_was_unavailable_can_be_retried() {
+async fn upgrade_can_be_retried_after_an_api_outage() {
     let terms = Terms { api_timeout: Some(8), ..Terms::default() };
     let fleet = Fleet::start_on(&Shape::new(1, 2), terms).await.unwrap();
     let fault = upgrade_until(&fleet, "w1", &Point::AptUnpacked("kubeadm".to_owned())).await;

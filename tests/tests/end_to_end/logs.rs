@@ -53,6 +53,6 @@ async fn command_output_is_complete_after_an_agent_was_killed() {
         assert_eq!(mode(file.unwrap().path()), 0o600);
     }
     let other_step = ["logs", "cp1", "--step", "kubeadm-join"];
-    fails(&fleet, 3, &other_step).await.must_contain(&["no output of the step kubeadm-join"]);
+    fails(&fleet, 3, &other_step).await.must_contain(&["no output for the step kubeadm-join"]);
     fails(&fleet, 1, &["logs", "nobody"]).await.must_contain(&["there is no agent on a node named nobody"]);
 }

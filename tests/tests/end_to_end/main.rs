@@ -280,7 +280,8 @@ async fn restart_coordinator(fleet: &mut Fleet) {
     fleet.start_coordinator().await.unwrap();
 }
 
-/// Waits until a node's agent is connected or, if `connected` is false, disconnected.
+/// Waits until a node's agent is connected. If `connected` is false, waits until the agent is
+/// disconnected instead.
 async fn until_connected(fleet: &Fleet, name: &str, connected: bool) -> Rollout {
     let what = format!("the agent of {name} to {}", if connected { "connect" } else { "disconnect" });
     until(fleet, &what, |rollout| node(rollout, name).connected == connected).await
@@ -373,7 +374,8 @@ async fn status(fleet: &Fleet) -> String {
     status.stdout + &status.stderr
 }
 
-/// Waits until `liftlock status` shows these words or, if `shown` is false, no longer shows them.
+/// If `shown` is true, waits until `words` appear in `liftlock status`. Otherwise waits until they
+/// disappear.
 async fn until_status(fleet: &Fleet, words: &str, shown: bool) {
     let end = tokio::time::Instant::now() + LIMIT;
     while status(fleet).await.contains(words) != shown {

@@ -29,10 +29,9 @@ async fn ends_without_marks(fleet: &Fleet, phase: RolloutPhase) {
     proofs::nobody_is_marked(fleet).await.unwrap();
 }
 
-/// Checks which nodes had Liftlock's taint each time a node was cordoned for its drain. At the
-/// first cordon, the taint must be absent from all nodes. At each later cordon, it must be on every
-/// node that is not upgraded yet, and on no other node. `order` lists the nodes in the order of
-/// their upgrade.
+/// Checks which nodes had Liftlock's taint at the start of each drain. At the first drain, no node
+/// may have the taint. At each later drain, exactly the nodes that are not upgraded yet must have
+/// it. `order` lists the nodes in upgrade order.
 fn marks_fitted(fleet: &Fleet, order: &[&str]) {
     let mut nodes: BTreeMap<String, Value> = BTreeMap::new();
     for change in fleet.cluster.objects.changes_after(0) {
@@ -103,7 +102,7 @@ async fn liftlock_removes_its_taint_from_upgraded_nodes_before_the_next_drain() 
 
 // Invariant: NODE-5
 #[tokio::test]
-async fn no_taint_is_left_after_a_coordinator_crash_and_an_abort() {
+async fn aborting_a_rollout_removes_the_liftlock_taint_even_after_a_coordinator_crash() {
     let mut fleet = small_fleet().await;
     let fault = until_w1_is_in_hand(&fleet).await;
     restart_coordinator(&mut fleet).await;

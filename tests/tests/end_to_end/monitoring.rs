@@ -133,7 +133,7 @@ async fn prometheus_fires_an_alert_when_a_rollout_halts() {
 }
 
 #[tokio::test]
-async fn webhook_gets_one_notification_for_each_event_despite_a_coordinator_crash() {
+async fn webhook_gets_each_event_once_even_if_the_coordinator_crashes() {
     let mut fleet = small_fleet().await;
     run(&fleet, &["notify"]).await.must_contain(&["There is no destination", "[[notify]]"]);
     let webhook = Webhook::start().unwrap();

@@ -28,7 +28,7 @@ async fn paused_rollout_finishes_the_current_node_but_does_not_start_the_next_no
 
 /// After the abort, the test also checks that a new plan upgrades the remaining nodes.
 #[tokio::test]
-async fn abort_lets_the_current_node_finish_and_upgrades_no_further_node() {
+async fn aborted_rollout_finishes_the_current_node_and_then_stops() {
     let fleet = small_fleet().await;
     let fault = upgrade_until(&fleet, "cp1", &Point::KubeadmStarted).await;
     run(&fleet, &["abort"]).await;

@@ -35,7 +35,7 @@ async fn in_the_middle(fleet: &Fleet) -> Fault {
 /// Three protected files change during the lease. The agent restores the CNI configuration. It
 /// leaves the other two files as they are, because the upgrade cannot have changed them.
 #[tokio::test]
-async fn agent_restores_a_changed_protected_file_only_if_the_upgrade_could_have_changed_it() {
+async fn agent_restores_only_the_protected_files_that_the_upgrade_could_have_changed() {
     let fleet = small_fleet().await;
     let fault = in_the_middle(&fleet).await;
     let tree = tree(&fleet, "w1");

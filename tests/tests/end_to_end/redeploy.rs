@@ -134,7 +134,7 @@ async fn host_replacement_continues_after_an_interruption() {
 // Invariant: HOST-2
 /// The node must still work after its replacement command has failed.
 #[tokio::test]
-async fn failed_host_replacement_halts_the_rollout() {
+async fn rollout_halts_if_the_operating_system_of_a_node_cannot_be_replaced() {
     let mut fleet = fleet(&Shape::new(1, 1)).await;
     let (control_plane, worker) = (tree(&fleet, "cp1"), tree(&fleet, "w1"));
     let kubelet = |fleet: &Fleet, name: &str| fleet.cluster.machine(name).unwrap().systemd.kubelet().running;
@@ -153,8 +153,8 @@ async fn failed_host_replacement_halts_the_rollout() {
     );
 
     fault.disarm().unwrap();
-    // This file is too large for the agent to copy when it records the state of the protected
-    // paths.
+    // The agent copies protected files when it records their state. This file is too large for such
+    // a copy.
     put(&worker, DATA, &"one\n".repeat(5 << 20));
     run(&fleet, &["retry", "cp1"]).await;
     // Limit the size of the files that w1's agent may write, so that the agent fails to save the

@@ -76,8 +76,8 @@ async fn start() -> Fleet {
     Fleet::start_on(&Shape::new(1, 2), terms).await.unwrap()
 }
 
-/// Creates the `UpgradePlan` object `autumn`, and waits until an injected fault has paused the
-/// first lease of its rollout.
+/// Creates the `UpgradePlan` object `autumn`. Then waits until an injected fault pauses the upgrade
+/// of the first node.
 async fn begin(fleet: &Fleet) -> Fault {
     let fault = pause_at(fleet, "cp1", &Point::KubeadmImagePull);
     deliver(fleet, "autumn", "v1.31.2", CONSENT);
@@ -104,8 +104,8 @@ async fn upgradeplan_is_applied_once_and_its_conditions_show_the_progress() {
     let fault = begin(&fleet).await;
     until(&fleet, "autumn", "Progressing", "True", "Running").await;
     // The running rollout belongs to the `UpgradePlan` named `autumn`. A second `UpgradePlan` must
-    // wait for this rollout to end, even if both have the same target version. `autumn` must also
-    // report `Waiting` if its policy is edited.
+    // wait for this rollout to end, even if it has the same target version. If the policy of
+    // `autumn` is edited, `autumn` itself must report `Waiting`.
     deliver(&fleet, "same", "v1.31.2", CONSENT);
     let why = until(&fleet, "same", "Accepted", "Unknown", "Waiting").await;
     assert!(why.starts_with("the rollout of plan p-"), "{why}");

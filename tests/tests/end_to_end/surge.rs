@@ -142,7 +142,7 @@ async fn rollback_removes_new_nodes_and_uncordons_old_ones() {
 
 // Invariant: REPLACE-3
 #[tokio::test]
-async fn crashes_do_not_prevent_the_rollback_of_a_failed_join() {
+async fn failed_join_can_be_rolled_back_even_if_the_agent_and_the_coordinator_crash() {
     let mut fleet = fleet(1, 1).await;
     let fault = Fault::arm(&tree(&fleet, "n1"), &Point::KubeadmJoining, &Action::Die).unwrap();
     apply(&fleet, by(Strategy::Surge, None)).await;

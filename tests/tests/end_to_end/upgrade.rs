@@ -1,4 +1,4 @@
-//! Upgrades of clusters of several shapes and versions.
+//! Tests upgrades of clusters with different node layouts and Kubernetes versions.
 
 use liftlock_proto::v1::NodePhase;
 use liftlock_proto::version::KubernetesVersion;

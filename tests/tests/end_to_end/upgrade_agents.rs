@@ -1,4 +1,5 @@
-//! `liftlock upgrade-agents`, on nodes whose repository has a newer package of the agent.
+//! Tests `liftlock upgrade-agents`. The nodes' repository offers a newer version of the agent's
+//! package.
 
 use std::fs;
 use std::time::Duration;

@@ -72,7 +72,7 @@ async fn workers_of_the_same_zone_are_upgraded_in_parallel() {
 /// w2 is the canary. w3 fails, but the failure budget allows one failure. w1 is upgraded last,
 /// because the coordinator runs on w1.
 #[tokio::test]
-async fn rollout_continues_after_a_failure_within_the_failure_budget() {
+async fn rollout_continues_if_failures_stay_within_the_failure_budget() {
     let terms = Terms { on_node: Some("w1"), ..Terms::default() };
     let fleet = Fleet::start_on(&Shape::new(1, 4), terms).await.unwrap();
     fleet.cluster.add_unmanaged_pod("debug", "w3");

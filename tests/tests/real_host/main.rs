@@ -568,7 +568,7 @@ async fn agent_does_not_read_the_members_of_an_external_etcd() {
 }
 
 #[tokio::test]
-async fn error_names_the_missing_etcd_certificate() {
+async fn error_names_the_missing_key_of_the_etcd_client() {
     let place = Place::new(1, 0).await;
     fs::remove_file(place.tree("cp1").at("/etc/kubernetes/pki/etcd/healthcheck-client.key")).unwrap();
     let error = place.host("cp1").etcd.members().await.unwrap_err().to_string();
@@ -576,7 +576,7 @@ async fn error_names_the_missing_etcd_certificate() {
 }
 
 #[tokio::test]
-async fn worker_reads_and_cordons_its_node_with_the_credentials_of_its_kubelet() {
+async fn worker_uses_the_kubelet_credentials_to_read_and_cordon_its_node() {
     let place = Place::new(1, 1).await;
     let (kube, other) = (place.host("w1").kube, place.host("cp1").kube);
     let nodes: Vec<String> = kube.nodes().await.unwrap().into_iter().map(|node| node.name).collect();

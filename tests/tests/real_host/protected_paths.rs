@@ -228,7 +228,7 @@ async fn protected_files_are_restored_with_all_their_properties() {
 }
 
 #[tokio::test]
-async fn changed_owner_of_a_protected_file_is_restored() {
+async fn protected_file_gets_its_original_owner_back() {
     if !rustix::process::geteuid().is_root() {
         // Only root may change the owner of a file.
         return;

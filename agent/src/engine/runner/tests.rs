@@ -284,7 +284,7 @@ fn step_is_skipped_if_its_work_is_already_done() {
 
 // Invariant: CRASH-2
 #[test]
-fn lease_completes_even_if_the_agent_crashes_during_any_journal_write() {
+fn agent_finishes_its_steps_after_a_crash_at_any_journal_write() {
     // Crash once at each append to the journal. `at` is the number of the append, counted from 0.
     // Each step appends one record before it runs (`at` is even), and one after it has made its two
     // changes (`at` is odd). The last append records the end of the lease.
@@ -418,7 +418,7 @@ fn rollback_undoes_the_steps_of_an_earlier_lease_in_reverse_order() {
 }
 
 #[test]
-fn retry_policy_of_a_step_also_applies_to_its_undo() {
+fn undoing_a_step_uses_the_same_retry_policy_as_running_it() {
     let failure =
         "the rollback of the node is incomplete: step restart-kubelet: another process holds the lock";
     for (attempts, expected) in [(2, None), (1, Some(failure))] {
@@ -442,7 +442,7 @@ fn rollback_recovers_from_a_crash_during_any_journal_write() {
 }
 
 #[test]
-fn undo_of_a_step_continues_after_a_crash() {
+fn agent_finishes_undoing_a_step_after_a_crash() {
     let bench = half_upgraded();
     bench.behaviour.die.store(1, Ordering::Relaxed);
     assert_eq!(bench.run(rollback()).done().map(|_| ()), None, "it did not die");

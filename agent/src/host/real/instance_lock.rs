@@ -34,7 +34,7 @@ pub async fn lock_instance_within(folder: &Utf8Path, limit: Duration) -> HostRes
     tokio::time::timeout(limit, lock_instance(folder)).await.ok().transpose()
 }
 
-/// The ID of the process that has the lock of a folder. `None` if the kernel does not report that
+/// The ID of the process that has locked this folder. `None` if the kernel does not report such a
 /// process.
 #[expect(clippy::disallowed_methods, reason = "only the kernel's list of locks is read")]
 pub fn lock_holder(folder: &Utf8Path) -> Option<u32> {

@@ -188,8 +188,7 @@ pub(super) struct Kept {
     ending: VecDeque<String>,
     ending_bytes: usize,
     left_out: usize,
-    /// Whether the reader is in the middle of a line because it has skipped a part of the log. If
-    /// so, the next bytes are the rest of that line.
+    /// Whether the reader has skipped a part of the log and landed in the middle of a line.
     cut: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Tests that write the outputs of commands and read them again.
+//! Tests for storing the output of commands and reading it back.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write as _;
@@ -12,7 +12,7 @@ use super::outputs::{Kept, Outputs, Started};
 use crate::host::outputs::{self, Origin, Record};
 use crate::host::testing::NodeFolder;
 
-/// A node, and the log of one unit.
+/// A test node with the log file of one systemd unit.
 struct Node {
     place: NodeFolder,
     log: Utf8PathBuf,

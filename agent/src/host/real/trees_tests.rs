@@ -159,8 +159,8 @@ async fn second_scan_of_a_folder_rereads_only_files_that_may_have_changed() {
     let bench = Bench::new();
     let path = bench.put("d/file", "content");
     let was = bench.look(None).await;
-    // Put a wrong digest into the result of the first scan. If the second scan returns this wrong
-    // digest, it has not read the unchanged file again.
+    // Put a wrong digest into the result of the first scan. The second scan must return the same
+    // wrong digest, which proves that it did not reread the unchanged file.
     let mut claimed = was.clone();
     claimed.began = Moment(i64::MAX, 0);
     let other = blake3::hash(b"other").into();
@@ -169,8 +169,8 @@ async fn second_scan_of_a_folder_rereads_only_files_that_may_have_changed() {
         .unwrap()
         .kind = Kind::File { blake3: Some(other), sparse: false };
     assert_eq!(kind(&bench.look(Some(&claimed)).await, "d/file"), kind(&claimed, "d/file"));
-    // The scan reads a file again if the file was modified less than two seconds before the start
-    // of the previous scan.
+    // The scan rereads a file that was modified less than two seconds before the previous scan
+    // started.
     claimed.began = was.began;
     assert_eq!(kind(&bench.look(Some(&claimed)).await, "d/file"), kind(&was, "d/file"));
     // The scan detects a change to a file's content even if the file's size and modification time

@@ -21,8 +21,8 @@ use crate::host::{HostResult, Lines};
 /// because the lines are only meant for people to read.
 const LONGEST_LINE: usize = 4096;
 
-/// The largest number of bytes that are read at once. If the log has more new output, the older
-/// part of it is skipped.
+/// The maximum number of bytes in one read of the log. If there is more new output than this, the
+/// oldest bytes are skipped.
 const AT_ONCE: u64 = 1024 * 1024;
 
 /// The largest number of non-empty lines that are reported from one read of the log. If there are

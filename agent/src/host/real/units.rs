@@ -306,12 +306,12 @@ impl Units {
         log: &Utf8Path,
     ) -> HostResult<()> {
         let (folder, file) = (self.logs.clone(), log.to_owned());
-        // Create an empty log before the unit starts. If systemd created the log, other users could
-        // read it.
         let mark = matches!(allowed, Allowed::AsHarmless).then(|| log.with_extension(UNDISTURBING));
         on_a_thread(move || {
             make_folder(&folder, 0o700)?;
             mark.map_or(Ok(()), |mark| replace(&mark, b"", 0o600))?;
+            // Create an empty log before the unit starts. If systemd created the log, other users
+            // could read it.
             replace(&file, b"", 0o600)
         })
         .await?;
@@ -621,7 +621,7 @@ mod tests {
     }
 
     #[test]
-    fn unit_that_is_still_stopping_has_not_ended() {
+    fn systemd_unit_does_not_count_as_ended_while_it_is_stopping() {
         let shown =
             Shown::parse("LoadState=loaded\nActiveState=deactivating\nSubState=stop-sigterm\nMainPID=0\n");
         assert!(!shown.ended() && !shown.running());

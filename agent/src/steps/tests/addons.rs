@@ -1,4 +1,4 @@
-//! Tests which objects of add-ons are applied, which are deleted, and which are never deleted.
+//! Tests which add-on objects Liftlock applies, which it deletes, and which it never deletes.
 
 use liftlock_proto::plan::Role;
 use liftlock_proto::step::Step;

@@ -306,7 +306,7 @@ fn drain_survives_a_short_api_outage() {
 }
 
 #[test]
-fn drain_counts_as_incomplete_again_after_a_new_pod_arrives() {
+fn finished_drain_becomes_incomplete_if_a_new_pod_arrives_on_the_node() {
     let mut leased = worker(&[("app", |_| {})]);
     assert_eq!(leased.check(&drain_step()).unwrap(), Observed::Absent);
     assert_eq!(leased.carry(&drain_step()), End::Done);

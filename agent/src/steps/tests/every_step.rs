@@ -27,8 +27,8 @@ pub(super) fn same(leased: &Leased, picture: &Picture, when: &str) {
     assert!(differences.is_empty(), "{when}:\n{}", differences.join("\n"));
 }
 
-/// Runs the steps on a copy of the simulated node. Returns one copy of the node for each step, in
-/// the state just before this step.
+/// Runs all steps on a copy of the simulated node. Returns the node's state before each step, as a
+/// separate copy.
 pub(super) fn before_each(leased: &Leased) -> Vec<Leased> {
     let mut leased = leased.fork();
     (0..leased.steps.len())
@@ -90,8 +90,8 @@ fn completed_steps_do_not_run_again() {
         leased.carry_all();
         let changes = leased.changes();
         for step in leased.steps.clone() {
-            // Skip `drain`. It would have to run again, because `restore-schedulability` has
-            // uncordoned the node.
+            // Skip the `drain` step, because it is no longer complete: a later step
+            // (`restore-schedulability`) has uncordoned the node.
             if step.name() != "drain" {
                 assert_eq!(leased.carry(&step), End::Done, "{kind}: {}", step.name());
             }

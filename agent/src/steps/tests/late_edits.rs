@@ -73,7 +73,7 @@ fn no_kubeadm_patch_is_made_for_a_manifest_edit_that_was_reverted() {
 /// The operator must run `liftlock retry`. Only then does the upgrade continue and overwrite the
 /// edit.
 #[test]
-fn upgrade_stops_before_overwriting_an_edit_made_during_the_lease() {
+fn upgrade_halts_instead_of_overwriting_a_manifest_that_was_edited_during_the_lease() {
     let mut leased = before_kubeadm();
     lease_knowing_the_manifest(&mut leased, 8);
     leased.edit_manifest("kube-scheduler", "    - --leader-elect=true\n", "");

@@ -34,7 +34,7 @@ fn image_is_pulled_only_if_the_node_needs_it_and_lacks_it() {
 }
 
 #[test]
-fn error_names_every_image_that_could_not_be_pulled() {
+fn error_says_which_images_could_not_be_pulled() {
     let leased = control_plane();
     let missing = ["registry.k8s.io/kube-apiserver:v1.31.2", "registry.k8s.io/etcd:3.5.15-0"];
     leased.meddle(|machine| machine.unpullable.extend(missing.map(str::to_owned)));

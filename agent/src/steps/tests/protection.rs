@@ -184,7 +184,7 @@ fn missing_or_damaged_record_of_protected_paths_is_reported() {
 
 /// The copies of the protected files have mode 0600, and the backup's index.json lists them.
 #[test]
-fn backup_of_protected_files_has_mode_0600_and_is_listed_in_index_json() {
+fn copies_of_protected_files_have_mode_0600_and_appear_in_the_backup_index() {
     let leased = sealed();
     let backup = leased.backups().remove(0);
     let index = leased.read(backup.join("index.json")).unwrap();

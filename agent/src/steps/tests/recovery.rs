@@ -235,7 +235,7 @@ fn missing_manifest_is_not_restored_while_kubeadm_runs() {
 }
 
 #[test]
-fn kubeadm_apply_runs_with_force_only_after_an_interrupted_run() {
+fn kubeadm_upgrade_apply_gets_the_force_flag_only_after_an_interrupted_attempt() {
     let mut leased = first();
     leased.carry_until("kubeadm-upgrade-apply");
     let apply = leased.step("kubeadm-upgrade-apply");
@@ -305,7 +305,7 @@ fn etcd_snapshot_is_taken_again_if_it_is_damaged_on_the_disk() {
 }
 
 #[test]
-fn backup_contains_the_files_of_the_node_and_only_root_can_read_it() {
+fn node_files_are_backed_up_to_a_folder_that_only_root_can_read() {
     let mut leased = first();
     leased.carry_until("install-kubeadm");
     let folder = leased.backups().remove(0);

@@ -243,7 +243,8 @@ fn redeploy_is_refused_if_the_disk_has_no_room_for_the_exported_files() {
     leased.carry_all();
 }
 
-/// The agent's configuration lists the paths that must survive the replacement of the system.
+/// A required path is a path that must survive when the operating system is replaced. The agent's
+/// configuration lists these paths.
 #[test]
 fn redeploy_restores_no_files_if_a_required_path_is_missing_on_the_new_system() {
     let mut leased = worker();

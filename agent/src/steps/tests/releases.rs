@@ -96,7 +96,7 @@ fn rollback_keeps_coredns_settings_that_an_operator_has_changed() {
     assert_eq!(twin.world().cluster.stored.get(PATH).unwrap()["spec"]["replicas"], 5);
 }
 
-/// Whether the cluster had no kube-proxy, according to the node's backup.
+/// Whether the node's backup records that the cluster had no kube-proxy.
 fn lacked_kube_proxy(leased: &Leased) -> bool {
     let cx = leased.context(&leased.steps[0]);
     let look = async {
@@ -129,7 +129,7 @@ fn upgrade_does_not_add_kube_proxy_to_a_cluster_without_it() {
 }
 
 #[test]
-fn agent_crash_does_not_prevent_retry_or_rollback_in_a_cluster_without_kube_proxy() {
+fn retry_and_rollback_work_after_an_agent_crash_in_a_cluster_without_kube_proxy() {
     let twin = cluster(minor(32), minor(33));
     assert!(twin.world().cluster.stored.remove("/apis/apps/v1/namespaces/kube-system/daemonsets/kube-proxy"));
     let mut leased = leased(&twin, "cp1", Role::FirstControlPlane, minor(33));

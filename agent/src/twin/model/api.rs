@@ -1,8 +1,8 @@
 //! The API server's rules for evictions and for server-side apply, as far as the tests need them.
 //!
-//! Server-side apply merges maps and replaces lists. It removes a field if a field manager applied
-//! it before and now leaves it out. A field that another manager owns changes only if the caller
-//! takes over its ownership.
+//! Server-side apply merges maps and replaces lists. If a field manager stops applying one of its
+//! fields, that field is removed. To change another manager's field, the caller must take ownership
+//! of the field.
 
 use serde_json::{Map, Value, json};
 

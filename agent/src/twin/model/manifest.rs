@@ -40,10 +40,11 @@ pub fn path(component: &str) -> Utf8PathBuf {
     Utf8Path::new(MANIFESTS).join(format!("{component}.yaml"))
 }
 
-/// The manifest of a component on a node. The same input always gives the same text. `members` are
-/// the members that etcd had when the node joined. For `kubeadm init` and `kubeadm upgrade`,
-/// `members` contains only the node itself. `configuration` is the `ClusterConfiguration`, whose
-/// `extraArgs` replace kubeadm's own flags.
+/// Renders a component's manifest for a node. The same input always gives the same text.
+///
+/// `members` lists the etcd members at the time when the node joined. For `kubeadm init` and
+/// `kubeadm upgrade`, it lists only the node itself. `configuration` is the `ClusterConfiguration`.
+/// Its `extraArgs` override kubeadm's own flags.
 pub fn render(component: &str, image: &str, node: &Node, members: &[Node], configuration: &str) -> String {
     let configured = extra_args(component, configuration);
     let mut own = flags(component, node, members);

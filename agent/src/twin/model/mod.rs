@@ -76,8 +76,7 @@ pub enum Action {
     AddMember,
     /// Removes this node's member from etcd.
     RemoveMember,
-    /// Waits until the kubelet has created its Node. If the node is a control plane, then also
-    /// labels the Node.
+    /// Waits until the kubelet has created its Node. On a control plane, also labels the Node.
     AwaitNode {
         /// Whether the node is a control plane.
         control_plane: bool,

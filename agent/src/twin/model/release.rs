@@ -2,9 +2,9 @@
 
 use liftlock_proto::version::KubernetesVersion;
 
-/// Each row contains a Kubernetes minor version and the image tags of etcd, `CoreDNS` and pause
-/// that kubeadm uses for this version. Source: `cmd/kubeadm/app/constants/constants.go` of each
-/// release.
+/// The image tags that kubeadm uses for each Kubernetes minor version. Each row has the minor
+/// version, then the tags of etcd, `CoreDNS` and `pause`. Source:
+/// `cmd/kubeadm/app/constants/constants.go` of each release.
 const IMAGES: [(u16, &str, &str, &str); 18] = [
     (19, "3.4.13-0", "1.7.0", "3.2"),
     (20, "3.4.13-0", "1.7.0", "3.2"),
@@ -138,7 +138,7 @@ impl Release {
         if self.0.minor >= 24 { format!("{}-1.1", self.0.bare()) } else { format!("{}-00", self.0.bare()) }
     }
 
-    /// Whether the API server supports Eviction of policy/v1 (from 1.22 on).
+    /// Whether the API server supports the `policy/v1` Eviction API. It does from 1.22 on.
     pub fn has_policy_v1_eviction(self) -> bool {
         self.0.minor >= 22
     }

@@ -28,7 +28,7 @@ const REASON: usize = 5;
 /// takes precedence over events.
 const DETAILS: usize = 10;
 
-/// The line that replaces the rest of a text if there is no room for it.
+/// This line marks a text that was cut off for lack of room.
 const MORE: &str = "…";
 
 /// Draws the view into the whole terminal.
@@ -92,8 +92,8 @@ fn cut(lines: &mut Vec<Line<'static>>, most: usize, mark: &'static str) {
     }
 }
 
-/// Returns a progress bar for the upgraded nodes, followed by the rollout's elapsed time and its
-/// expected end.
+/// Returns a progress bar that shows how many nodes are upgraded. The rollout's elapsed time and
+/// expected end time follow the bar.
 fn progress(rollout: &RolloutView, now: Timestamp, paint: Paint) -> String {
     let filled = BAR * rollout.raised() / rollout.total().max(1);
     let bar = paint.paint(Tone::Good, &"━".repeat(filled));
@@ -310,7 +310,7 @@ fn log(model: &Model, below: usize, paint: Paint, room: usize) -> Vec<Line<'stat
         None => format!("Cannot read the output of the commands on {}:", node.name),
     };
     let room = room.saturating_sub(2);
-    // Only the visible lines are wrapped, because there may be thousands.
+    // There may be thousands of lines, so only the visible lines are wrapped.
     let mut shown = Vec::new();
     for line in output.lines.iter().rev().skip(below) {
         if shown.len() >= room {

@@ -136,7 +136,7 @@ fn stuck_drain_is_explained_at_the_top_of_the_screen() {
 }
 
 #[test]
-fn remaining_pods_of_a_drain_are_shown() {
+fn screen_shows_which_pods_a_drain_is_still_waiting_for() {
     let last_output = "waiting for 1 pods; these are terminating: web/app-1".to_owned();
     let drain = v1::RolloutNode { last_output, ..at("w1", "drain") };
     let lines = shown(&model(RolloutPhase::Running, vec![drain]), 80, 24);
@@ -197,7 +197,7 @@ fn retry_is_sent_only_after_the_operator_has_confirmed_it() {
 }
 
 #[test]
-fn pause_and_ctrl_c_need_no_confirmation() {
+fn pausing_the_rollout_or_pressing_ctrl_c_needs_no_confirmation() {
     let mut model = model(RolloutPhase::Running, vec![at("w1", "drain")]);
     assert_eq!(press(&mut model, KeyCode::Char('p')), Some(Wish::Send(Request::Pause)));
     let ctrl_c = || Message::Key(KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL));

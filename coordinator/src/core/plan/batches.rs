@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_without_pools_are_drained_one_by_one() {
+    fn nodes_are_drained_one_by_one_if_the_plan_has_no_pools() {
         let mut plan = Plan::clone(&pooled(&["cp1", "w1@w", "w2@w"], vec![pool("w", 2)], 0).plan);
         plan.pools.clear();
         plan.nodes.iter_mut().for_each(|planned| planned.place = None);

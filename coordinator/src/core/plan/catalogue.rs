@@ -255,7 +255,7 @@ impl Catalogue {
         self.entry(version).is_some_and(Entry::is_required_stop)
     }
 
-    /// The required stops between two versions, the oldest first.
+    /// Returns the stops that the catalogue requires between `from` and `to`, oldest version first.
     pub fn required_between(
         &self,
         from: KubernetesVersion,

@@ -1,8 +1,9 @@
 //! Decides whether etcd must be upgraded before Kubernetes.
 //!
-//! Each kubeadm release installs one release of etcd. Some minors of etcd can be installed only if
-//! every member already runs a sufficiently new patch release of the previous minor. Clusters often
-//! run an older etcd. In this case the path gets an additional stop that upgrades only etcd.
+//! Each kubeadm release installs one release of etcd. Some minor versions of etcd have a
+//! prerequisite: every member must already run a recent enough patch release of the previous minor
+//! version. Clusters often run an older etcd. The upgrade path then gets an extra stop that
+//! upgrades only etcd.
 
 use liftlock_proto::etcd_release::EtcdRelease;
 use liftlock_proto::plan::Plan;
@@ -82,8 +83,8 @@ impl EtcdMinor {
         format!("{}.{}", self.first.major, self.first.minor)
     }
 
-    /// The etcd members that are too old for an upgrade to this etcd minor. A member with an
-    /// unknown version counts as too old.
+    /// The etcd members that are too old to be upgraded to this minor version of etcd. A member
+    /// with an unknown version counts as too old.
     fn too_old<'a>(&self, etcd: &'a Etcd) -> Vec<&'a EtcdMember> {
         let too_old = |member: &&EtcdMember| {
             member.version.parse::<EtcdRelease>().map_or(true, |release| release < self.wants)
@@ -92,9 +93,11 @@ impl EtcdMinor {
     }
 }
 
-/// Returns the etcd minor version that comes with Kubernetes `target`, and the members that are too
-/// old for a direct upgrade to it. Returns `None` if no member is too old, or if the operator has
-/// pinned etcd to an older minor version.
+/// Returns two things: the etcd minor version that comes with the target Kubernetes version, and
+/// the etcd members that are too old to upgrade directly to that minor version.
+///
+/// Returns `None` if no member is too old, or if the operator has pinned etcd to an older minor
+/// version.
 pub fn too_early(
     cluster: &ControlPlaneReport,
     target: KubernetesVersion,
@@ -107,9 +110,10 @@ pub fn too_early(
     (!too_old.is_empty()).then_some((minor, too_old))
 }
 
-/// Returns the release to which etcd must be upgraded before the cluster is upgraded to `target`,
-/// or `None` if etcd needs no such upgrade. etcd needs one if some members are too old for the etcd
-/// of `target`, or if an earlier upgrade of etcd is incomplete.
+/// Returns the etcd release that must be installed before the upgrade to `target`, or `None` if
+/// none is needed. A release is needed in two cases:
+/// - Some etcd members are too old for the etcd that comes with `target`.
+/// - An earlier etcd upgrade is incomplete.
 pub fn due(
     cluster: &ControlPlaneReport,
     target: KubernetesVersion,
@@ -182,8 +186,8 @@ mod tests {
         }
     }
 
-    /// `MINORS` and minors.toml must agree on the first Kubernetes version that installs each etcd
-    /// minor version. minors.toml may lack the newest Kubernetes versions in `MINORS`.
+    /// `MINORS` and minors.toml must agree on which Kubernetes version first installs each etcd
+    /// minor version. `MINORS` may also list Kubernetes versions that are too new for minors.toml.
     #[test]
     fn etcd_versions_in_the_code_are_consistent_with_the_file_minors_toml() {
         for minor in &MINORS {

@@ -119,7 +119,7 @@ pub struct PodGroup {
     pub memory_bytes: u64,
     /// Whether the pods have an `emptyDir` volume, whose data is lost when they are evicted.
     pub empty_dir: bool,
-    /// The labels that the pods require on their node, such as `disk=ssd`.
+    /// The labels that a node must have to run these pods, such as `disk=ssd`.
     pub node_labels: Vec<String>,
     /// The only nodes on which the pods can run, because of a local volume or a scheduling rule;
     /// `None` if the pods are not bound to certain nodes.
@@ -135,7 +135,7 @@ pub struct PodGroup {
     pub bound_otherwise: bool,
 }
 
-/// What will happen during the rollout of a path.
+/// A prediction of what will happen during an upgrade, across all of its stops.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Forecast {
     /// The predicted problems, in the order in which they will occur. A problem that occurs at
@@ -153,7 +153,7 @@ pub struct Forecast {
 pub struct Finding {
     /// The node that is drained.
     pub node: NodeName,
-    /// The version of the stop at which the node is drained.
+    /// The target version of the stop at which the node is drained.
     pub to_version: KubernetesVersion,
     /// The kind, namespace and name of the affected workload: `Deployment shop/cart`
     pub workload: String,
@@ -195,7 +195,7 @@ pub enum What {
 /// An action that the plan's policy forbids during a drain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Forbidden {
-    /// The policy forbids the drain to delete a pod that no controller would recreate.
+    /// The drain must not delete a pod that has no controller to recreate it.
     Unmanaged,
     /// The policy forbids the drain to delete the data of an `emptyDir` volume.
     EmptyDir,

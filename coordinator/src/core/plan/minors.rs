@@ -32,7 +32,7 @@ pub struct Minor {
     pub unread: Option<Unread>,
     /// The images that kubeadm uses besides those of Kubernetes itself.
     pub images: Images,
-    /// The flags, APIs and other features that the previous minor still had and this minor lacks.
+    /// The flags, APIs and other features that were removed in this minor version.
     #[serde(default)]
     pub removed: Vec<Removal>,
     /// The kinds of features, such as kubelet flags, that have no removals in this minor version.
@@ -91,7 +91,7 @@ pub struct Removal {
     pub source: String,
 }
 
-/// States that a minor version removed no features of certain kinds, for example no kubelet flags.
+/// Lists the kinds of features, such as kubelet flags, that had no removals in a minor version.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NothingRemoved {
@@ -159,7 +159,7 @@ pub enum Requirement {
     Containerd {
         /// The first containerd release that has the feature: `1.6.0`
         at_least: String,
-        /// The feature that earlier releases lack: `CRI v1`.
+        /// The feature that older containerd releases lack, such as `CRI v1`.
         lacks: String,
         /// True if the requirement has been announced, but no release is known to enforce it yet.
         #[serde(default)]
@@ -261,9 +261,9 @@ mod tests {
         assert_eq!(minors, (19..=38).collect::<Vec<u16>>());
     }
 
-    /// Finds recent entries in minors.toml that are probably incomplete. For example, if versions
-    /// N-1 and N+1 both removed kubelet flags, the entry for version N must say whether N removed
-    /// flags too.
+    /// Finds recent entries in minors.toml that are probably incomplete. For example, suppose that
+    /// versions N-1 and N+1 both removed kubelet flags. The entry for version N must then list
+    /// removed kubelet flags too, or state that there are none.
     #[test]
     fn minor_version_has_removal_entries_if_both_neighbours_have_them() {
         let table = read();

@@ -55,7 +55,7 @@ impl Path {
         std::iter::once(&self.first).chain(&self.onward)
     }
 
-    /// The plan that leads to the target.
+    /// The path's last plan, which reaches the target version.
     pub fn last(&self) -> &Plan {
         self.onward.last().unwrap_or(&self.first)
     }
@@ -374,9 +374,10 @@ fn approaches<'a>(
 /// A stop of a path, before its exact version is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Halt {
-    /// A stop whose exact version is already known. This is the target version, or a version that
-    /// the catalogue requires. It can also be the control plane's current version, if some nodes
-    /// must first catch up with the control plane.
+    /// A stop whose exact version is already known. That version is one of these:
+    /// - the target version;
+    /// - a version that the catalogue requires;
+    /// - the control plane's current version, if some nodes must first catch up with it.
     At(KubernetesVersion),
     /// A stop for which only the minor version is known. The plan uses the newest approved patch
     /// release that every node can download.
@@ -406,7 +407,7 @@ fn halts(
             (next.minor > present.minor && lags(node, present))
                 || (next > present && catalogue.requires(present) && is_behind(node, present))
         };
-        // If the upgrade replaces the workers with new machines, the old workers are not upgraded.
+        // Ignore workers that will be replaced with new machines, because they are not upgraded.
         let raised =
             |node: &&NodeReport| !node.is_raised_by_hand() && (!replaces_workers || node.is_control_plane());
         if report.nodes.values().filter(raised).any(behind) {

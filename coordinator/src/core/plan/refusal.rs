@@ -8,7 +8,7 @@ use crate::core::lists::{Joined, joined};
 /// The name of the gate that refuses a plan if the cluster's state is unknown.
 pub(super) const NO_CONTROL_PLANE: &str = "no-control-plane";
 
-/// The name of the gate that refuses a plan without steps.
+/// The name of the gate that refuses a plan if the plan has no steps.
 pub(super) const NOTHING_TO_DO: &str = "nothing-to-do";
 
 /// Why a plan cannot be made.

@@ -1,4 +1,4 @@
-//! Lists the steps of each kind of node, in order.
+//! Defines the sequence of steps for each kind of node.
 
 use liftlock_proto::blocked::OnBlocked;
 use liftlock_proto::etcd_release::EtcdRelease;

@@ -86,7 +86,7 @@ impl<'a> Situation<'a> {
         self.catalogue
     }
 
-    /// The newest report of a control plane.
+    /// The newest report about the cluster from any control plane.
     pub fn cluster(&self) -> Option<&'a ControlPlaneReport> {
         self.report.cluster.as_ref()
     }

@@ -14,15 +14,13 @@ use crate::core::rollout::{NodeState, Phase, Rollout, TransitionError};
 const NAMED: usize = 3;
 
 impl Rollout {
-    /// Explains why the rollout waits for disconnected agents. Returns `None` if the rollout does
-    /// not wait for a disconnected agent.
+    /// Explains why the rollout is waiting for disconnected agents. Returns `None` if it is not.
     ///
-    /// The rollout waits for a disconnected agent if the agent's node holds a lease or has not
-    /// finished its preparations. The rollout also waits if every candidate for the next lease is
-    /// disconnected.
+    /// The rollout waits in three cases: a disconnected node holds a lease, a disconnected node has
+    /// not finished its preparations, or every candidate for the next lease is disconnected.
     ///
-    /// `is_revoked` says whether the certificate of a node's agent was revoked. `now_ms` is in
-    /// milliseconds since the Unix epoch.
+    /// `is_revoked` says whether an agent's certificate was revoked. `now_ms` is in milliseconds
+    /// since the Unix epoch.
     pub fn waits_for_absent(
         &self,
         connected: &BTreeSet<NodeName>,

@@ -5,8 +5,8 @@ use liftlock_proto::name::NodeName;
 use super::point_of_no_return::why_not_the_cluster;
 use super::{Event, Intent, NodeState, Phase, Rollout, TransitionError};
 
-/// The maximum number of failed nodes for which the coordinator checks whether a rollback is
-/// possible. With a large failure budget, hundreds of nodes may have failed.
+/// The coordinator checks at most this many failed nodes for a possible rollback. With a large
+/// failure budget, hundreds of nodes may have failed.
 const NODES: usize = 10;
 
 /// The commands that the rollout would accept from an operator now.
@@ -48,7 +48,7 @@ impl Rollout {
     ///
     /// # Errors
     ///
-    /// If the rollout has ended or is being aborted. A pause or an abort is also refused during a
+    /// Fails if the rollout has ended or is being aborted. Pausing and aborting also fail during a
     /// rollback, because a half-finished rollback would leave the nodes at different versions.
     pub(super) fn check_intent(&self, wanted: Intent) -> Result<(), TransitionError> {
         self.refuse_final()?;

@@ -154,12 +154,11 @@ impl Rollout {
         if let Some((planned, lease)) = self.leased().next() {
             return Err(format!("node {} holds lease {}", planned.name, lease.token).into());
         }
-        // First roll back the workers that could not be drained. No other node depends on them, so
-        // this is safe. All other nodes wait.
+        // Workers that could not be drained are rolled back first. This is safe, because no other
+        // node depends on them.
         //
-        // Some machines may have to leave the cluster. One control plane then removes their Node
-        // objects and etcd members. That control plane gets the last lease, because the machines
-        // must leave first.
+        // If machines must leave the cluster, one control plane then removes their Node objects and
+        // etcd members. The machines must leave first, so that control plane gets the last lease.
         let ends = |planned: &PlannedNode| planned.part() == Part::End;
         let next = self.quarantined_to_put_back().last();
         let next = next.or_else(|| self.to_put_back().filter(|planned| !ends(planned)).last());
@@ -200,12 +199,13 @@ impl Rollout {
         if due.is_empty() { Err(no_more(&self.away_of_the_pool(first), limit)) } else { Ok(due) }
     }
 
-    /// Finds a node to retry before `planned`. The node must be in the same pool as `planned`, but
-    /// may be in another zone. If any nodes hold leases, it must share their zone.
+    /// Finds a node that should be retried before the node `planned`. Both nodes must be in the
+    /// same pool, but their zones may differ. The retried node must be in the same zone as all
+    /// current lease holders.
     ///
-    /// A node that awaits a retry is already unavailable, so retrying it costs no further
-    /// availability. The node counts against the pool's `maxUnavailable` and can therefore block
-    /// `planned`. If it also waited for `planned`, the rollout would deadlock.
+    /// A node that awaits a retry is already unavailable, so the retry does not reduce
+    /// availability. That node counts against the pool's `maxUnavailable`, so it can block
+    /// `planned`. If each node waited for the other, the rollout would deadlock.
     fn away_elsewhere(&self, planned: &PlannedNode) -> Option<&PlannedNode> {
         let waits = |(other, state): &(&PlannedNode, &NodeState)| {
             matches!(state, NodeState::ToRetry { .. })
@@ -244,17 +244,17 @@ impl Rollout {
         pool.is_some_and(|pool| self.canaries(pool).any(|(canary, _)| canary.name == planned.name))
     }
 
-    /// Returns how much longer the nodes in `due` must wait for their pool's canaries to soak.
-    /// These nodes are next to be upgraded. Returns `None` if they need not wait.
+    /// Returns the remaining soak time of a pool's canaries. `due` lists the pool's next nodes to
+    /// upgrade. Returns `None` if these nodes need not wait.
     fn soaking(&self, due: &[&PlannedNode], now_ms: u64) -> Option<Wait> {
         let (pool, Canary { soak_seconds, .. }, ended_at_ms) = self.looked_at(due.first()?)?;
         let left_ms = left_ms(ended_at_ms, soak_seconds, now_ms)?;
         Some(Wait::Soaking { pool: pool.name.clone(), left_ms })
     }
 
-    /// Returns the pool of the node `first`, the pool's canary settings, and the time when its
-    /// latest canary finished upgrading. Returns `None` if the node is a canary, or if no canary in
-    /// the pool has been upgraded.
+    /// Returns three values: the node's pool, the pool's canary settings, and the time at which the
+    /// pool's latest canary upgrade ended. Returns `None` if the node is itself a canary, or if the
+    /// pool has no upgraded canary.
     fn looked_at(&self, first: &PlannedNode) -> Option<(&PlannedPool, Canary, u64)> {
         let pool = self.pool(first)?;
         let canary = pool.canary?;

@@ -27,7 +27,7 @@ named! {
         Paused = "paused",
         /// The next maintenance window is not open yet.
         Window = "window",
-        /// A soak time is not over yet.
+        /// The rollout waits until the soak time of the canaries or of the new nodes has passed.
         Soak = "soak",
         /// Prometheus reports firing alerts, or does not answer.
         Alerts = "alerts",

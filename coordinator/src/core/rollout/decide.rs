@@ -16,7 +16,7 @@ pub enum Decision {
         /// The node's name.
         node: NodeName,
     },
-    /// The node gets a new lease. The keeper stores the lease and then sends it.
+    /// The node gets a new lease. The coordinator stores the lease and then sends it to the agent.
     Grant {
         /// The node that gets the lease.
         node: NodeName,

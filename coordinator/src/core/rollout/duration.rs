@@ -94,8 +94,8 @@ pub fn durations<'a>(path: &Path, earlier: impl IntoIterator<Item = &'a Rollout>
     Durations { roles: known, total_ms }
 }
 
-/// Returns how long the new nodes are observed after this plan (the soak time), in milliseconds.
-/// This time applies only if the plan moves all pods to new nodes. Otherwise returns 0.
+/// Returns the soak time of this plan in milliseconds: how long the new nodes are observed
+/// afterwards. Returns 0 unless the plan moves all pods to new nodes.
 fn new_nodes_ms(plan: &Plan) -> u64 {
     let soak_seconds = plan.policy.workers.soak_seconds.unwrap_or(SOAK_SECONDS);
     if moves_pods_first(plan) { u64::from(soak_seconds).saturating_mul(1000) } else { 0 }
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn estimated_duration_of_a_path_is_based_on_the_median_duration_of_earlier_leases() {
+    fn duration_estimate_uses_the_median_of_earlier_leases() {
         let raised = |node: &str, lease_ms| ended(&path(&[node], pool("w", 1)).first, &[lease_ms]);
         let mut all = [9000, 60_000, 70_000].map(|lease_ms| raised("w1@w", lease_ms)).to_vec();
         let one_by_one = path(&["cp1", "w1@w", "w2@w"], pool("w", 1));

@@ -196,7 +196,7 @@ impl fmt::Display for Hold {
 }
 
 /// Checks that the maintenance windows are long enough to upgrade a node. Returns one refusal for
-/// each node role in `path` if its upgrade is expected to outlast the longest window.
+/// each node role in `path` that is expected to need more time than the longest window offers.
 pub fn refusals(path: &Path, conduct: &Conduct, now: Timestamp, expected: &Expected) -> Vec<Refusal> {
     if conduct.windows.is_empty() {
         return Vec::new();

@@ -93,7 +93,7 @@ pub struct Progress {
     /// The hooks that will not be called again, because they have succeeded or the coordinator has
     /// stopped retrying them.
     pub settled: Vec<Target>,
-    /// The attempts to call the hook that the rollout is waiting for. `None` if there were none.
+    /// The attempts so far to call the pending hook. `None` if there were no attempts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last: Option<Run>,
 }
@@ -113,7 +113,7 @@ pub struct Run {
     /// call has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
-    /// The number of the hook's failed calls.
+    /// How many calls of the hook have failed.
     #[serde(default, skip_serializing_if = "is_none")]
     pub failures: u32,
 }
@@ -202,7 +202,8 @@ impl Moment {
     }
 }
 
-/// The moment's key in the store: `before-plan`, `after-pool:gpu`, `before-node:w1`.
+/// The key that identifies this point of the rollout in the store, such as `before-plan`,
+/// `after-pool:gpu` or `before-node:w1`.
 impl From<Moment> for String {
     fn from(moment: Moment) -> Self {
         let about = moment.node().map(NodeName::as_str).or(moment.pool());
@@ -323,8 +324,8 @@ impl Rollout {
         }
     }
 
-    /// The result of the rollout, which the `after-plan` hooks get. `None` while there is no result
-    /// yet.
+    /// The rollout's result, which is passed to the `after-plan` hooks. `None` if there is no
+    /// result yet.
     pub fn outcome(&self) -> Option<&'static str> {
         match self.phase() {
             _ if self.is_raised() => Some("raised"),
@@ -410,9 +411,9 @@ impl Rollout {
         }
     }
 
-    /// Marks a newly added hook as done for each [`Moment`] that the rollout has already passed.
-    /// The new hook is then called only at later moments. `before` is the rollout as it was before
-    /// the operator changed the hooks.
+    /// An operator may add a hook during a rollout. This method marks such a hook as done for each
+    /// [`Moment`] that has already passed, so the hook runs only at later moments. `before` is the
+    /// rollout without the operator's change.
     pub(super) fn settle_what_was_passed(&mut self, before: &Self) {
         let begun = before.nodes().filter(|(_, state)| state.is_begun());
         let mut passed: Vec<Moment> = begun.flat_map(|(planned, _)| begun_moments(planned)).collect();

@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn file_with_an_unknown_initial_state_is_not_reported_as_edited() {
+    fn file_is_not_reported_as_edited_if_its_initial_state_is_unknown() {
         let mut report = cluster_at(30);
         let rollout = ready(upgrade(31)).knowing_files(&report, None);
         edited(&mut report, "cp3", MANIFEST, "a", &["--v=4"]);

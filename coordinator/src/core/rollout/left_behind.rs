@@ -183,7 +183,8 @@ impl Rollout {
         format!("`{reset}` on {name}; {member}then run `kubectl delete node {name}`")
     }
 
-    /// The commands that remove the etcd member of this node. The member has the node's name.
+    /// The commands that remove the etcd member of the node `name`. The etcd member has the same
+    /// name as the node.
     fn remove_member(&self, name: &NodeName, certificates: &str) -> String {
         let another = |planned: &&PlannedNode| planned.role.is_control_plane() && planned.name != *name;
         let on = self.ender().or_else(|| self.plan.nodes.iter().find(another));

@@ -60,8 +60,10 @@ impl Rollout {
         parts().any(|part| part == (Part::Join, true)) && parts().any(|part| part == (Part::End, false))
     }
 
-    /// Whether this node is waiting for a retry. Always false unless the plan moves the node's pods
-    /// to new machines. Also false once the node has started an irreversible step.
+    /// Returns true if all of these conditions hold:
+    /// - The node is waiting for a retry.
+    /// - The plan moves the node's pods to new machines.
+    /// - The node has not started an irreversible step.
     pub fn goes_on_again(&self, node: &NodeName) -> bool {
         let Some((planned, state @ NodeState::ToRetry { .. })) = self.node(node) else { return false };
         matches!(planned.part(), Part::Empty | Part::Leave) && final_step(planned, state).is_none()

@@ -27,7 +27,7 @@ const SEAL: usize = 16;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PathProgress {
-    /// The number of the stop that the plan leads to, counted from 1.
+    /// The number of this plan's stop in the upgrade path. The first stop is 1.
     pub stop: u32,
     /// The stops that follow, the next one first.
     pub onward: Vec<Stop>,
@@ -40,7 +40,7 @@ pub struct PathProgress {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Stop {
-    /// The ID of the plan that leads to the stop.
+    /// The ID of this stop's plan.
     pub id: PlanId,
     /// The plan's hash.
     pub hash: String,

@@ -1,8 +1,9 @@
 //! Finds a rollout's point of no return: the step at which a rollback of the cluster becomes
 //! impossible.
 //!
-//! kubeadm cannot undo a finished minor upgrade, and etcd's data is never downgraded. A failed node
-//! can be rolled back while the old API server version can still read the stored objects.
+//! kubeadm cannot undo a finished upgrade to a new minor version, and etcd's data is never
+//! downgraded. A failed node can be rolled back as long as the old version of the API server can
+//! read the stored objects.
 
 use liftlock_proto::name::NodeName;
 use liftlock_proto::plan::{Plan, PlannedNode, Role};

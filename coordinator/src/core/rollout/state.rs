@@ -38,8 +38,8 @@ pub struct Rollout {
     /// The rollout's position in its path: the current stop and the later stops.
     #[serde(rename = "leg", default)]
     pub path: PathProgress,
-    /// The pool that caused a planned pause: the plan pauses the rollout after this pool, until an
-    /// operator resumes it. `None` if there is no such pause.
+    /// The pool after which the rollout has paused as planned. The pause lasts until an operator
+    /// resumes the rollout. `None` if there is no such pause.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused_after: Option<String>,
     /// The windows, alerts and hooks that decide when the upgrade of a node may start.
@@ -153,7 +153,7 @@ pub enum NodeState {
         /// last step in the node's plan is assumed.
         progress: Progress,
     },
-    /// The node waits for the lease under which it is rolled back.
+    /// The node waits for a lease to roll back its changes.
     ToRollBack {
         /// The node's last lease.
         lease: Lease,
@@ -187,7 +187,7 @@ pub struct Lease {
     pub granted_at_ms: u64,
 }
 
-/// The step that a node reported last.
+/// The most recent step that a node has reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Progress {

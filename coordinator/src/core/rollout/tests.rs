@@ -116,7 +116,7 @@ fn repeated_report_that_a_lease_has_ended_changes_nothing() {
 }
 
 #[test]
-fn paused_rollout_stops_after_the_current_node() {
+fn paused_rollout_finishes_the_current_node_and_then_waits() {
     let paused = after(&ready(2), &[granted("n0", 1), Event::Paused, ended("n0", 1, None)]);
     assert_eq!(paused.phase(), Phase::Paused);
     assert!(orders(&paused).is_empty());
@@ -210,7 +210,7 @@ fn rollout_halts_after_one_node_is_rolled_back_automatically() {
 }
 
 #[test]
-fn failure_rolls_back_the_whole_cluster_if_the_policy_says_so() {
+fn whole_cluster_is_rolled_back_after_a_node_fails_if_the_policy_requires_it() {
     let failed = failed_under(OnFailure::RollBackCluster, "drain");
     let events = [granted_back("n1", 3), ended("n1", 3, None), granted_back("n0", 4), ended("n0", 4, None)];
     let back = after(&failed, &events);
@@ -553,7 +553,7 @@ proptest! {
 }
 
 #[test]
-fn stored_message_about_many_failed_nodes_is_shortened() {
+fn long_list_of_node_failures_is_shortened() {
     let failures = |count: usize| vec![format!("w1: {}", "é".repeat(1996)); count];
     assert_eq!(in_short(&failures(1)), failures(1)[0]);
     let many = in_short(&failures(40));

@@ -210,9 +210,10 @@ impl Rollout {
     }
 
     /// Skips a worker that could not be drained: ends its lease and marks the worker for a
-    /// rollback. Workers can be skipped because no other node depends on them. If the node is a
-    /// control plane, or if the rollout was aborted, the node is not skipped and its lease counts
-    /// as failed.
+    /// rollback. Skipping a worker is safe, because no other node depends on it.
+    ///
+    /// A control plane is never skipped, and neither is a node in an aborted rollout. The lease of
+    /// such a node counts as failed.
     fn quarantine(
         &mut self,
         node: &NodeName,

@@ -51,7 +51,7 @@ mod tests {
     use crate::core::fixtures::{after, ended_at, granted, order, pool, pooled};
 
     #[test]
-    fn remaining_plan_leaves_out_upgraded_nodes() {
+    fn plan_for_the_remaining_work_omits_upgraded_nodes() {
         let canary = Some(Canary { nodes: 1, soak_seconds: 5 });
         let start = pooled(&["w1@w", "w2@w", "w3@w"], vec![PlannedPool { canary, ..pool("w", 1) }], 0);
         assert_eq!(start.not_started().first.pools[0].canary, canary);

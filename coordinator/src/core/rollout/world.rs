@@ -8,7 +8,7 @@ use super::{Event, Lease, Rollout};
 use crate::core::cluster::edits::RewrittenFiles;
 use crate::core::fixtures::{blocked, ended_at};
 
-/// A random event for a rollout. A variant identifies a node by the node's position in the plan.
+/// A random event in a rollout. Nodes are identified by their position in the plan.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Happens {
     /// The node at this position in the plan ends its preparation. The flag is true if the

@@ -63,8 +63,8 @@ fn revoking_the_certificate_of_a_lost_node_ends_its_lease() {
 }
 
 // Invariant: LEASE-5
-/// The confirmation is the option `--fenced`. With it, the operator states that the lease holder's
-/// machine is switched off or isolated.
+/// The operator confirms with `--fenced`. This option states that the lease holder's machine is
+/// switched off or isolated.
 #[test]
 fn revoking_the_certificate_of_a_lease_holder_requires_confirmation() {
     let (coordinator, mut agents) = running();

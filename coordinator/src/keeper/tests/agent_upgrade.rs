@@ -41,8 +41,8 @@ fn failed_agent_upgrade_does_not_prevent_the_kubernetes_upgrade_of_the_node() {
     assert_eq!(agents[0].grants().len(), 1);
 }
 
-/// Records in the keeper that the operator `alice` has started to upgrade the agent of `node` to
-/// version 0.2.0-1.
+/// Records that the operator `alice` has started an agent upgrade on `node`. The new version is
+/// 0.2.0-1.
 fn start_upgrade(coordinator: &Coordinator, node: &str) -> Result<()> {
     coordinator.keeper.start_agent_upgrade(&node.parse().unwrap(), "0.2.0-1", "alice")
 }

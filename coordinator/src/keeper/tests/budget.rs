@@ -44,7 +44,7 @@ pub(super) fn two_at_a_time() -> Workers {
 
 // Invariant: WORKER-1
 #[test]
-fn max_unavailable_counts_workers_that_are_already_unavailable() {
+fn already_unavailable_workers_count_towards_the_max_unavailable_limit() {
     let coordinator = Coordinator::new().with(Keeper::asking_between_nodes);
     let mut agents = workers_are_due(&coordinator, two_at_a_time());
     report(&agents, &coordinator, |_| {});
@@ -79,7 +79,7 @@ fn duplicate_step_report_is_stored_once_during_parallel_upgrades() {
 }
 
 #[test]
-fn restarted_coordinator_resends_only_the_existing_leases() {
+fn restarted_coordinator_resends_existing_leases_and_grants_no_new_ones() {
     let coordinator = Coordinator::new();
     let mut agents = workers_are_due(&coordinator, two_at_a_time());
     let before = [agents[3].grants(), agents[4].grants()];
@@ -94,7 +94,7 @@ fn restarted_coordinator_resends_only_the_existing_leases() {
 }
 
 #[test]
-fn coordinator_finds_its_own_node_by_machine_id_or_by_configured_name() {
+fn coordinator_identifies_the_node_it_runs_on_by_machine_id_or_by_configured_name() {
     let marked = Some(Whereabouts::Marked("0123".to_owned()));
     let named = Some(Whereabouts::Node("cp2".parse().unwrap()));
     for (on, first) in [(marked, "cp2"), (named, "cp1"), (None, "cp1")] {

@@ -1,5 +1,5 @@
-//! Tests of the catalogue of approved versions. The keeper reads the catalogue when it makes a
-//! plan, when it applies a plan, and before each stop.
+//! Tests of the catalogue of approved versions. The coordinator reads the catalogue when it makes
+//! or applies a plan, and before each stop of an upgrade path.
 
 use std::path::PathBuf;
 
@@ -40,7 +40,7 @@ impl Coordinator {
 
 // Invariant: PATH-6
 #[test]
-fn catalogue_must_be_a_small_file_that_other_users_cannot_write() {
+fn catalogue_file_is_refused_if_it_is_too_large_or_world_writable() {
     let coordinator = Coordinator::new();
     let _agents = coordinator.connect_all();
     let coordinator = coordinator.keeping_a_catalogue(BOTH);

@@ -49,7 +49,7 @@ fn node_upgrades_start_only_while_a_maintenance_window_is_open() {
 
 // Invariant: HOLD-4
 #[test]
-fn lease_continues_after_the_window_has_closed() {
+fn lease_stays_active_after_the_maintenance_window_closes() {
     let (coordinator, mut agents) = in_windows("2026-11-28T21:00:00Z");
     assert_eq!(agents[0].grants().len(), 1);
     coordinator.look_at("2026-11-29T03:30:00Z");
@@ -62,7 +62,7 @@ fn lease_continues_after_the_window_has_closed() {
 
 // Invariant: HOLD-4
 #[test]
-fn next_node_waits_if_the_window_closes_too_soon() {
+fn next_node_waits_if_its_upgrade_would_outlast_the_maintenance_window() {
     let (coordinator, mut agents) = in_windows("2026-11-28T21:00:00Z");
     assert_eq!(agents[0].grants().len(), 1);
     // Advance to a time at which the window closes in less than 40 min. The keeper has no earlier

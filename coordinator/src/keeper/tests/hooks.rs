@@ -105,7 +105,7 @@ fn coordinator_records_the_start_of_a_hook_before_it_calls_the_hook() {
     assert_eq!(progress.last.as_ref().map(|run| (run.number, run.failure.clone())), Some((1, None)));
 }
 
-/// The hook for the next node is not called during the pause.
+/// While the rollout is paused, the next node's hook is not called.
 #[test]
 fn paused_rollout_still_calls_the_after_node_hook_when_a_node_finishes() {
     let (coordinator, agents) = ready(before_and_after());

@@ -51,7 +51,7 @@ fn operator_can_allow_an_upgrade_to_overwrite_a_changed_setting() {
 // Invariant: HOLD-7
 /// The node keeps waiting even after a restart of the coordinator.
 #[test]
-fn node_waits_as_long_as_an_upgrade_would_overwrite_a_recent_manual_edit() {
+fn node_is_not_upgraded_while_kubeadm_would_overwrite_a_recent_manual_edit() {
     let (coordinator, mut agents) = reporting();
     report_file(&coordinator, &agents, &["maxPods=250"]);
     assert_eq!(agents[0].grants(), []);
@@ -180,8 +180,8 @@ fn coordinator_asks_a_worker_for_new_facts_until_its_unreadable_file_is_repaired
 }
 
 // Invariant: HOLD-7
-/// The message that grants a lease describes the files that kubeadm overwrites on the node. This
-/// description must be the same after the coordinator's restart.
+/// When the coordinator grants a lease, its message describes the files that kubeadm overwrites. A
+/// restarted coordinator must send the same description.
 #[test]
 fn lease_is_resent_unchanged_after_a_coordinator_restart() {
     let (coordinator, mut agents) = reporting();

@@ -47,7 +47,7 @@ fn running_with_marks() -> (Coordinator, Vec<Agent>) {
 
 // Invariant: DRAIN-5
 #[test]
-fn next_lease_waits_until_the_not_yet_upgraded_nodes_are_tainted() {
+fn nodes_awaiting_their_upgrade_are_tainted_before_the_next_lease_is_granted() {
     let (coordinator, mut agents) = running_with_marks();
     agents[0].ends(&coordinator, 1, "");
     assert!(agents[1].grants().is_empty(), "the taint is not updated yet");

@@ -211,7 +211,7 @@ fn upgrade_continues_to_the_next_version_only_after_every_node_has_sent_new_fact
 }
 
 #[test]
-fn temporary_problem_does_not_halt_a_path() {
+fn temporary_problem_does_not_halt_a_multi_stop_upgrade() {
     let mut journey = Journey::waiting();
     journey.unready = Some("w1");
     journey.all_speak();

@@ -58,15 +58,14 @@ pub(super) enum ApiError {
         /// How long the coordinator must wait before its next request, according to the API server.
         retry_after: Option<Duration>,
     },
-    /// There was no answer, or an incomplete one.
+    /// The API server's answer is missing or incomplete.
     #[error("no valid answer from the API server {server}: {why}")]
     Unreachable { server: String, why: String },
 }
 
 impl ApiError {
-    /// Returns whether the error may be temporary, so that a later request can succeed without
-    /// anybody's help. For example, an API server that is being upgraded may not answer or may not
-    /// be ready.
+    /// Returns whether the error may go away by itself. For example, an API server may be
+    /// unreachable or not ready during its upgrade.
     pub(super) fn may_pass(&self) -> bool {
         match self {
             Self::Kubeconfig(_) | Self::Key { .. } => false,

@@ -31,8 +31,7 @@ const SAME: [&str; 11] = [
     "type",
 ];
 
-/// The values of the keyword `format` that occur in Liftlock's schemas and that API servers
-/// support.
+/// The `format` values that Liftlock's schemas use and that API servers support.
 const FORMATS: [&str; 3] = ["date-time", "int32", "int64"];
 
 /// The keyword that tells an API server to keep unknown fields:

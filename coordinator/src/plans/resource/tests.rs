@@ -266,9 +266,10 @@ fn upgradeplan_status_shows_the_progress_and_whether_an_operator_must_act() {
     assert_eq!(conditions(&back)[2..4], ["Succeeded False RolledBack", "Degraded True RolledBack"]);
 }
 
-/// Returns sample `UpgradePlan` objects. For each status that a coordinator can write, there are
-/// two objects: one with that status, and a copy whose spec was edited afterwards. One more sample
-/// is a new object that no coordinator has seen.
+/// Returns these sample `UpgradePlan` objects:
+/// - one object for each status that a coordinator can write;
+/// - a copy of each such object, with a spec that was edited afterwards;
+/// - one new object that no coordinator has seen.
 fn told() -> BTreeMap<String, Value> {
     let refused = Acceptance::Refused { rule: "downgrade".to_owned(), why: "downgrade: no".to_owned() };
     let waiting = Acceptance::Waiting("until another rollout has ended".to_owned());
@@ -361,7 +362,7 @@ async fn upgradeplan_object_that_is_being_deleted_starts_no_upgrade() {
 /// Some changes of the spec apply only after the active rollout has ended. Until then, the object's
 /// status must not report success.
 #[test]
-fn changed_upgradeplan_is_shown_as_waiting_while_the_previous_rollout_runs() {
+fn edited_upgradeplan_object_is_shown_as_waiting_while_a_rollout_is_active() {
     let waiting = Acceptance::Waiting("the rollout of plan p-0123456789ab has not ended yet".to_owned());
     let status = status(&waiting, Some(&rollout(v1::RolloutPhase::Running, "")), &Before::default(), NOW_MS);
     assert_eq!(
@@ -381,9 +382,8 @@ fn unchanged_status_is_not_written_again() {
     };
     let first = of(v1::RolloutPhase::Preparing, &Before::default(), NOW_MS);
     let written = object(&json!({"toVersion": "v1.20.2"})).with_status(&first).unwrap();
-    // When the coordinator updates the object, it sends back the metadata that it read when it
-    // listed the objects. This lets the API server report a conflict if another program has changed
-    // the object in the meantime.
+    // The coordinator's update contains the same metadata that it read earlier. This lets the API
+    // server report a conflict if another program has changed the object in the meantime.
     assert_eq!(written["metadata"], listed(&json!({}))["metadata"]);
     let known = Object::read(written.clone()).unwrap();
     assert_eq!(known.with_status(&of(v1::RolloutPhase::Preparing, &known.before, NOW_MS + 60_000)), None);

@@ -1,5 +1,5 @@
-//! Uses invented rollout histories to test the leases's rules about leases. Each rule must reject a
-//! history that violates it, and must accept a similar history without the violation.
+//! Tests the lease invariants with invented rollout histories. Each invariant must reject a history
+//! that violates it, and must accept a similar history without the violation.
 
 use liftlock::core::cluster::edits::RewrittenFiles;
 use liftlock::core::rollout::{Lease, Progress, Timings};
@@ -110,7 +110,7 @@ fn only_workers_in_the_same_pool_and_zone_may_hold_leases_together() {
 /// No other node may have a lease during the upgrade of a control plane or a canary, or during the
 /// rollback of a node.
 #[test]
-fn control_plane_upgrade_must_not_overlap_with_another_lease() {
+fn no_other_node_may_hold_a_lease_while_a_control_plane_is_upgraded() {
     let mut forged = Forged::under(bounds());
     assert_eq!(forged.then(1, going_back(2)), []);
     assert_eq!(forged.would(2, leased(3)), [Invariant::OneLease]);

@@ -34,8 +34,8 @@ pub(super) fn rpm(call: &Call) -> Result<()> {
             err("rpm: RPM should not be used directly install RPM packages, use Alien instead!");
             dpkg::unpack_into(file, Utf8Path::new(folder))
         }
-        // The stand-in's `--erase` removes a package only from rpm's database. If two versions of
-        // the package are installed, the files of both stay.
+        // The stand-in's `--erase` removes the package from rpm's database, but deletes no files.
+        // If two versions of the package are installed, the files of both stay.
         packages if call.has(&["--erase"]) => {
             let is_kept = |(name, version): &(String, String)| {
                 !packages.iter().any(|package| *package == format!("{name}-{version}"))

@@ -41,7 +41,7 @@ fn show(call: &Call, unit: &str, state: &UnitState) {
             out(format_args!("{name}={value}"));
         }
     };
-    // systemd prints the properties in its own order, not in that of the request.
+    // systemd prints the properties in its own order, not in the requested order.
     line("MainPID", &state.main_pid);
     line("Result", &state.result);
     line("ExecMainStartTimestampMonotonic", &state.started_us);

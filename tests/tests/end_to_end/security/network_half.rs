@@ -42,7 +42,7 @@ async fn only_the_network_half_connects_to_the_coordinator_or_serves_metrics() {
 }
 
 #[tokio::test]
-async fn network_half_replaces_only_a_socket_that_nobody_listens_on() {
+async fn network_half_replaces_a_stale_socket_but_not_a_live_socket_or_a_regular_file() {
     let (binaries, folder) = (Binaries::find().unwrap(), scratch::folder().unwrap());
     let folder = Utf8Path::from_path(folder.path()).unwrap();
     let (socket, notes) = (folder.join("socket"), folder.join("notes"));

@@ -21,7 +21,7 @@ fn has(file: &camino::Utf8Path, words: &str) -> bool {
 
 // Invariant: BACKUP-7
 #[tokio::test]
-async fn encrypted_backup_of_the_coordinator_opens_only_with_its_key() {
+async fn encrypted_coordinator_backup_cannot_be_read_without_its_key() {
     let mut fleet = small_fleet().await;
     let [file, key_file] = ["saved", "key"].map(|name| fleet.folder().join(name));
     let (key, state) = (SecretKey::generate(), format!("--state-dir={}", fleet.coordinator_state()));

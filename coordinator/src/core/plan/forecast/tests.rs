@@ -374,7 +374,7 @@ fn forecast_does_not_repeat_a_problem_at_later_stops_of_a_path() {
 }
 
 #[test]
-fn node_that_was_cordoned_before_its_drain_stays_cordoned() {
+fn forecast_assumes_that_an_already_cordoned_node_stays_cordoned() {
     let mut workloads = on_two_workers(Vec::new(), vec![shop(&["w2"])]);
     workloads.nodes.insert(node("w1"), Room { schedulable: false, ..ENDLESS });
     let found = findings(&workloads);

@@ -108,7 +108,8 @@ mod tests {
         applying.collect()
     }
 
-    /// Add-ons for the exact version take precedence over add-ons for its minor version.
+    /// If there are add-ons for both v1.31.2 and v1.31, those for the exact version take
+    /// precedence.
     #[test]
     fn last_control_plane_applies_the_addons_of_the_target_version() {
         let on_all = |name, digit| ["cp1", "cp2", "cp3"].map(|node| (node, name, digit)).to_vec();

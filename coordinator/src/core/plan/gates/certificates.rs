@@ -1,5 +1,5 @@
-//! Gates that check certificates. They find certificates that have expired. They also find
-//! certificates that expire soon, unless the upgrade will renew them.
+//! Gates that check for expired certificates. They also check for certificates that expire soon and
+//! that the upgrade will not renew.
 
 use liftlock_proto::name::NodeName;
 
@@ -41,8 +41,8 @@ pub(super) static EXPIRING: Gate = Gate {
 impl super::Situation<'_> {
     /// Returns a finding for each problem that agents reported for the gate `rule`. An operator
     /// must fix these problems before any upgrade. If an agent could not run its checks, its node
-    /// gets a finding that the result is unknown. `what` says what is unknown, such as "whether
-    /// certificates have expired".
+    /// gets an "unknown" finding. `what` describes the check, such as "whether certificates have
+    /// expired".
     pub(super) fn obstacles(&self, rule: &str, what: &str) -> Vec<Finding> {
         let agents = self.nodes().filter_map(|node| Some((node.name, node.agent()?)));
         let found = agents.flat_map(|(name, agent)| match &agent.obstacles {

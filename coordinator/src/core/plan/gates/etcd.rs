@@ -106,10 +106,11 @@ pub(in crate::core::plan) fn etcd_alarm(etcd: &Etcd) -> Option<String> {
     ))
 }
 
-/// Refuses an upgrade if etcd's versions prevent it. The members must run no more than two
-/// different versions, and these versions must be no more than one minor apart. Every member must
-/// be new enough for an upgrade to the etcd of the target Kubernetes version. If the operator has
-/// pinned an etcd version, the kubeadm of the target version must be able to start that etcd.
+/// Refuses an upgrade unless etcd's versions meet these conditions:
+///
+/// - The members run at most two different versions, at most one minor apart.
+/// - Every member is new enough to upgrade to the etcd of the target Kubernetes version.
+/// - If the operator has pinned an etcd version, the new kubeadm can start that version.
 pub(super) static VERSION: Gate = Gate {
     name: "etcd-version",
     about: "every etcd member can be upgraded to the etcd of the target Kubernetes version",

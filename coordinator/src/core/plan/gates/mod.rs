@@ -109,8 +109,8 @@ enum Look {
     /// The gate checks each node separately. Like a `Cluster` gate, it needs a report from a
     /// control plane.
     Nodes(fn(&Situation<'_>, &Candidate<'_>) -> Option<Finding>),
-    /// The gate checks the plan's policy as well as the reports about the machines and the cluster.
-    /// Like `Cluster`, it needs a control plane's report.
+    /// The gate checks the plan's policy and the reports about the machines and the cluster. Like a
+    /// `Cluster` gate, it needs a report from a control plane.
     Plan(fn(&Situation<'_>, &Policy) -> Vec<Finding>),
     /// The gate checks nothing itself. Other code checks its condition.
     Elsewhere,
@@ -181,8 +181,8 @@ impl Candidate<'_> {
     }
 }
 
-/// Maps each error to the first gate whose refusal reported it. If the same error affects later
-/// gates, they refer to that first gate instead of repeating the error.
+/// Maps each error to the first gate that reported it in a refusal. Later gates with the same error
+/// refer to that gate instead of repeating the error.
 pub type Causes = BTreeMap<String, &'static str>;
 
 /// The possible results of a gate, the best first.

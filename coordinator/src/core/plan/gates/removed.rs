@@ -64,9 +64,9 @@ pub(super) static KUBELET_FLAG: Gate = Gate {
             let gone = kubelet.flags.iter().filter_map(|flag| {
                 let (minor, removal) =
                     minors().removal(installed, target, Removed::KubeletFlag, &flag.name)?;
-                // kubeadm deletes an obsolete flag from kubeadm-flags.env only if the target minor
-                // version is the first one without this flag. Later minor versions of kubeadm do
-                // not know the flag, and leave it in the file.
+                // kubeadm deletes an obsolete flag from kubeadm-flags.env only during the upgrade
+                // to the minor version that removes the flag. Later versions of kubeadm do not know
+                // the flag, so they leave it in the file.
                 let cleaned = removal.cleaned_by_kubeadm && minor == target;
                 let stays = !(cleaned && flag.file == KUBEADM_FLAGS);
                 stays.then(|| format!("{} in {} (removed in 1.{minor})", flag.name, flag.file))

@@ -377,8 +377,7 @@ fn upgrade_of_the_only_control_plane_causes_an_api_outage_even_with_external_etc
     assert_eq!(refusals(2), [""; 0], "the other API server answers");
 }
 
-/// An old kubeadm waits until a `CoreDNS` pod is ready. With such a kubeadm, the upgrade cannot
-/// succeed while no `CoreDNS` pod is ready.
+/// Old versions of kubeadm wait for a ready `CoreDNS` pod. Without such a pod, their upgrade fails.
 #[test]
 fn operator_can_accept_the_coredns_gate_unless_kubeadm_waits_for_coredns() {
     let down = |minor| {
@@ -394,8 +393,8 @@ fn operator_can_accept_the_coredns_gate_unless_kubeadm_waits_for_coredns() {
         &["0 of 2 CoreDNS pods", "wait until a CoreDNS pod is ready"],
         false,
     );
-    // The operator accepts the gate. Unready CoreDNS pods then no longer block the cluster `new`.
-    // They still block the cluster `old`, because its kubeadm waits for CoreDNS.
+    // Once the operator accepts the gate, unready CoreDNS pods no longer block the `new` cluster.
+    // They still block the `old` cluster, because the old kubeadm waits for CoreDNS.
     let accepted = accepting(&["coredns-unready"]);
     assert_eq!(closed(&new, Role::ControlPlane, &accepted), None);
     assert_eq!(closed(&new, Role::ControlPlane, &Policy::default()), Some("coredns-unready"));

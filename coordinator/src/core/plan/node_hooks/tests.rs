@@ -23,7 +23,7 @@ fn with(hooks: &[(&str, Option<&str>)]) -> ClusterReport {
 
 /// The `beforeNode` hooks run right after the backup. The `afterNode` hooks are the last step.
 #[test]
-fn before_node_hooks_follow_the_backup_and_after_node_hooks_come_last() {
+fn node_hooks_run_right_after_the_backup_and_at_the_end_of_the_node_upgrade() {
     let plan =
         make_plan(&with(&[("out", None), ("mute", None), ("in", None)]), version(20), &policy()).unwrap();
     for node in &plan.nodes {

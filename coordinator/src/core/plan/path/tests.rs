@@ -258,7 +258,7 @@ fn workers_skip_as_many_minor_versions_as_the_version_skew_policy_allows() {
 }
 
 #[test]
-fn worker_that_skips_a_stop_does_not_need_the_packages_of_the_skipped_version() {
+fn worker_needs_no_packages_for_a_version_that_it_skips() {
     let mut report = report(3, 2, minor(29, 7));
     report.agent_mut("w1").offered.retain(|version| version.minor != 30);
     assert!(make_path(&report, minor(31, 2), &Policy::default(), &OPEN).is_err());
@@ -339,8 +339,8 @@ proptest! {
         }
     }
 
-    /// The keeper plans each stop again, one at a time. Each new plan must equal the plan that was
-    /// made for this stop when the whole path was planned.
+    /// The keeper plans each stop again, separately. The result must equal that stop's plan in the
+    /// original path.
     #[test]
     fn each_stop_gets_the_same_plan_whether_planned_alone_or_with_the_whole_path(from in 24_u16..31, distance in 1_u16..6, skips in any::<bool>()) {
         let mut now = report(3, 3, minor(from, 2));

@@ -311,8 +311,8 @@ pub fn closed_before(
     if closed.is_some() {
         return closed;
     }
-    // Wait while the agent of a leaving machine is connected. That machine still runs, even if an
-    // operator has confirmed that it is off. Skip the nodes that get a lease in this plan, because
+    // Wait if a leaving machine still has a connected agent. Such a machine is still running, even
+    // if an operator has confirmed that it is off. Ignore machines that get a lease in this plan:
     // their own steps check that they have left.
     let back = |old: &&NodeName| {
         plan.nodes.iter().all(|node| node.name != **old)

@@ -48,9 +48,9 @@ pub(in crate::core::plan) fn workers(report: &ClusterReport) -> BTreeSet<NodeNam
     workers.map(|(name, _)| name.clone()).collect()
 }
 
-/// Returns the plans that replace the workers with other machines, in order. The list is empty if
-/// every worker runs the target version. `report` describes the cluster after the upgrade of its
-/// control planes.
+/// Returns the plans for replacing the workers with other machines. The plans are in the order in
+/// which they run. The list is empty if every worker runs the target version. `report` describes
+/// the cluster after the upgrade of its control planes.
 ///
 /// # Errors
 ///
@@ -107,9 +107,9 @@ fn to_replace(report: &ClusterReport, version: KubernetesVersion, workers: &Work
     old.into_iter().map(|node| node.name.clone()).collect()
 }
 
-/// The machines that replace the workers in `old`, in order. The policy can name these machines. If
-/// it names none, the function takes the available machines in the order of their names, at most
-/// one for each worker.
+/// Returns the machines that replace the workers in `old`, in order. If `workers.with` names
+/// machines, uses those. Otherwise takes the available machines, sorted by name, at most one per
+/// worker.
 fn machines(
     report: &ClusterReport,
     old: &[NodeName],

@@ -21,7 +21,7 @@ const ANSWER: &str = r#"{"status":"success","data":{"alerts":[
    "value":"1e+00"}]}}"#;
 
 #[test]
-fn only_firing_alerts_are_read_from_the_answer_of_prometheus() {
+fn alerts_from_prometheus_are_ignored_unless_they_are_firing() {
     let found = firing(ANSWER.as_bytes()).unwrap();
     let names: Vec<String> = found.iter().map(ToString::to_string).collect();
     assert_eq!(names, ["Watchdog (severity none)", "KubeNodeNotReady (severity warning, node w1)"]);

@@ -229,7 +229,7 @@ fn node_whose_drain_was_blocked_is_rolled_back_even_if_the_rollout_is_paused() {
 
 // Invariant: CRASH-8
 #[test]
-fn node_found_holding_an_unrecorded_lease_is_upgraded_before_nodes_in_other_zones() {
+fn node_with_an_unrecorded_lease_is_upgraded_before_nodes_in_other_zones() {
     let start = pooled(&["w1@w/a", "w2@w/b"], vec![pool("w", 1)], 0);
     let found = after(&start, &[Event::LeaseFound { node: name("w2"), lease: lease(1) }]);
     assert_eq!(due(&found), ["w2"]);

@@ -41,9 +41,8 @@ fn operator_can_retry_a_skipped_worker() {
 }
 
 // Invariant: DRAIN-2
-/// A blocked drain does not make the rollout skip the node in these two cases:
-/// - The node is a control plane. The rollout halts instead.
-/// - The node is a worker, and the rollout has already been aborted.
+/// If the drain of a control plane is blocked, the rollout halts. In an aborted rollout, even a
+/// worker with a blocked drain is not skipped.
 #[test]
 fn control_plane_with_a_blocked_drain_is_not_skipped() {
     let held = after(&ready(2), &[granted("n0", 1)]);
@@ -57,7 +56,7 @@ fn control_plane_with_a_blocked_drain_is_not_skipped() {
 }
 
 #[test]
-fn failed_rollback_after_a_blocked_drain_halts_the_rollout() {
+fn rollout_halts_if_a_worker_with_a_blocked_drain_fails_to_roll_back() {
     let rollout = after(&first_worker_blocked(), &[granted_back("n1", 3), ended("n1", 3, Some("no disk"))]);
     assert_eq!(rollout.phase(), Phase::Halted { reason: "n1: no disk".to_owned() });
     let rollout = after(&rollout, &[retry("n1"), granted_back("n1", 4), ended("n1", 4, None)]);

@@ -47,7 +47,7 @@ async fn status_update_is_retried_after_a_conflict() {
 }
 
 #[tokio::test]
-async fn failure_to_write_the_status_of_a_deleted_object_is_ignored() {
+async fn coordinator_ignores_a_failed_status_update_if_the_object_was_deleted() {
     let server = ApiServer::start(vec![autumn()]).await;
     server.state().faults.push_back(("PUT", refusal("404 Not Found", "", "not found")));
     let mut follower = follower(&server);

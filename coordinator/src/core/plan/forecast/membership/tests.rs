@@ -130,7 +130,7 @@ fn forecast_reports_pods_that_do_not_fit_on_a_smaller_replacement_machine() {
 }
 
 #[test]
-fn forecast_assumes_that_a_new_node_lacks_labels_set_by_operators() {
+fn forecast_assumes_that_a_new_node_has_no_custom_labels() {
     let asking = |label: &str| PodGroup { node_labels: vec![label.to_owned()], ..shop(&["w1", "w2"]) };
     let path = surge(&[(&["n1"], &["w1"]), (&["w1"], &["w2"])]);
     let met_by = |label: &str| {

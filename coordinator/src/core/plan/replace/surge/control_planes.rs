@@ -44,8 +44,7 @@ pub(in crate::core::plan) fn replacements(
     plans(report, version, turns, policy)
 }
 
-/// Decides which machine replaces which control plane. Each element of the result replaces one
-/// control plane.
+/// Decides which machine replaces which control plane. Returns one element for each replacement.
 fn turns(report: &ClusterReport, wanted: &[String]) -> Result<Vec<Membership>, Vec<Refusal>> {
     let members = report.nodes.iter().filter(|(_, node)| node.object.is_some() && node.is_control_plane());
     let there: Vec<&NodeName> = members.map(|(name, _)| name).collect();

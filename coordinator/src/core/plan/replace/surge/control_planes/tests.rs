@@ -78,7 +78,7 @@ fn planning_a_replacement_again_later_gives_the_same_plan() {
 }
 
 #[test]
-fn invalid_replacement_of_control_planes_is_refused_with_an_explanation() {
+fn refusal_explains_why_the_control_planes_cannot_be_replaced() {
     let mut without = report(&["n1"]);
     without.agent_mut("n1").offered.clear();
     let mut alone = report(&["n1"]);
