@@ -206,8 +206,9 @@ fn ordered(history: &str) -> String {
         })
         .map(|line| match line.split_once("  step-adopted ") {
             Some((start, end)) => {
-                let end = end.replacen(" found ", " completed ", 1);
-                format!("{start}  step-succeeded {}", end.trim_end_matches(" already complete"))
+                let end = end.strip_suffix(" was already complete").unwrap();
+                let (node, step) = end.split_once(" found that ").unwrap();
+                format!("{start}  step-succeeded {node} completed {step}")
             }
             None => line,
         })
