@@ -155,8 +155,8 @@ impl Start {
                 let error = format!("{error:#}");
                 tracing::warn!(
                     error,
-                    "cannot enrol with the join token, so the agent now tries to get \
-                    its expired certificate replaced, which needs no token"
+                    "cannot enrol with the join token, so the agent asks the coordinator to replace \
+                    its expired certificate. This request needs no token"
                 );
                 expired
             }),

@@ -487,8 +487,8 @@ mod tests {
         let open = disk.content(Utf8Path::new("/journal/p-0123456789ab-2.journal"));
         close(&disk, 2);
         (10..30).for_each(|token| over(&disk, "p-dddddddddddd", token));
-        // Write a damaged journal. The agent treats its lease as unfinished, even if newer leases
-        // exist.
+        // Write a damaged journal. The lease of this journal counts as unfinished, even if newer
+        // leases exist.
         let path = Utf8Path::new("/journal/p-0123456789ab-3.journal");
         disk.put(path, &open[..open.len() / 2]);
         let went = prune(&disk, &[]);

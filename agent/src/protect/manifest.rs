@@ -59,7 +59,7 @@ pub struct Protected {
     /// Whether the agent has saved a copy of the files under this path.
     pub kept: bool,
     /// The files and folders at the path, with metadata and digests. If the path is a folder of the
-    /// class `live`, the tree contains only that folder, without its content.
+    /// class `live` (its content changes all the time), the tree contains only the folder itself.
     pub tree: Arc<Tree>,
 }
 

@@ -560,7 +560,7 @@ impl Stage {
             };
             while let Err(error) = host.commands.until_idle(&waits).await {
                 tracing::warn!(%error, "the lease was revoked, but the agent cannot find out whether \
-                    commands of this lease are still running; the agent checks again");
+                    its commands are still running; the agent will check again");
                 host.clock.sleep(RETRY_AFTER).await;
             }
         };

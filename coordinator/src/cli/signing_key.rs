@@ -58,7 +58,7 @@ impl SigningKey {
             let key = with_length(&self.public.to_bytes().map_err(io::Error::other)?);
             let keys = exchange(socket, &[LIST_KEYS]).await?;
             let is_listed = keys.windows(key.len()).any(|listed| listed == key);
-            is_listed.then_some(()).ok_or_else(|| io::Error::other("it does not have the key"))
+            is_listed.then_some(()).ok_or_else(|| io::Error::other("the key is not loaded"))
         })
         .await
     }
@@ -106,9 +106,7 @@ impl SigningKey {
         let request = [vec![SIGN_REQUEST], with_length(&key), with_length(&data), no_flags].concat();
         let answer = exchange(socket, &request).await?;
         let [SIGN_RESPONSE, _, _, _, _, signature @ ..] = answer.as_slice() else {
-            return Err(io::Error::other(
-                "it does not have the key, or the user did not confirm the use of the key",
-            ));
+            return Err(io::Error::other("the key is not loaded, or you did not confirm its use"));
         };
         let signature = Signature::try_from(signature).map_err(io::Error::other)?;
         SshSig::new(self.public.key_data().clone(), NAMESPACE, HashAlg::Sha512, signature)

@@ -73,9 +73,9 @@ struct PolicyArgs {
     /// `w3=force` applies only to the worker w3. Repeatable. [default: pause]
     #[arg(long, help_heading = "Policy", value_name = "[NODE=]WHAT")]
     on_blocked: Vec<BlockedWord>,
-    /// The list of control planes that the cluster should have after the upgrade. Their number must
-    /// stay the same. Liftlock first upgrades the current control planes. If some of them are not
-    /// in the list, the new machines in the list then replace them, one at a time. [default: the
+    /// The control planes that the cluster should have after the upgrade. List as many as it has
+    /// now. Liftlock first upgrades the current control planes. Afterwards, it replaces each
+    /// unlisted control plane with a new machine from the list, one at a time. [default: the
     /// current control planes]
     #[arg(long, help_heading = "Control planes", value_name = "NODE,…", value_delimiter = ',')]
     control_planes: Vec<String>,

@@ -227,8 +227,8 @@ impl Keeper {
         };
         let again = if peer.subject.kind == Role::Agent { "enrol" } else { "log in" };
         Err(KeeperError::Denied(format!(
-            "the coordinator refuses this certificate of {}, because it {why}: {again} again with a new \
-             join token",
+            "the coordinator refuses {}, because this certificate {why}: {again} again with a new join \
+             token",
             peer.subject
         )))
     }

@@ -35,7 +35,7 @@ use crate::store::records::{Change, Enrolled};
 pub const LEASE_TTL_MS: u32 = 30_000;
 
 /// An agent's fencing token may exceed the coordinator's highest known token by at most this
-/// amount. If an agent reports a higher token, the agent's data is damaged.
+/// amount. If the difference is larger, the agent's data is damaged.
 const LARGEST_LEAP: u64 = 1 << 32;
 
 /// The maximum length of a text from an agent, in bytes. Longer texts are cut off.

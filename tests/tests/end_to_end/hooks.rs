@@ -165,7 +165,7 @@ async fn failed_hook_blocks_the_rollout_until_the_hook_is_removed() {
 
 // Invariant: HOOK-1
 #[tokio::test]
-async fn running_node_hook_survives_an_agent_restart() {
+async fn node_hook_keeps_running_when_the_agent_restarts() {
     let mut fleet = fleet_with_hooks().await;
     let text =
         with_hooks("    beforeNode: [{name: note, on: node}]\n    afterNode: [{name: note, on: node}]\n");

@@ -47,8 +47,8 @@ pub enum Wait {
         /// The remaining soak time, in milliseconds.
         left_ms: u64,
     },
-    /// The next node must wait for a reason that no other variant covers. The string says what the
-    /// node waits for.
+    /// The next node must wait, and no other variant describes why. The string says what the node
+    /// waits for.
     #[error("{0}")]
     For(String),
 }

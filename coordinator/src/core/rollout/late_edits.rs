@@ -22,9 +22,9 @@ impl Rollout {
     /// Records the current state of the files that kubeadm overwrites, so that later edits can be
     /// detected.
     ///
-    /// `earlier` is the rollout of the path's previous stop, if there is one. The new rollout also
-    /// reports edits that were made during that earlier rollout, because the operator has not seen
-    /// these edits in any plan.
+    /// `earlier` is the rollout of the path's previous stop, if there is one. This rollout also
+    /// reports the edits that were made while `earlier` ran, because no plan has shown them to the
+    /// operator.
     #[must_use]
     pub fn knowing_files(self, report: &ClusterReport, earlier: Option<&Self>) -> Self {
         let known = |planned: &PlannedNode| {

@@ -50,7 +50,7 @@ fn start_upgrade(coordinator: &Coordinator, node: &str) -> Result<()> {
 /// After one agent is upgraded, the next agent's upgrade is refused until the first agent has
 /// reconnected or an operator has revoked its certificate.
 #[test]
-fn next_agent_upgrade_is_refused_until_the_previous_agent_has_reconnected() {
+fn another_agent_is_upgraded_only_after_the_last_upgraded_agent_has_reconnected() {
     let coordinator = Coordinator::new();
     let token = coordinator.enrolled("cp1");
     let cp1 = coordinator.connect("cp1");

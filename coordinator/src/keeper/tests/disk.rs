@@ -34,8 +34,8 @@ fn slow_store_does_not_block_the_check_of_client_certificates() {
     let authority = Authority::open(&folder.path().join("ca"), &SystemClock).unwrap();
     let (begins, begun) = channel();
     let (end, may_end) = channel();
-    // Allow the first commit in advance. `Keeper::open` makes this commit to record the format of
-    // the new store.
+    // Each commit waits for a signal. Send the first signal now, because `Keeper::open` commits
+    // once to record the format of the new store.
     end.send(()).unwrap();
     let store = Slow { store: Arc::default(), begins, may_end: Mutex::new(may_end) };
     let keeper = Keeper::open(Box::new(store), authority, Box::new(SystemClock)).unwrap();

@@ -105,7 +105,7 @@ async fn attacker_cannot_replay_a_signed_plan_or_start_an_unsigned_rollback() {
 
 // Invariant: SIGN-3
 #[tokio::test]
-async fn rollback_of_a_completed_lease_needs_a_signature_even_after_an_agent_crash() {
+async fn rollback_of_an_upgraded_node_needs_a_signature_even_after_an_agent_crash() {
     let (mut fleet, mut impostor, ca) = taken(1).await;
     let lease = signed(&share(&ca, "w1", vec![drain()]), ALICE);
     let mut w1 = impostor.victim("w1").await.unwrap();
@@ -191,7 +191,7 @@ async fn machine_refuses_to_join_a_cluster_with_a_different_ca() {
 
 // Invariant: SIGN-7
 #[tokio::test]
-async fn agent_refuses_to_reset_its_node_if_the_lease_omits_the_drain_or_the_etcd_check() {
+async fn agent_refuses_to_reset_its_node_if_the_ordered_steps_omit_the_drain_or_the_etcd_check() {
     let (fleet, mut impostor, ca) = taken(0).await;
     let (mut cp1, mut w1) = (impostor.victim("cp1").await.unwrap(), impostor.victim("w1").await.unwrap());
     refuses(&mut w1, &signed(&share(&ca, "w1", vec![reset()]), &[]), "a drain must come first").await;

@@ -307,7 +307,7 @@ fn refusal_names_the_node_and_its_problem() {
 }
 
 #[test]
-fn refusal_names_the_cordoned_nodes_if_no_other_node_can_take_evicted_pods() {
+fn closed_gate_lists_the_cordoned_nodes_if_no_other_node_can_take_evicted_pods() {
     let mut report = cluster_at(30);
     let gate = sequence::DRAIN_ONLY_NODE;
     report.object_mut("w1").unschedulable = true;
