@@ -127,9 +127,13 @@ impl StepRunner for EtcdSnapshot {
 fn suggests_damage(error: &HostError) -> bool {
     match error {
         HostError::LeaseLost(_) | HostError::CommandKilled { .. } => false,
-        HostError::File { source, .. } => source.kind() != ErrorKind::StorageFull,
-        // This is the text of ENOSPC in Go, the language of etcdutl and etcdctl.
-        HostError::Command { output, .. } => !output.contains("no space left on device"),
+        HostError::File { source, .. } => {
+            !matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
+        }
+        // etcdutl and etcdctl print these texts for ENOSPC and EDQUOT.
+        HostError::Command { output, .. } => {
+            !["no space left on device", "disk quota exceeded"].iter().any(|text| output.contains(text))
+        }
         _ => true,
     }
 }
@@ -155,6 +159,14 @@ mod tests {
             output: output.to_owned(),
         };
         assert!(!suggests_damage(&failed("Error: write rehearsal/member/snap/db: no space left on device")));
+        assert!(!suggests_damage(&failed("Error: write rehearsal/member/snap/db: disk quota exceeded")));
+        let unwritten = |kind: ErrorKind| HostError::File {
+            doing: "cannot write",
+            path: "db".into(),
+            source: kind.into(),
+        };
+        assert!(!suggests_damage(&unwritten(ErrorKind::StorageFull)));
+        assert!(!suggests_damage(&unwritten(ErrorKind::QuotaExceeded)));
         assert!(suggests_damage(&failed("Error: snapshot missing hash but --skip-hash-check=false")));
     }
 }
