@@ -257,10 +257,10 @@ mod tests {
 
     #[test]
     fn checkup_does_not_advise_a_restart_if_a_ca_is_damaged() {
-        for (damaged, result, fix) in [
-            ("unrelated", CheckResult::Warning, "systemctl restart"),
-            ("ca.pem", CheckResult::Failed, ""),
-            ("next/ca.pem", CheckResult::Failed, "remove"),
+        for (damaged, result) in [
+            ("unrelated", CheckResult::Warning),
+            ("ca.pem", CheckResult::Failed),
+            ("next/ca.pem", CheckResult::Failed),
         ] {
             let folder = tempfile::tempdir().unwrap();
             let check = || check_ca(folder.path(), None, &SystemClock).unwrap();
@@ -270,7 +270,9 @@ mod tests {
             rotation::start(folder.path(), &SystemClock).unwrap();
             files::write(&folder.path().join(damaged), "no certificate").unwrap();
             assert_eq!(check().result(), result, "{damaged}");
-            assert!(check().fix.contains(fix), "{damaged}: {}", check().fix);
+            let fix = check().fix;
+            assert_eq!(fix.contains("systemctl restart"), damaged == "unrelated", "{damaged}: {fix}");
+            assert_eq!(fix.contains("remove"), damaged == "next/ca.pem", "{damaged}: {fix}");
         }
     }
 }
