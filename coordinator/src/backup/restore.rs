@@ -273,7 +273,7 @@ mod tests {
         let unchanged = "in /state, so nothing was changed";
         assert!(message(BackupError::NotRestored, ErrorKind::StorageFull).contains(unchanged));
         assert!(message(BackupError::NotRestored, ErrorKind::PermissionDenied).contains("/state/new"));
-        // This error can occur after the swap, so the message must not say that nothing was changed.
+        // This error can occur after the swap, so the state may have changed.
         assert!(!message(BackupError::Store, ErrorKind::StorageFull).contains(unchanged));
     }
 

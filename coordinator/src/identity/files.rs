@@ -169,8 +169,8 @@ pub fn write(path: &Path, content: &str) -> Result<(), FileError> {
 }
 
 /// Replaces a file atomically, with mode 0600. Use this function if a user has chosen the file's
-/// name. [`write()`] is unsafe in that case: to write `a.yaml`, it uses `a.new` as a temporary file,
-/// and would destroy any `a.new` that the user already has.
+/// name. [`write()`] is unsafe in that case: to write `a.yaml`, it uses `a.new` as a temporary
+/// file, and would destroy any `a.new` that the user already has.
 pub fn write_named(path: &Path, content: &[u8]) -> Result<(), FileError> {
     replace(path, &hidden(path), content, |_| Ok(()))
 }
