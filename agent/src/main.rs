@@ -155,8 +155,8 @@ impl Start {
                 let error = format!("{error:#}");
                 tracing::warn!(
                     error,
-                    "cannot enrol with the join token, so the agent asks the coordinator to replace \
-                    its expired certificate. This request needs no token"
+                    "cannot enrol with the join token; the agent now tries to renew its expired \
+                     certificate without a token"
                 );
                 expired
             }),
@@ -397,7 +397,8 @@ async fn import(store: Option<Utf8PathBuf>, key_file: Option<Utf8PathBuf>, args:
             // this id in the paths of its files.
             if let Err(error) = RealCommands::new(&config.layout, config.path.clone()).restart_journal().await
             {
-                tracing::warn!(%error, "cannot restart journald: until the next reboot, `journalctl` shows new entries only with --merge");
+                tracing::warn!(%error, "cannot restart journald: until the next reboot, use `journalctl \
+                    --merge` to see new log entries");
             }
         }
     }

@@ -26,12 +26,14 @@ pub struct FencingToken(pub u64);
 
 /// The text is not a valid name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("\"{text}\" is not {what}")]
+#[error("\"{text}\" is not {what}: {advice}")]
 pub struct NameError {
     /// The text that is not a valid name.
     pub text: String,
     /// The kind of name that was expected.
     pub what: &'static str,
+    /// How to write a valid name.
+    pub advice: &'static str,
 }
 
 impl NodeName {
@@ -57,7 +59,8 @@ impl FromStr for NodeName {
         } else {
             Err(NameError {
                 text: text.to_owned(),
-                what: "a node's name: use lower-case letters, digits, '-' and '.', at most 253 characters",
+                what: "a node's name",
+                advice: "use lower-case letters, digits, '-' and '.', at most 253 characters",
             })
         }
     }
@@ -83,7 +86,11 @@ impl FromStr for PlanId {
         if digits.len() == 12 && digits.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f')) {
             Ok(Self(text.to_owned()))
         } else {
-            Err(NameError { text: text.to_owned(), what: "a plan's id, such as p-0123456789ab" })
+            Err(NameError {
+                text: text.to_owned(),
+                what: "a plan's id",
+                advice: "an id looks like p-0123456789ab",
+            })
         }
     }
 }

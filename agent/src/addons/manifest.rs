@@ -44,8 +44,8 @@ fn manifest(file: &str, place: &str, mut object: Value) -> Result<Manifest, Stri
     let name = name(place, &object)?;
     if record::is_record(&name) {
         return Err(format!(
-            "{place}: the {name} cannot be an add-on, because Liftlock stores its own data in this object; remove \
-             this object from the file"
+            "{place}: Liftlock stores its own data in the {name}, so this object cannot be an add-on; \
+             remove it from the file"
         ));
     }
     let metadata = object.get_mut("metadata").and_then(Value::as_object_mut);

@@ -100,13 +100,14 @@ impl Set {
             }
         }
         if manifests.is_empty() {
-            return Err(": it contains no objects, so all add-ons that Liftlock applied earlier would be deleted. To \
-                 keep these add-ons, put their manifests into this folder, or remove the folder"
+            return Err(": this folder contains no objects, so Liftlock would delete every add-on that it \
+                applied earlier. To keep the add-ons, put their manifests into this folder. To leave them \
+                unchanged, remove the folder"
                 .to_owned());
         }
         if manifests.len() > MOST {
             return Err(format!(
-                ": it contains {} objects, but only {MOST} are allowed; remove some of them",
+                ": this folder contains {} objects, but only {MOST} are allowed; remove some of them",
                 manifests.len()
             ));
         }
@@ -217,7 +218,7 @@ mod tests {
         let twice = set(&[("a.yaml", MAP), ("b.yaml", MAP)], false).unwrap_err();
         assert!(twice.contains("ConfigMap x/a is also in a.yaml"), "{twice}");
         let none = set(&[("a.yaml", "# nothing\n")], false).unwrap_err();
-        assert!(none.contains("would be deleted"), "{none}");
+        assert!(none.contains("would delete every add-on"), "{none}");
     }
 
     #[test]

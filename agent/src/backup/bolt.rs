@@ -97,7 +97,7 @@ impl Store {
             KeyValue::decode(value).map_err(|error| format!("revision {main} cannot be parsed: {error}"))?;
         if !deleted && u64::try_from(change.mod_revision) != Ok(main) {
             return Err(format!(
-                "the entry with revision {main} is inconsistent: it contains a change with revision {}",
+                "an entry has revision {main} in its key, but revision {} in its value",
                 change.mod_revision
             ));
         }
@@ -249,9 +249,7 @@ impl<'a> Database<'a> {
         }
         let length = (further + 1).saturating_mul(self.page_size);
         if id + further >= self.end || length > LONGEST {
-            return Err(flaw(&format!(
-                "its header says that {further} more pages belong to it, which is impossible"
-            )));
+            return Err(flaw(&format!("its header has an impossible number of overflow pages ({further})")));
         }
         read(self.file, length)
     }

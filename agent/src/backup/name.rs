@@ -65,7 +65,8 @@ impl FromStr for BackupName {
     fn from_str(text: &str) -> Result<Self, NameError> {
         Self::read(text).ok_or_else(|| NameError {
             text: text.to_owned(),
-            what: "the name of a backup; `liftlock backups list NODE` shows the names",
+            what: "the name of a backup",
+            advice: "`liftlock backups list NODE` shows the names",
         })
     }
 }

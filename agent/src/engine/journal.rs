@@ -97,8 +97,9 @@ struct Entry {
 pub enum JournalError {
     /// There is no room to write the record, so the next action was not started.
     #[error(
-        "cannot write the journal {path}: the disk is full, or a quota or size limit is reached ({source}). The agent did \
-         not start its next action, and nothing is lost: free some space, then run `liftlock retry` for this node"
+        "cannot write the journal {path}: the disk is full, or a quota or size limit is reached \
+         ({source}). The agent has stopped before its next change to the node, and nothing is lost. Free \
+         some space, then run `liftlock retry` for this node"
     )]
     NoRoom {
         /// The journal's path.

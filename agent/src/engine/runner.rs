@@ -211,7 +211,8 @@ impl Engine {
         };
         let Some(pre) = cx.captured.get(cx.step) else {
             return Ok(Err(format!(
-                "the journal has no record of the node's state before the step {}, so the agent cannot undo this step",
+                "the agent cannot undo the step {}, because the journal does not record the node's \
+                 earlier state",
                 cx.step
             )));
         };

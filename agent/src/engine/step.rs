@@ -79,7 +79,7 @@ pub enum StepFailure {
     Unproven(String),
     /// The step's saved state cannot be parsed. The step saved this state before it changed the
     /// node.
-    #[error("cannot parse the state that this step saved before it changed the node: {0}")]
+    #[error("cannot parse the data that this step saved for a rollback: {0}")]
     PreState(#[from] serde_json::Error),
 }
 

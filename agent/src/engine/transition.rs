@@ -201,55 +201,47 @@ impl State {
                 let runs = match self.going_forward(*index)? {
                     StepState::Pending => Runs::default(),
                     StepState::Started(runs) | StepState::Failed(runs) => runs,
-                    _ => return Err(self.refuse(*index, "is done and cannot start again")),
+                    _ => return Err(self.refuse(*index, "the step is done and cannot start again")),
                 };
                 if runs.started.checked_add(1) != Some(*attempt) {
-                    return Err(self.refuse(*index, "has an unexpected attempt number"));
+                    return Err(self.refuse(*index, "the attempt has an unexpected number"));
                 }
                 let captured = next.captured.entry(self.step(*index)?.name.clone());
                 if captured.or_insert_with(|| pre.clone()) != pre {
-                    return Err(self.refuse(
-                        *index,
-                        "has started again, but its saved state has changed since the first attempt",
-                    ));
+                    return Err(self
+                        .refuse(*index, "this attempt has saved a different state than the first attempt"));
                 }
                 (*index, StepState::Started(Runs { started: *attempt, ..runs }))
             }
             Event::Adopted { index } => match self.going_forward(*index)? {
                 StepState::Pending => (*index, StepState::Adopted),
                 _ => {
-                    return Err(
-                        self.refuse(*index, "has already started, so it cannot be recorded as skipped")
-                    );
+                    return Err(self.refuse(*index, "a step that has started cannot be recorded as skipped"));
                 }
             },
             Event::Succeeded { index, .. } => match self.going_forward(*index)? {
                 StepState::Started(_) | StepState::Failed(_) => (*index, StepState::Succeeded),
-                _ => return Err(self.refuse(*index, "has not started, so it cannot succeed")),
+                _ => return Err(self.refuse(*index, "a step cannot succeed before it has started")),
             },
             Event::Failed { index, .. } => match self.going_forward(*index)? {
                 StepState::Started(Runs { started, failed }) => {
                     (*index, StepState::Failed(Runs { started, failed: failed.saturating_add(1) }))
                 }
                 _ => {
-                    return Err(
-                        self.refuse(*index, "cannot be recorded as failed, because it is not running")
-                    );
+                    return Err(self.refuse(*index, "only a running step can fail"));
                 }
             },
             Event::UndoStarted { index } => {
                 let undoing = self.step(*index)?.state == StepState::Undoing;
                 if self.purpose != Purpose::RollBack || undoing || self.next_to_undo() != Some(*index) {
-                    return Err(self.refuse(*index, "is not the next step to undo"));
+                    return Err(self.refuse(*index, "this is not the next step to undo"));
                 }
                 (*index, StepState::Undoing)
             }
             Event::Undone { index, .. } => {
                 let step = self.step(*index)?;
                 if step.state != StepState::Undoing {
-                    return Err(
-                        self.refuse(*index, "cannot be recorded as undone, because its undo has not started")
-                    );
+                    return Err(self.refuse(*index, "an undo cannot end before it has started"));
                 }
                 next.captured.remove(&step.name);
                 (*index, StepState::Undone)
@@ -328,10 +320,10 @@ impl State {
     fn going_forward(&self, index: usize) -> Result<StepState, Illegal> {
         let state = self.step(index)?.state;
         if self.purpose == Purpose::RollBack {
-            return Err(self.refuse(index, "cannot run, because this lease rolls the node back"));
+            return Err(self.refuse(index, "no step can run during a rollback"));
         }
         if self.next_to_run().is_some_and(|next| next < index) {
-            return Err(self.refuse(index, "cannot run before the earlier steps are done"));
+            return Err(self.refuse(index, "an earlier step is not done yet"));
         }
         Ok(state)
     }
@@ -344,7 +336,7 @@ impl State {
 
     fn refuse(&self, index: usize, why: &str) -> Illegal {
         match self.step(index) {
-            Ok(step) => Illegal(format!("step {} {why}", step.name)),
+            Ok(step) => Illegal(format!("step {}: {why}", step.name)),
             Err(no_such_step) => no_such_step,
         }
     }
@@ -422,8 +414,8 @@ mod tests {
             Event::Started { index: 0, attempt: 2, pre: json!("half changed") },
         );
         let (early, other) = (
-            "step second cannot run before the earlier steps are done",
-            "step first has started again, but its saved state has changed since the first attempt",
+            "step second: an earlier step is not done yet",
+            "step first: this attempt has saved a different state than the first attempt",
         );
         for (events, why) in [
             (vec![started(1, 1)], early),

@@ -62,7 +62,8 @@ pub(super) fn pin_etcd(map: &Value, tag: Option<&str>) -> HostResult<Option<Valu
     // other settings.
     if serde_saphyr::from_str::<Value>(&text).ok().as_ref() != Some(&configuration) {
         return Err(malformed(
-            "the agent cannot change etcd's image tag in this configuration without changing other settings too",
+            "the agent cannot set etcd's image tag in this configuration, because the edit would also \
+             change other settings",
         ));
     }
     Ok(Some(json!({

@@ -192,7 +192,7 @@ impl Manager for Apt {
         match expected.of_same_kind(self.machine.files.as_ref(), &path).await? {
             Some(found) if found == expected => Ok(path),
             Some(found) => Err(malformed(format!(
-                "its {found} differs from the repository's {expected}; remove this damaged file, or \
+                "it is damaged: it has {found}, but the repository lists {expected}; remove the file, or \
                  replace it if it is part of a local repository"
             ))),
             None => Err(malformed(

@@ -86,9 +86,9 @@ fn verdict(cx: &Context, left: &[Finding]) -> Result<(), StepFailure> {
         cx.reporter.line(cx.step, &format!("a protected path changed and cannot be restored: {finding}"));
     }
     Err(StepFailure::Unproven(format!(
-        "protected paths of {} changed and cannot be restored: {}. Correct them by hand. If something other than the \
-         upgrade is allowed to change a path, add the line `except PATH` to a .conf file in /etc/liftlock/protect.d on \
-         {}. Then run `liftlock retry {}`",
+        "protected paths of {} changed and cannot be restored: {}. Correct them by hand. If another \
+         program is allowed to change a path, add the line `except PATH` to a .conf file in \
+         /etc/liftlock/protect.d on {}. Then run `liftlock retry {}`",
         cx.node,
         named(&left),
         cx.node,

@@ -107,8 +107,8 @@ pub enum ImportError {
     },
     /// Users other than root can write to the folder for the saved files.
     #[error(
-        "{0}; then run `systemctl start liftlock-agent`, which also restores the saved files. Nothing was \
-         changed"
+        "{0}. Nothing was changed. When this is fixed, run `systemctl start liftlock-agent` to restore \
+         the saved files and start the agent"
     )]
     Distrusted(String),
     /// Data that should have survived the replacement of the node's system is missing.

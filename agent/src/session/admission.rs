@@ -43,8 +43,8 @@ pub(crate) enum Refused {
     Differs(String),
     #[error(
         "this plan is outdated, because the node has already run a plan with a newer signature. Run \
-         `liftlock abort` and apply your plan again. If the date of that newer signature is wrong, first \
-         remove {LAST} from the agent's state folder (/var/lib/liftlock)"
+         `liftlock abort` and apply your plan again. If a wrong clock dated that signature in the future, \
+         first remove the file {LAST} from the agent's state folder (/var/lib/liftlock)"
     )]
     Outdated,
     #[error(
@@ -53,8 +53,8 @@ pub(crate) enum Refused {
     )]
     OtherCluster { signed: String, own: String },
     #[error(
-        "this node refuses to run `kubeadm reset`: {0} must come first, but the coordinator did not order \
-         one. Check who has access to the coordinator's machine"
+        "this node refuses to run `kubeadm reset`, because {0}. Check who has access to the coordinator's \
+         machine"
     )]
     BareReset(&'static str),
     #[error("the key of the joining machine is invalid: {0}")]
@@ -246,7 +246,7 @@ async fn refuse_bare_reset(place: &Workplace, journals: &Journals, lease: &Heade
     };
     let before = lease.steps.get(..reset).unwrap_or_default();
     if !matches!(before.last(), Some(Step::Drain { .. })) {
-        return Err(Refused::BareReset("a drain"));
+        return Err(Refused::BareReset("the lease does not drain the node first"));
     }
     let host = &place.host;
     if before.iter().any(|step| matches!(step, Step::EtcdQuorumGate { .. }))
@@ -257,7 +257,7 @@ async fn refuse_bare_reset(place: &Workplace, journals: &Journals, lease: &Heade
     {
         return Ok(());
     }
-    Err(Refused::BareReset("a check of etcd's quorum"))
+    Err(Refused::BareReset("the lease does not check etcd's quorum first"))
 }
 
 /// Returns the hashes of the cluster's CA. Looks for them in the agent's configuration, then in the

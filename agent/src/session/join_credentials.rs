@@ -90,7 +90,7 @@ impl Invitations for CredentialRequests {
             self.clock.sleep(PAUSE).await;
         }
         Err(HostError::Timeout {
-            what: "a control plane to let this machine join".to_owned(),
+            what: "join credentials from a control plane".to_owned(),
             limit: LIMIT,
             seen: last,
         })

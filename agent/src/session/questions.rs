@@ -271,8 +271,8 @@ fn refused(error: &dyn std::error::Error) -> NoReply {
 
 fn idleness(idle: Option<Idleness>) -> Result<Idle, NoReply> {
     let asked = idle.unwrap_or_else(|| {
-        Err("the agent refuses this request, because it has not checked whether this node holds a lease. \
-            This is a bug in Liftlock: please report it"
+        Err("the agent skipped its check for an active lease, so it refuses this request. This is a bug \
+            in Liftlock: please report it"
             .to_owned())
     });
     asked.map_err(NoReply::Refused)

@@ -78,7 +78,7 @@ async fn carry_out(host: Host, order: Order) -> HostResult<Marked> {
         Either::Left((marked, _)) => marked?,
         Either::Right(((), _)) => {
             return Err(HostError::Timeout {
-                what: "the API server to change the taints of Nodes".to_owned(),
+                what: "an update of the Nodes' taints".to_owned(),
                 limit: LIMIT,
                 seen: "the API server had not finished the changes".to_owned(),
             });
@@ -88,7 +88,7 @@ async fn carry_out(host: Host, order: Order) -> HostResult<Marked> {
         tracing::info!(
             added = ?marked.added,
             removed = ?marked.removed,
-            "updated the taint that marks a Node as not yet upgraded"
+            "updated the taint on a Node; this taint means that the Node is not upgraded yet"
         );
     }
     Ok(marked)

@@ -659,7 +659,7 @@ async fn lease_with_a_lower_fencing_token_is_refused_with_a_reason() {
     stream.tell(long_grant(6)).await;
     let end = stream.lease_end().await;
     assert_eq!(end.fencing_token, 6);
-    assert!(end.failure.contains("lease 7, which is newer than lease 6"), "{}", end.failure);
+    assert!(end.failure.contains("already seen the newer lease 7"), "{}", end.failure);
     agent.stop().await;
 }
 
@@ -691,7 +691,7 @@ async fn old_lease_is_refused_even_if_the_fencing_token_file_is_damaged() {
     let (mut stream, _) = bench.connected().await;
     stream.tell(long_grant(6)).await;
     let end = stream.lease_end().await;
-    assert!(end.failure.contains("lease 7, which is newer than lease 6"), "{}", end.failure);
+    assert!(end.failure.contains("already seen the newer lease 7"), "{}", end.failure);
     agent.stop().await;
 }
 

@@ -14,9 +14,8 @@ pub(super) struct FetchPackages {
 
 impl FetchPackages {
     async fn has_room(&self, cx: &PrepareContext) -> Result<(), StepFailure> {
-        let purpose = format!(" to fetch the packages of {}", self.version);
-        let advice = "; nothing was installed: free some space";
-        require_space(cx, room_for_downloads(cx).await?, &purpose, advice).await
+        let action = format!("fetch the packages of {} (nothing was installed)", self.version);
+        require_space(cx, room_for_downloads(cx).await?, &action).await
     }
 }
 

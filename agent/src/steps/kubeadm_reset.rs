@@ -85,8 +85,9 @@ impl StepRunner for KubeadmReset {
 
     async fn undo(&self, cx: &Context, _: &PreState) -> Result<(), StepFailure> {
         Err(StepFailure::Refused(format!(
-            "{} has left the cluster or started to leave, and this cannot be rolled back: continue with `liftlock \
-             retry {}`. After that, you can add the machine to the cluster again with `liftlock replace`",
+            "the removal of {} from the cluster has started, and it cannot be rolled back: continue with \
+             `liftlock retry {}`. After that, you can add the machine to the cluster again with `liftlock \
+             replace`",
             cx.node, cx.node
         )))
     }

@@ -96,8 +96,7 @@ pub(super) async fn refuse_new_losses(cx: &Context, edited: &[EditedFile]) -> Re
     Err(StepFailure::Refused(format!(
         "somebody has changed settings on {} since its upgrade started, and kubeadm would overwrite them: \
          {}. To keep these settings, add them to the ConfigMap kubeadm-config or kubelet-config. Then run \
-         `liftlock retry {}`. The retry overwrites every changed setting that is not in one of these \
-         ConfigMaps",
+         `liftlock retry {}`. Changes that you have not added will be lost",
         cx.node,
         lost.join(", "),
         cx.node

@@ -113,19 +113,18 @@ pub(super) async fn room_for_downloads(cx: &PrepareContext) -> HostResult<Vec<Ne
 }
 
 /// Fails if a file system has too little free space for `needs`. Entries of `needs` that share a
-/// file system are added up. The error says what the space is for, and what to do.
+/// file system are added up. `action` says what the space is for, such as `pull IMAGE`.
 pub(super) async fn require_space(
     cx: &PrepareContext,
     needs: Vec<Need>,
-    purpose: &str,
-    advice: &str,
+    action: &str,
 ) -> Result<(), StepFailure> {
     let findings = too_full(&cx.host, needs).await?;
     if findings.is_empty() {
         return Ok(());
     }
     Err(StepFailure::Refused(format!(
-        "{0} does not have enough space{purpose}: {1}{advice}, then run `liftlock retry {0}`",
+        "{0} does not have enough space to {action}: {1}. Free some space, then run `liftlock retry {0}`",
         cx.node,
         findings.join("; ")
     )))
@@ -165,7 +164,7 @@ impl Preparation for MeasureSpace {
         // Load the protection rules here only so that an invalid rule is reported early. The agent
         // loads the rules again during the lease.
         Rules::load(&cx.host).await?;
-        require_space(cx, self.needs(&cx.host).await?, "", "; free some space").await?;
+        require_space(cx, self.needs(&cx.host).await?, "run the plan").await?;
         if self.role.is_control_plane() {
             let (backups, manifests) = (cx.host.layout.backups(), cx.host.layout.manifests());
             if cx.host.files.space(&backups).await?.device != cx.host.files.space(&manifests).await?.device {

@@ -102,7 +102,7 @@ async fn has_room_to_import(cx: &PrepareContext, archive: &Utf8Path) -> Result<(
     let (copy, images) = (cx.host.layout.state_dir.clone(), cx.host.layout.at(CONTAINERD));
     let needs =
         [Need { path: copy, bytes: size }, Need { path: images, bytes: size.saturating_mul(UNPACKED) }];
-    require_space(cx, needs.into(), &format!(" to import {archive}"), "; free some space").await
+    require_space(cx, needs.into(), &format!("import {archive}")).await
 }
 
 /// Refuses to pull images if the runtime's disk has no space for them.
@@ -117,8 +117,8 @@ async fn has_room_to_pull(cx: &PrepareContext, images: &[String]) -> Result<(), 
     };
     let bytes = images.iter().map(of_before).fold(0, u64::saturating_add).saturating_mul(UNPACKED);
     let path = folder.unwrap_or_else(|| cx.host.layout.at(CONTAINERD));
-    let advice = " (the required space is estimated from the images already on the node); free some space";
-    require_space(cx, vec![Need { path, bytes }], &format!(" to pull {}", images.join(", ")), advice).await
+    let action = format!("pull {} (estimated from the images already on the node)", images.join(", "));
+    require_space(cx, vec![Need { path, bytes }], &action).await
 }
 
 async fn missing(cx: &PrepareContext, images: &[String]) -> HostResult<Vec<String>> {

@@ -161,10 +161,10 @@ impl Redeploy {
                 Mark::read(cx).await?.filter(|earlier| earlier.seen.get(LEASE) == mark.seen.get(LEASE));
             match earlier {
                 Some(earlier) if earlier.seen.contains_key(ENDED) => {
-                    return Err(self.still_here(cx, "it succeeded"));
+                    return Err(self.still_here(cx, "the command has succeeded"));
                 }
                 Some(earlier) if earlier.seen.get(BOOT) != mark.seen.get(BOOT) => {
-                    return Err(self.still_here(cx, "the machine has rebooted since then"));
+                    return Err(self.still_here(cx, "the machine has rebooted"));
                 }
                 // Do not export again: the redeploy command may already have started to remove the
                 // host's files.
@@ -192,7 +192,7 @@ impl Redeploy {
         mark.seen.insert(ENDED.to_owned(), "well".to_owned());
         mark.write(cx).await?;
         cx.timed(TimeSpent::Wait, cx.host.clock.sleep(LEAVES_WITHIN)).await;
-        Err(self.still_here(cx, "it succeeded ten minutes ago"))
+        Err(self.still_here(cx, "the command succeeded ten minutes ago"))
     }
 
     /// Whether this lease has a complete and up-to-date export of the host's files. The export is
@@ -212,11 +212,11 @@ impl Redeploy {
         Ok(kubelet::stop_with_containers(cx).await?)
     }
 
-    fn still_here(&self, cx: &Context, since: &str) -> StepFailure {
+    fn still_here(&self, cx: &Context, progress: &str) -> StepFailure {
         StepFailure::Refused(format!(
-            "`{1}` was started on {0} ({since}), but the old operating system is still running. The agent \
-             keeps the complete copy that it made of the host's files. Check what the command did. Then \
-             run `liftlock retry {0}`, which saves the files again and reruns the command",
+            "{0} still runs the old operating system after `{1}`, although {progress}. The agent keeps \
+             its copy of the host's files. Check what the command did. Then run `liftlock retry {0}`, \
+             which saves the files again and reruns the command",
             cx.node,
             self.command.join(" ")
         ))

@@ -110,14 +110,14 @@ pub(super) async fn lead_to(
     }
     let minors: Vec<String> =
         minors_of(&split(cx).await?).into_iter().map(|minor| format!("v1.{minor}")).collect();
-    let again = match purpose {
+    let verb = match purpose {
         Purpose::Raise => "retry",
         Purpose::RollBack => "rollback",
     };
     Err(StepFailure::Unproven(format!(
-        "the package repositories of {0} are switched to {1}, but they do not offer kubeadm, kubelet and kubectl {version}: \
-         see the package manager's output with `liftlock logs {0}` and repair the repositories, then run `liftlock {again} \
-         {0}`",
+        "the package repositories of {0} are switched to {1}, but they do not offer kubeadm, kubelet and \
+         kubectl {version}: see the package manager's output with `liftlock logs {0}` and repair the \
+         repositories, then run `liftlock {verb} {0}`",
         cx.node,
         minors.join(", ")
     )))

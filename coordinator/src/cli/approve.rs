@@ -104,8 +104,8 @@ pub(crate) async fn run(desk: &Desk, args: ApproveArgs) -> Result<Exit, CliError
         args.digests.begin(&mut proposal)?;
     } else if args.digests.read()?.is_some_and(|digests| digests != proposal.terms.package_digests) {
         return Err(CliError::Refused(
-            "the plan already has a signature that covers different package digests: leave out \
-             --package-digests, or run `liftlock abort` and apply the plan again"
+            "the plan was already signed with different package digests: leave out --package-digests, or \
+             run `liftlock abort` and apply the plan again"
                 .to_owned(),
         ));
     }

@@ -115,7 +115,7 @@ async fn restore(desk: &Desk, args: RestoreArgs) -> Result<Exit, CliError> {
     let loss = situation.loss(snapshot.revision);
     let said = in_words(loss, &snapshot);
     if loss != Loss::Nothing && !args.accept.contains(&Accepted::DataLoss) {
-        return Err(CliError::Refused(format!("{said} To accept this, give --accept data-loss")));
+        return Err(CliError::Refused(format!("{said} To accept this loss, give --accept data-loss")));
     }
     let stages = situation.restore(&snapshot);
     desk.show(&RestorationView::restore(&backup.name, &snapshot, loss, said, stages), args.output)

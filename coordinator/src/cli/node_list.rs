@@ -30,7 +30,11 @@ pub(super) fn typed(text: &str) -> Result<NodeList, NameError> {
     let parts = text.split(',').filter(|part| !part.trim().is_empty());
     let nodes: Vec<NodeName> = parts.map(name).collect::<Result<_, _>>()?;
     if nodes.is_empty() {
-        return Err(NameError { text: text.to_owned(), what: "a list of nodes, such as cp1,cp2,w1" });
+        return Err(NameError {
+            text: text.to_owned(),
+            what: "a list of nodes",
+            advice: "separate the names with commas, as in cp1,cp2,w1",
+        });
     }
     Ok(NodeList::of(nodes))
 }
@@ -104,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn error_names_the_invalid_line_in_a_list_of_nodes() {
+    fn error_about_an_invalid_node_list_includes_the_line_number() {
         let table = "cp1\nw1   Ready   <none>   3d   v1.30.4\n";
         let error = parse(table.as_bytes()).unwrap_err();
         assert!(error.starts_with("line 2: \"w1   Ready"), "{error}");

@@ -82,8 +82,9 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<Exit, CliError> {
         && let Some(other) = configuration.and_then(state_dir_of).filter(|other| *other != state_dir)
     {
         return Err(CliError::Usage(format!(
-            "the configuration in the backup names the state folder {}, but this machine's coordinator uses {}: first \
-             restore the configuration with {use_saved}, or choose a folder with --state-dir",
+            "the configuration in the backup names the state folder {}, but this machine's coordinator \
+             uses {}: either restore the configuration first ({use_saved}), or choose a folder with \
+             --state-dir",
             other.display(),
             state_dir.display()
         )));

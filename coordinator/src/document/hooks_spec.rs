@@ -136,8 +136,8 @@ impl TryFrom<Vec<HookSpec>> for HookList {
         match node.first() {
             None => Ok(Self(coordinator)),
             Some(NodeHook { name, .. }) => Err(ValueError(format!(
-                "the hook {name} has `on: node`, which only beforeNode and afterNode support: move the hook to one of \
-                 them, or use `on: coordinator`"
+                "the hook {name} has `on: node`, but this works only in the lists beforeNode and \
+                 afterNode: move the hook to one of these lists, or use `on: coordinator`"
             ))),
         }
     }
@@ -199,8 +199,8 @@ impl TryFrom<HookWords> for HookSpec {
             (Some(name), None) => Target::Name(checked_name(name)?),
             (None, Some(_)) if on.is_some() => {
                 return Err(ValueError(
-                    "a hook with a `url` cannot have `on`, because URLs are always called by the \
-                     coordinator: remove `on`"
+                    "a hook with a `url` cannot have `on`, because the coordinator calls every URL: \
+                     remove the field `on`"
                         .to_owned(),
                 ));
             }

@@ -99,8 +99,9 @@ impl Keeper {
         // the exact reason.
         let refused = || {
             KeeperError::Denied(
-                "this certificate cannot be replaced, because it is too old or revoked, or its node has left the cluster: run \
-                 `liftlock token create --nodes NAME` on the coordinator's machine, then run the printed command on the node"
+                "this certificate cannot be replaced. It is too old, it was revoked, or its node has left \
+                 the cluster. Run `liftlock token create --nodes NAME` on the coordinator's machine, then \
+                 run the printed command on the node"
                     .to_owned(),
             )
         };
@@ -195,10 +196,9 @@ impl Keeper {
         if after_revocation > now_s.saturating_add(LONGEST_WAIT) {
             let revoked = clock(moment(after_revocation.unsigned_abs().saturating_mul(1000)));
             return Err(KeeperError::NotNow(format!(
-                "{subject} cannot get a new certificate yet: its certificates were revoked at {revoked}, \
-                 and the coordinator's clock shows an earlier time. If the clock is wrong, correct it. \
-                 Otherwise wait until the clock reaches the time of the revocation, or create a token for \
-                 a different name"
+                "{subject} cannot get a new certificate yet: its old certificates were revoked at \
+                 {revoked}, which is in the future on the coordinator's clock. If the clock is wrong, \
+                 correct it. Otherwise wait until that time, or create a token for a different name"
             )));
         }
         let from_s = now_s.max(after_revocation);
@@ -225,10 +225,9 @@ impl Keeper {
         } else {
             return Ok(());
         };
-        let again = if peer.subject.kind == Role::Agent { "enrol" } else { "log in" };
+        let remedy = if peer.subject.kind == Role::Agent { "enrol again" } else { "log in again" };
         Err(KeeperError::Denied(format!(
-            "the coordinator refuses {}, because this certificate {why}: {again} again with a new join \
-             token",
+            "the certificate of {} {why}: get a new join token, then {remedy}",
             peer.subject
         )))
     }

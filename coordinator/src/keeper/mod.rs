@@ -403,7 +403,7 @@ impl Keeper {
                 Ok(true) => {}
                 Ok(false) => return,
                 Err(error) => {
-                    tracing::error!(%error, "could not start the next plan of an upgrade over several versions");
+                    tracing::error!(%error, "could not start the upgrade to the next version of the path");
                     return;
                 }
             }

@@ -153,9 +153,9 @@ impl Keeper {
             }
             if let Some(emptied) = present.nodes_that_wait_emptied() {
                 return Err(KeeperError::NotNow(format!(
-                    "cannot apply another plan now: some nodes ({emptied}) are drained, and the active \
-                     rollout will remove them next. First undo the drain with `liftlock rollback \
-                     --cluster`, or end the rollout with `liftlock abort`. Then apply the other plan"
+                    "cannot apply another plan now: the active rollout has drained {emptied} and will \
+                     remove these nodes next. First undo the drain with `liftlock rollback --cluster`, or \
+                     end the rollout with `liftlock abort`. Then apply the other plan"
                 )));
             }
             // An operator may apply a new path while the current path waits between two stops. In

@@ -245,8 +245,8 @@ impl Keeper {
         }
         if reported.0.saturating_sub(known.0) > LARGEST_LEAP {
             return Err(KeeperError::Invalid(format!(
-                "the agent on {node} reports fencing token {reported}, but the highest token ever granted \
-                 is {known}. Such a large gap means that the agent's state folder is damaged: move the \
+                "the agent on {node} reports fencing token {reported}, which is far above the \
+                 coordinator's highest token ({known}). The agent's state folder is damaged: move the \
                  folder away and enrol the agent again"
             )));
         }

@@ -273,12 +273,12 @@ impl State {
             None => "its agent has not connected since this coordinator started".to_owned(),
         };
         Err(KeeperError::NotNow(format!(
-            "refusing to revoke the join token: {node} {holds}, and {heard}. Revoking the token and the \
-             node's certificate would end the lease. But commands on {node}, such as kubeadm, would keep \
-             running while the next node is upgraded. If the machine is healthy, run `liftlock pause` and \
-             wait until the lease has ended. Otherwise switch the machine off or isolate it from the \
-             cluster, and confirm this with `liftlock token revoke {id} --fenced`. The node then counts \
-             as failed, and the rollout halts until you decide how to continue"
+            "refusing to revoke the join token: {node} {holds}, and {heard}. The revocation would end the \
+             lease. But kubeadm could still be running on {node} when the upgrade of the next node \
+             starts. If the machine is healthy, run `liftlock pause` and wait until the lease has ended. \
+             Otherwise switch the machine off or isolate it from the cluster, and confirm this with \
+             `liftlock token revoke {id} --fenced`. The node then counts as failed, and the rollout halts \
+             until you decide how to continue"
         )))
     }
 }

@@ -27,7 +27,8 @@ pub(super) enum FolderError {
     /// contains the name with these characters escaped.
     #[error("\"{name}\" in {} is not a valid name for a document: use visible characters only", folder.display())]
     Unseen { name: String, folder: PathBuf },
-    #[error("{} has more than {LARGEST} bytes: keep only the document itself, without its status", path.display())]
+    #[error("{} has more than {LARGEST} bytes: remove everything except the UpgradePlan, and remove its \
+        `status` field", path.display())]
     TooLarge { path: PathBuf },
 }
 

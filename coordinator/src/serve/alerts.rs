@@ -29,7 +29,7 @@ pub(super) struct Prometheus {
     url: String,
     /// The file with the bearer token. It is read for every request.
     bearer_token_file: Option<PathBuf>,
-    /// The file with the CAs that may sign the mail server's certificate. Without this file, the
+    /// The file with the CAs that may sign Prometheus' certificate. Without this file, the
     /// coordinator uses the system's trusted CAs.
     ca_file: Option<PathBuf>,
 }

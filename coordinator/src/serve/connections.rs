@@ -222,8 +222,8 @@ impl Interceptor for Greeter {
             self.connections.certified(address, peer);
         } else if !self.connections.allows_call(address) {
             return Err(Status::resource_exhausted(format!(
-                "a client without a valid certificate may make only {STRANGER_CALLS} calls on one connection: enrol \
-                 with a join token"
+                "without a valid certificate, a client may make only {STRANGER_CALLS} calls per \
+                 connection: enrol with a join token to get a certificate"
             )));
         }
         Ok(request)

@@ -195,8 +195,8 @@ impl HookTarget {
             (Some(argv), None) => {
                 if self.bearer_token_file.is_some() || self.ca_file.is_some() {
                     return Err(
-                        "sets `command`, but `bearer-token-file` and `ca-file` work only with `url`: \
-                         remove `bearer-token-file` and `ca-file`"
+                        "the settings `bearer-token-file` and `ca-file` work only with `url`, not with \
+                         `command`: remove them"
                             .to_owned(),
                     );
                 }
@@ -213,13 +213,14 @@ impl HookTarget {
                 let uri = address(url).map_err(|why| format!("url: {why}"))?;
                 if self.bearer_token_file.is_some() && uri.scheme() != Some(&Scheme::HTTPS) {
                     return Err(
-                        "the setting `url` would send the token unencrypted: start the URL with https://, or remove bearer-token-file"
+                        "the token would be sent unencrypted: start the URL with https://, or remove \
+                         bearer-token-file"
                             .to_owned(),
                     );
                 }
                 Ok(())
             }
-            _ => Err("must have either command or url".to_owned()),
+            _ => Err("the hook must have either `command` or `url`".to_owned()),
         }
     }
 }

@@ -96,7 +96,7 @@ pub enum StoreError {
         "the coordinator's database {} is damaged ({why}): restore a backup with `liftlock restore FILE \
          --replace`. If you have no backup, move the database's folder away and start the coordinator \
          with an empty database. The agents then reconnect, but the current upgrade and the history are \
-         lost. With or without a backup, check which certificates you had revoked, and revoke them again", path.display()
+         lost. In both cases, revoked certificates may be valid again: check them, and revoke them again", path.display()
     )]
     Corrupt {
         /// The store's folder.

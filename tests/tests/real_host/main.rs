@@ -493,7 +493,7 @@ async fn kubeadm_is_not_run_if_its_package_has_a_wrong_checksum() {
         .unwrap();
     fs::set_permissions(&apt_get, fs::Permissions::from_mode(0o755)).unwrap();
     let error = host.packages.images_of(TARGET).await.unwrap_err().to_string();
-    assert!(error.contains("differs from the repository's") && error.contains(package.as_str()), "{error}");
+    assert!(error.contains("but the repository lists") && error.contains(package.as_str()), "{error}");
 }
 
 #[tokio::test]

@@ -169,11 +169,11 @@ fn redeploy_command_that_had_no_effect_is_not_repeated_automatically() {
     leased.twin.world().replacing = Replacing::DoesNothing;
     let why = fails(&mut leased);
     assert!(
-        why.contains("the old operating system is still running") && why.contains("`liftlock retry w1`"),
+        why.contains("still runs the old operating system") && why.contains("`liftlock retry w1`"),
         "{why}"
     );
     assert_eq!(leased.count("start `/usr/local"), 1);
-    says(&leased.fail("redeploy"), &["it succeeded"]);
+    says(&leased.fail("redeploy"), &["the command has succeeded"]);
     assert_eq!(leased.count("start `/usr/local"), 1);
     assert!(kubelet_runs(&leased));
     leased.twin.world().replacing = Replacing::Works;

@@ -130,7 +130,7 @@ async fn revoke(client: &mut Client, created: &[CreateTokenResponse]) {
         Ok(_) => output::note(&format!("Revoked {count} that could not be printed.")),
         Err(status) => {
             output::note(&format!(
-                "Liftlock created {count} that it could not print. Revoking failed too: {}",
+                "Liftlock created {count} that it could neither print nor revoke: {}",
                 status.message()
             ));
         }

@@ -53,9 +53,9 @@ impl Rollout {
     pub(super) fn check_intent(&self, wanted: Intent) -> Result<(), TransitionError> {
         self.refuse_final()?;
         let what = match wanted {
-            Intent::Run => "resume",
-            Intent::Pause => "pause",
-            Intent::Abort => "abort",
+            Intent::Run => "resume this rollout",
+            Intent::Pause => "pause this rollout",
+            Intent::Abort => "abort this rollout",
         };
         let why = if self.intent == Intent::Abort {
             "it is being aborted, and ends when the current nodes are finished"

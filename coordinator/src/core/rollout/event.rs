@@ -246,9 +246,9 @@ pub enum TransitionError {
     },
     /// The current state of the rollout does not allow this event. For example, a rollout cannot
     /// resume if it is not paused.
-    #[error("cannot {what} this rollout: {why}")]
+    #[error("cannot {what}: {why}")]
     NotNow {
-        /// The action that is refused, as a verb: `pause`, `resume`, `abort`, `continue`
+        /// The action that is refused, such as `pause this rollout`.
         what: &'static str,
         /// The reason for the refusal.
         why: Cow<'static, str>,

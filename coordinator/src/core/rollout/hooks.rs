@@ -385,7 +385,7 @@ impl Rollout {
     ) -> Result<(), TransitionError> {
         let due = self.next_of(moment.clone()).filter(|call| call.hook.target == *target);
         let call = due.ok_or(TransitionError::NotNow {
-            what: "call this hook of",
+            what: "call this hook",
             why: "another hook comes first".into(),
         })?;
         let before =

@@ -32,7 +32,7 @@ impl Rollout {
             // retry could start only after the rollback, and by then the rollout may have ended.
             NodeState::RolledBack { .. } if self.is_rolling_back() => {
                 let why = "the rollback has not ended yet; `liftlock status` shows its progress".into();
-                return Err(TransitionError::NotNow { what: "retry a node of", why });
+                return Err(TransitionError::NotNow { what: "retry this node", why });
             }
             NodeState::RolledBack { .. } => NodeState::Prepared,
             _ => return Err(TransitionError::NotFailed { node: node.clone(), state: state.name() }),

@@ -90,7 +90,7 @@ impl Rollout {
                 let changes = !self.dismissed.is_empty() && next.continues();
                 if self.intent == Intent::Run && !refused && !changes {
                     let why = self.why_not_to_resume().into();
-                    return Err(TransitionError::NotNow { what: "resume", why });
+                    return Err(TransitionError::NotNow { what: "resume this rollout", why });
                 }
             }
             Event::Aborted { at_ms } => {
@@ -116,7 +116,7 @@ impl Rollout {
             Event::NextStopBegun { at_ms } => {
                 if self.hook_after().is_some() {
                     let why = "a hook that runs after this stop has not succeeded yet".into();
-                    return Err(TransitionError::NotNow { what: "continue", why });
+                    return Err(TransitionError::NotNow { what: "continue this rollout", why });
                 }
                 next.leave_the_stop(Next::Begun)?;
                 next.note_end(*at_ms);
@@ -143,7 +143,7 @@ impl Rollout {
         self.refuse_final()?;
         if self.phase() != Phase::BetweenStops {
             return Err(TransitionError::NotNow {
-                what: "continue",
+                what: "continue this rollout",
                 why: "it is not waiting to start the next stop".into(),
             });
         }

@@ -178,12 +178,12 @@ fn invalid_hooks_in_the_configuration_are_refused_when_the_coordinator_starts() 
     for (text, part) in [
         ("[x]\ncommand = ['x']", "[hooks.x] command = [\"x\"]: the first item must be the absolute path"),
         ("[x]\ncommand = []", "must be the absolute path"),
-        ("[x]\n", "either command or url"),
-        ("[x]\ncommand = ['/x']\nurl = 'https://a/'", "either command or url"),
+        ("[x]\n", "either `command` or `url`"),
+        ("[x]\ncommand = ['/x']\nurl = 'https://a/'", "either `command` or `url`"),
         ("[x]\ncommand = ['/x']\nca-file = '/y'", "work only with `url`"),
         ("[x]\nurl = 'ftp://a/s3cret'", "use an https://"),
         ("[x]\nurl = 'https://me:s3cret@a/'", "without a user name"),
-        ("[x]\nurl = 'http://a/s3cret'\nbearer-token-file = '/y'", "would send the token unencrypted"),
+        ("[x]\nurl = 'http://a/s3cret'\nbearer-token-file = '/y'", "the token would be sent unencrypted"),
         ("[X]\ncommand = ['/x']", "is not a hook name"),
     ] {
         let why = why(text);

@@ -194,13 +194,13 @@ async fn machine_refuses_to_join_a_cluster_with_a_different_ca() {
 async fn agent_refuses_to_reset_its_node_if_the_ordered_steps_omit_the_drain_or_the_etcd_check() {
     let (fleet, mut impostor, ca) = taken(0).await;
     let (mut cp1, mut w1) = (impostor.victim("cp1").await.unwrap(), impostor.victim("w1").await.unwrap());
-    refuses(&mut w1, &signed(&share(&ca, "w1", vec![reset()]), &[]), "a drain must come first").await;
+    refuses(&mut w1, &signed(&share(&ca, "w1", vec![reset()]), &[]), "does not drain the node first").await;
     // The forged lease claims that the control plane cp1 is a worker. The lease also omits the step
     // that checks etcd. The agent must refuse this lease.
     refuses(
         &mut cp1,
         &signed(&share(&ca, "cp1", vec![drain(), reset()]), &[]),
-        "a check of etcd's quorum must come first",
+        "does not check etcd's quorum first",
     )
     .await;
     assert!(is_member(&fleet, "cp1") && is_member(&fleet, "w1") && !fleet.cluster.is_cordoned("cp1"));

@@ -1,5 +1,5 @@
-//! Tests the permissions of operators, viewers, the agents of workers, and clients without a
-//! certificate.
+//! Tests the permissions of each kind of client: an operator, a viewer, a worker's agent, and a
+//! client without a certificate.
 
 use std::fs;
 use std::time::Duration;
@@ -104,11 +104,16 @@ async fn revoking_an_operator_closes_their_open_watch_stream() {
     assert!(listed.lines().any(|line| line.contains("otto") && line.ends_with("revoked")), "{listed}");
     let ended = async { while matches!(watch.message().await, Ok(Some(_))) {} };
     tokio::time::timeout(Duration::from_secs(5), ended).await.expect("the watch is still open");
-    fleet.cli_as(&identity, &["nodes"]).await.unwrap().stderr.must_contain(&["was revoked: log in again"]);
+    fleet
+        .cli_as(&identity, &["nodes"])
+        .await
+        .unwrap()
+        .stderr
+        .must_contain(&["was revoked: get a new join token, then log in again"]);
 }
 
 #[tokio::test]
-async fn revoked_operator_cannot_log_in_with_a_token_that_they_created() {
+async fn revoking_an_operator_also_revokes_the_unused_tokens_they_created() {
     let fleet = fleet(0).await;
     let dan = log_in(&fleet, &["--operator", "dan"]).await;
     let id = |token: &str| token.split('.').nth(1).unwrap().to_owned();
@@ -134,7 +139,7 @@ async fn revoked_operator_cannot_log_in_with_a_token_that_they_created() {
 }
 
 #[tokio::test]
-async fn tokens_created_during_an_operators_revocation_are_also_revoked() {
+async fn revoking_an_operator_also_revokes_tokens_that_they_create_at_the_same_time() {
     let fleet = fleet(0).await;
     let mut dan = Operator::connect(&log_in(&fleet, &["--operator", "dan"]).await).await.unwrap();
     let used = fs::read_to_string(fleet.folder().join("dan")).unwrap();
